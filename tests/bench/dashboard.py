@@ -27,7 +27,8 @@ from statemachine.commands import decode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.types import Beat, Gpu, PeerFacts
 from tests.bench.feed import cpu_percent
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 from tests.system.dashboard.conftest import new_browser
 
 GIB = 2**30
@@ -46,7 +47,7 @@ class Request(NamedTuple):
 
 
 def add_machines(voter: NodeProcess, names: list[str]) -> None:
-    eventually(lambda: voter.get("/status")["feature_level"] > 1, "the feature level of the settings")
+    wait_until(lambda: voter.get("/status")["feature_level"] > 1, "the feature level of the settings")
     voter.propose(*map(decode_command, settings_profiles.commands(settings_profiles.Profile.FLEET)))
     joins = []
     for name in names:
@@ -105,10 +106,10 @@ def main() -> None:
             voter = cluster.leader()
             add_machines(voter, names)
             threads.submit(send_heartbeats, voter, names, finished)
-            eventually(lambda: voter.get("/status")["jobs"], "jobs to be assigned", 120)
+            wait_until(lambda: voter.get("/status")["jobs"], "jobs to be assigned", 120)
             httpx.post(f"{voter.url}/admin/pause", json={"paused": True}, trust_env=False).raise_for_status()
             browser.get(f"{voter.url}/#{options.view}")
-            eventually(lambda: browser.find_elements("css selector", "#foot a"), "the first load", 120)
+            wait_until(lambda: browser.find_elements("css selector", "#foot a"), "the first load", 120)
             first_load = recorded_requests(browser)
             # The browser stays open in both periods, so its own requests do not affect the difference.
             idle = cpu_percent(cluster, options.seconds)[voter.name]

@@ -21,7 +21,8 @@ from pathlib import Path
 import httpx
 
 from tests.bench.results import Results
-from tests.support.cluster import eventually, free_ports
+from tests.support.cluster import free_ports
+from tests.support.waiting import wait_until
 
 DEPTHS = (1, 64, 512)
 #: Number of connections that share the in-flight requests.
@@ -204,7 +205,7 @@ class EtcdCluster:
             leaders = {leader for _, leader in seen.values()}
             return next((n for n, (own, _) in seen.items() if leaders == {own}), None)
 
-        return eventually(look, "etcd to have a leader", 60.0)
+        return wait_until(look, "etcd to have a leader", 60.0)
 
     def stop(self) -> None:
         for process in self.processes.values():

@@ -43,8 +43,9 @@ from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
 from tests.support.cluster import TestCluster
+from tests.support.waiting import wait_until_async
 
 SLEEP = Template(argv=("/bin/sleep", "600"))
 QUIET = Timing(grace_ms=2_000)
@@ -86,7 +87,7 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     shim_client.start = start
     one = agent(cluster, data)
     life = asyncio.create_task(one.run())
-    await eventually(lambda: one.status().joined)
+    await wait_until_async(lambda: one.status().joined)
 
     to_shim, to_program, empty, idle = [], [], [], []
     for number in range(starts):
@@ -94,7 +95,7 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
         placed = shim.seconds_since_boot()
         job = cluster.place(f"s{number}", "n1")
         folder = data / "jobs" / f"{job.job}-{job.fence}"
-        await eventually((folder / "pids.json").exists)
+        await wait_until_async((folder / "pids.json").exists)
         to_shim.append(begun[folder.name] - placed)
         to_program.append((folder / "pids.json").stat().st_mtime - (time.time() - shim.seconds_since_boot() + placed))
         empty.append(program_s("-c", "pass"))
@@ -107,8 +108,8 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     for number in range(starts, jobs):
         cluster.add(f"s{number}", "sleep")
         cluster.place(f"s{number}", "n1")
-    await eventually(lambda: one.status().running == jobs, 120)
-    await eventually(lambda: len(list((data / "jobs").glob("*/pids.json"))) == jobs, 120)
+    await wait_until_async(lambda: one.status().running == jobs, timeout_s=120)
+    await wait_until_async(lambda: len(list((data / "jobs").glob("*/pids.json"))) == jobs, timeout_s=120)
 
     began = shim.seconds_since_boot()
     await one.stop()
@@ -116,9 +117,9 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     two = agent(cluster, data)
     began = shim.seconds_since_boot()
     life = asyncio.create_task(two.run())
-    await eventually(lambda: two.status().running == jobs, 60)
+    await wait_until_async(lambda: two.status().running == jobs, timeout_s=60)
     print(f"adoption        {jobs} jobs in {(shim.seconds_since_boot() - began) * 1000:.0f} ms")
-    await eventually(lambda: two.status().joined)
+    await wait_until_async(lambda: two.status().joined)
 
     shims = [psutil.Process(a.process.pid) for a in two.runners.values() if a.process]
     guards = [guard for process in shims for guard in process.children() if guard.cmdline() == process.cmdline()]

@@ -19,7 +19,8 @@ from tests.bench import etcd
 from tests.bench.cluster import item, voters
 from tests.bench.results import Results
 from tests.bench.wire import first_success, post
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
+from tests.support.waiting import wait_until
 
 KILLS = 20
 SILENCES = 5
@@ -39,9 +40,9 @@ def _told(results: Results, name: str, times: list[float]) -> None:
 def _ours(cluster: TestCluster, number: signal.Signals) -> float:
     """Run one trial: signal the leader, wait for a successful write, and restore the cluster."""
     for node in cluster.living():
-        eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+        wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
     leader = cluster.leader()
-    eventually(lambda: len(leader.get("/raft/state")["voters_heard"]) == 3, "all voters to be heard")
+    wait_until(lambda: len(leader.get("/raft/state")["voters_heard"]) == 3, "all voters to be heard")
     ports = [n.port for n in cluster.living() if n is not leader]
     assert leader.process is not None
     leader.process.send_signal(number)

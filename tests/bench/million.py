@@ -43,8 +43,9 @@ from statemachine.settings import codec as settings_codec
 from statemachine.types import Needs
 from tests.bench.api_requests import one_connection
 from tests.bench.state_machine import processor
-from tests.support.cluster import NodeProcess, eventually, free_ports
+from tests.support.cluster import NodeProcess, free_ports
 from tests.support.state_machine import digest_of
+from tests.support.waiting import wait_until
 
 Tables = dict[str, list[Row]]
 NAME = "v1"
@@ -238,7 +239,7 @@ def as_a_voter(items: int, ended: float, seconds: float, every: int) -> None:
         node.start()
         assert node.process is not None
         try:
-            eventually(lambda: node.get("/status")["ready"], "the voter to be ready", PATIENCE_S)
+            wait_until(lambda: node.get("/status")["ready"], "the voter to be ready", PATIENCE_S)
             took = time.perf_counter() - began
             process = psutil.Process(node.process.pid)
             cpu = process.cpu_times()

@@ -34,9 +34,10 @@ from tests.bench.million import metrics
 from tests.bench.results import machine
 from tests.simulation.raft.loop import Clock, VirtualLoop
 from tests.simulation.raft.world import World
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.grown import CARDS, GIB, Size, grown
 from tests.support.memory_replica import MemoryReplica
+from tests.support.waiting import wait_until
 
 T = TypeVar("T")
 GPUS = 4
@@ -82,7 +83,7 @@ def beating(leader: NodeProcess, nodes: int) -> Iterator[None]:
 
 def queue(leader: NodeProcess, waiting: int) -> None:
     """Queue self-play items for 12 game configs, as a user would."""
-    eventually(lambda: leader.get("/status")["feature_level"] > 1, "the feature level of the settings")
+    wait_until(lambda: leader.get("/status")["feature_level"] > 1, "the feature level of the settings")
     leader.propose(*map(decode_command, settings_profiles.commands(settings_profiles.Profile.FLEET)))
     configs = [f"{board}_{players}p" for board in settings_profiles.BOARDS for players in settings_profiles.PLAYERS]
     for part in batches(waiting):

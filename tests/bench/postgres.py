@@ -27,7 +27,8 @@ from pathlib import Path
 
 from tests.bench.cluster import BATCH, CYCLERS
 from tests.bench.results import Results
-from tests.support.cluster import eventually, free_ports
+from tests.support.cluster import free_ports
+from tests.support.waiting import wait_until
 
 PAYLOAD = b"x" * 160
 STANDBYS = ("standby1", "standby2")
@@ -94,7 +95,7 @@ def servers(place: Path) -> Iterator[int]:
         do("initdb", "-D", "primary", "-A", "trust", "-U", "bench", "--no-instructions")
         start("primary")
         where = f"host=127.0.0.1 port={ports['primary']} user=bench"
-        eventually(lambda: ready(place, ports["primary"]), "the primary answers")
+        wait_until(lambda: ready(place, ports["primary"]), "the primary answers")
         for name in STANDBYS:
             # -R saves the connection settings for the primary, including the standby name used for the quorum.
             do(

@@ -14,8 +14,9 @@ import pytest
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.next_release import LEVEL, Salute
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -32,7 +33,7 @@ def upgrade(cluster: TestCluster, name: str) -> None:
     assert old.terminate(60.0) == 0
     new = cluster.nodes[name] = Next(**{f.name: getattr(old, f.name) for f in fields(old)})
     new.start()
-    eventually(lambda: new.get("/ready")["ready"], f"{name} to be ready", 60.0)
+    wait_until(lambda: new.get("/ready")["ready"], f"{name} to be ready", 60.0)
 
 
 def salute(node: NodeProcess) -> httpx.Response:
@@ -78,7 +79,7 @@ def test_rolling_upgrade_enables_features_only_when_all_nodes_support_them(mixed
 
     order = [name for name in ("v1", "f1", "v3", "v2") if name in mixed.nodes]
     old = mixed.nodes[order[-1]]
-    eventually(lambda: old.get("/status")["feature_level"] == LEVEL - 1, "the new cluster to be at its release's level")
+    wait_until(lambda: old.get("/status")["feature_level"] == LEVEL - 1, "the new cluster to be at its release's level")
     unsupported = raised(old).json()
     assert unsupported["code"] == Code.INVALID
     assert str(LEVEL - 1) in unsupported["detail"]
@@ -104,7 +105,7 @@ def test_rolling_upgrade_enables_features_only_when_all_nodes_support_them(mixed
     def agreed() -> bool:
         return raised(mixed.nodes["v1"]).is_success
 
-    eventually(agreed, "everybody to have said what it supports", 30.0)
+    wait_until(agreed, "everybody to have said what it supports", 30.0)
     greeted = salute(mixed.nodes["f1"])
     assert greeted.is_success, greeted.text
     assert noted(mixed.nodes["f1"], "new").is_success

@@ -27,7 +27,8 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 from tests.system.chaos.checks import lives, miscounted, overlaps
 from tests.system.chaos.run import PROGRAM
 
@@ -79,10 +80,10 @@ class Upgrade:
             node.terminate(60.0)
         self.install(node, old=old)
         node.start()
-        eventually(lambda: node.get("/status")["ready"], f"{node.name} to be ready", 90.0)
+        wait_until(lambda: node.get("/status")["ready"], f"{node.name} to be ready", 90.0)
         self.cluster.same_digest()
         done = self.completed()
-        eventually(lambda: self.completed() > done, "items to be completed", 60.0)
+        wait_until(lambda: self.completed() > done, "items to be completed", 60.0)
         name, end = f"{node.name}, the leader," if leads else node.name, "killed" if kill else "stopped"
         release = "earlier" if old else "present"
         self.tell(f"{name} {end}, started as the {release} release; {self.completed()} items completed")
@@ -146,11 +147,11 @@ class Upgrade:
             while self.level() < SUPPORTED_FEATURE_LEVEL:
                 body = {"level": self.level() + 1}
                 # A node reports its supported feature level in its next heartbeat.
-                eventually(lambda body=body: cluster.leader().post("/admin/feature-level", body).is_success, str(body))
+                wait_until(lambda body=body: cluster.leader().post("/admin/feature-level", body).is_success, str(body))
                 cluster.same_digest()
                 self.tell(f"feature level {self.level()}")
             done = self.completed()
-            eventually(lambda: self.completed() > done + IN_FLIGHT, "items to be completed", 60.0)
+            wait_until(lambda: self.completed() > done + IN_FLIGHT, "items to be completed", 60.0)
         return self.verdict()
 
     def everywhere(self, *, old: bool) -> None:
@@ -174,7 +175,7 @@ class Upgrade:
 
     def verdict(self) -> list[str]:
         leader = self.cluster.leader()
-        eventually(lambda: not unfinished(leader.get("/status")["work_queue"]["by_status"]), "all items to end", 120.0)
+        wait_until(lambda: not unfinished(leader.get("/status")["work_queue"]["by_status"]), "all items to end", 120.0)
         self.cluster.same_digest()
         found = lives(self.marks.read_text().splitlines())
         started = [life.work for life in found]

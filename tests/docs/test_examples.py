@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.client import Client
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
 from tests.support.preloaded import run_cli
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "training" / "python-client.md"
@@ -71,7 +72,7 @@ def test_the_first_job_completes(tmp_path: Path) -> None:
             return subprocess.check_output(["bash", "-ec", script], text=True, env=environment, timeout=60)
 
         run(setting)
-        eventually(lambda: cluster.leader().get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
+        wait_until(lambda: cluster.leader().get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
         shown = run(last)
     finally:
         cluster.stop()
@@ -92,7 +93,7 @@ def test_the_rest_submission_of_the_readme_completes(tmp_path: Path) -> None:
         environment = {**os.environ, "PATH": path, "RINGRIFT_API": node.url}
         script = script.replace("http://127.0.0.1:8770", node.url)
         subprocess.run(["bash", "-ec", script], env=environment, timeout=60, check=True)
-        eventually(lambda: node.get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
+        wait_until(lambda: node.get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
     finally:
         cluster.stop()
 
@@ -131,7 +132,7 @@ def test_the_engine_of_the_readme_gets_a_better_model(tmp_path: Path) -> None:
         adopted = run_cli("workload", "adopt", str(project), "--api", url)
         assert adopted.returncode == 0, adopted.stdout + adopted.stderr
         with Client(url) as client:
-            eventually(
+            wait_until(
                 lambda: any(one.parent and one.promoted_at_ms for one in client.models().models), "a promotion", 60
             )
     finally:

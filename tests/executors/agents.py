@@ -16,7 +16,8 @@ from executors.process import shim
 from statemachine.schema.jobs import Job
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 NO_FLOOR = FreeSpaceThreshold(percent=0.0, free_bytes=0)
 
@@ -73,7 +74,7 @@ class Node:
         return Agent(self.cluster, self.cluster.heartbeat, data_dir=self.data_dir, **self._options)
 
     async def joined(self) -> None:
-        await eventually(lambda: self.agent.status().joined or self.task.done())
+        await wait_until_async(lambda: self.agent.status().joined or self.task.done())
 
     async def crash(self) -> None:
         """Simulate kill -9 of the node process: the agent reports nothing and its shims keep running."""
@@ -101,7 +102,7 @@ class Node:
             folders = list((self.data_dir / "jobs").glob(f"{job}-*/stdout.log"))
             return bool(folders) and text in folders[0].read_text()
 
-        await eventually(said)
+        await wait_until_async(said)
 
     def folder(self, job: str) -> Path:
         return next((self.data_dir / "jobs").glob(f"{job}-*"))
@@ -120,11 +121,11 @@ async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
             cluster.cut = False
             for attempt in one.agent.runners.values():
                 attempt.kill_unassigned_job()
-            await eventually(lambda: not any(a.is_alive for a in one.agent.runners.values()))
+            await wait_until_async(lambda: not any(a.is_alive for a in one.agent.runners.values()))
             await one.agent.stop()
         await asyncio.gather(one.task, return_exceptions=True)
         # The guard process of a killed shim checks twice before it exits.
-        await eventually(lambda: not strays_of(data_dir))
+        await wait_until_async(lambda: not strays_of(data_dir))
 
 
 def strays_of(data_dir: Path) -> list[int]:

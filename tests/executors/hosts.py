@@ -25,8 +25,9 @@ from statemachine.settings import Timing
 from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
 from tests.executors.agents import program
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.sshd import Proxy, Sshd
+from tests.support.waiting import wait_until_async
 
 OPTIONS = AgentOptions(
     tick_s=0.1,
@@ -92,7 +93,7 @@ class Site:
             post = self.gateway.hosts.get("h1")
             return post is not None and post.agent is not None and post.agent.status().joined
 
-        await eventually(has)
+        await wait_until_async(has)
 
     @property
     def runners(self) -> list[Any]:
@@ -103,7 +104,7 @@ class Site:
         return next((self.data_dir / "hosts/h1/jobs").glob(f"{job}-*"))
 
     async def says(self, job: str, text: str) -> None:
-        await eventually(lambda: any(text in p.read_text() for p in self.folders(job)))
+        await wait_until_async(lambda: any(text in p.read_text() for p in self.folders(job)))
 
     def folders(self, job: str) -> list[Path]:
         return list((self.data_dir / "hosts/h1/jobs").glob(f"{job}-*/stdout.log"))
@@ -121,7 +122,7 @@ class Site:
         return self.cluster.place(work, "h1")
 
     async def ended(self, work: str, status: WorkStatus = WorkStatus.COMPLETED) -> None:
-        await eventually(lambda: self.cluster.state.work[work].status is status)
+        await wait_until_async(lambda: self.cluster.state.work[work].status is status)
 
 
 @asynccontextmanager
@@ -134,7 +135,7 @@ async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, tim
         for attempt in (left := one.runners):
             attempt.kill_unassigned_job()
         # The program of an attempt that is still being prepared may already be running.
-        await eventually(lambda: not any(a.is_alive or a.phase is LocalJobPhase.PREPARING for a in left))
+        await wait_until_async(lambda: not any(a.is_alive or a.phase is LocalJobPhase.PREPARING for a in left))
     finally:
         await one.crash()
         await one.http.aclose()

@@ -27,9 +27,10 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import Host
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, eventually, free_ports
+from tests.support.cluster import NodeProcess, free_ports
 from tests.support.pki import Authority
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 ENVIRONMENTS = ROOT / ".venv-pythons"
@@ -105,16 +106,16 @@ def exercise(base: Path, python: Path, voter: NodeProcess, sshd: Sshd, folder: P
         return result.stdout
 
     def run_job(work: str, peer: str) -> None:
-        eventually(lambda: voter.get(f"/peers/{peer}")["peer"]["status"] == "alive", f"{peer} to join", 120)
+        wait_until(lambda: voter.get(f"/peers/{peer}")["peer"]["status"] == "alive", f"{peer} to join", 120)
         item = {"work_id": work, "work_type": "script", "template": "probe", "max_attempts": 1}
         voter.post("/work/add", item | {"needs": {"peers": [peer]}}).raise_for_status()
-        eventually(lambda: voter.get(f"/work/{work}")["work"]["status"] in ("completed", "failed"), work, 120)
+        wait_until(lambda: voter.get(f"/work/{work}")["work"]["status"] in ("completed", "failed"), work, 120)
         assert (view := voter.get(f"/work/{work}"))["work"]["status"] == "completed", view
         assert f"job ran with {version}" in cli("logs", work)
         assert json.loads(cli("doctor", peer, "--json"))["healthy"]
 
     version = subprocess.check_output([base, "-c", "import sys; print(sys.version)"], text=True).strip()
-    eventually(lambda: voter.get("/status")["ready"], "the voter to be ready", 120)
+    wait_until(lambda: voter.get("/status")["ready"], "the voter to be ready", 120)
     voter.propose(ChangeSetting("template/probe", settings_codec.encode(Template(argv=("{python}", "-c", JOB)))))
     run_job("local", "follower")
     host = Host(

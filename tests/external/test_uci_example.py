@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 from tests.ringrift_cluster.projects.test_checkout_files import git
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-uci")]
 
@@ -125,12 +126,12 @@ def test_one_command_tests_a_patch_on_a_real_node(tmp_path: Path) -> None:
     try:
         cluster.start()
         abtest("start", "chess", "git:patch", "git:base", "--sprt", "0,200", "--id", "patch")
-        patch = eventually(lambda: finished("patch"), "the test of the patch", 600.0)
+        patch = wait_until(lambda: finished("patch"), "the test of the patch", 600.0)
         abtest("games", "patch", "--out", str(tmp_path / "patch.pgn"))
         abtest(
             "start", "chess", "current,tc=0.3+0.003,Skill Level=5", "current", "--fixed", "--games", "2", "--id", "c"
         )
-        clock = eventually(lambda: finished("c"), "the test with a clock", 600.0)
+        clock = wait_until(lambda: finished("c"), "the test with a clock", 600.0)
         abtest("games", "c", "--out", str(tmp_path / "clock.pgn"))
     finally:
         cluster.stop()

@@ -16,10 +16,10 @@ from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHolder
 from statemachine.replica import caller_authorization
-from tests.executors.memory import eventually
 from tests.support import s3
 from tests.support.messages import naming
 from tests.support.stores import Behind, Node, Site, looked_after, site
+from tests.support.waiting import wait_until_async
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": 3600000, "store_audit_ms": 50}'
 
@@ -58,7 +58,7 @@ def test_file_is_uploaded_to_the_bucket_and_restored_from_it(run: Callable[..., 
         data = os.urandom(200_000)
         digest = worker.make(data, "model")
         async with looked_after(gate):
-            await eventually(lambda: gate.transfers.object_store.name in made.row(digest).holders)
+            await wait_until_async(lambda: gate.transfers.object_store.name in made.row(digest).holders)
         for node in (gate, worker):
             gone(node)
         assert made.row(digest).holders == (gate.transfers.object_store.name,)
@@ -87,7 +87,7 @@ def test_requested_file_is_fetched_with_the_nodes_credentials(run: Callable[...,
 
         gate.storage._fetch_for_client = restored  # type: ignore[method-assign]
         gate.storage.bring("ab" * 32)
-        await eventually(lambda: spoken == [""])
+        await wait_until_async(lambda: spoken == [""])
 
     run(go)
 
@@ -104,9 +104,9 @@ def test_corrupt_object_in_the_bucket_is_detected_and_repaired(run: Callable[...
         with pytest.raises(object_store.BlobError, match=hashlib.sha256(wrong.read_bytes()).hexdigest()[:12]):
             await gate.transfers.fetch_once(digest, 14, (), made.store_nodes(digest))
         async with looked_after(gate):
-            await eventually(lambda: store.name in made.row(digest).doubted)
+            await wait_until_async(lambda: store.name in made.row(digest).doubted)
             gate.make(b"the right ones", "model")
-            await eventually(lambda: made.row(digest).doubted == ())
+            await wait_until_async(lambda: made.row(digest).doubted == ())
         gone(gate)
         assert (await gate.fetch(digest)).read_bytes() == b"the right ones"
 
@@ -121,14 +121,14 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
         gate = made.node("gate", object_store=store)
         forgotten, missing, kept = (gate.make(bytes([n]) * 100) for n in range(3))
         async with looked_after(gate):
-            await eventually(lambda: gate.storage.status().stored == 3)
+            await wait_until_async(lambda: gate.storage.status().stored == 3)
         made.cluster.must(ForgetArtifact(forgotten))
         await store.delete(missing)
         # Leave only the audit active, so that the missing copy is not uploaded again.
         made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 50}')
         async with looked_after(gate):
-            await eventually(lambda: made.row(missing).holders == ("gate",))
-            await eventually(lambda: store.name in made.row(kept).holders)
+            await wait_until_async(lambda: made.row(missing).holders == ("gate",))
+            await wait_until_async(lambda: store.name in made.row(kept).holders)
             async with asyncio.timeout(30):
                 while list((await store.contents()).files) != [kept]:
                     await asyncio.sleep(0.05)
@@ -162,14 +162,14 @@ def test_failed_bucket_audit_is_reported_and_retried_soon(
         made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 86400000}')
         made.cluster.must(AddHolder(missing, store.name), AddHolder(kept, store.name))
         async with looked_after(gate):
-            await eventually(lambda: tries >= 3)
+            await wait_until_async(lambda: tries >= 3)
             said = gate.storage.status().last_error
             assert store.name in said
             assert "injected-failure" in said
             assert store.name in made.row(missing).holders
             failures = 0
-            await eventually(lambda: made.row(missing).holders == ("gate",))
-            await eventually(lambda: gate.storage.status().last_error == "")
+            await wait_until_async(lambda: made.row(missing).holders == ("gate",))
+            await wait_until_async(lambda: gate.storage.status().last_error == "")
         assert made.row(kept).holders == ("gate", store.name)
 
     run(go)
@@ -207,7 +207,7 @@ def test_object_missing_from_the_bucket_is_reported(run: Callable[..., None]) ->
         with pytest.raises(object_store.BlobError, match=naming(store.name)):
             await gate.transfers.fetch_once(digest, 1, (), made.store_nodes(digest))
         async with looked_after(gate):
-            await eventually(lambda: made.row(digest).holders == ())
+            await wait_until_async(lambda: made.row(digest).holders == ())
 
     run(go)
 
@@ -222,8 +222,8 @@ def test_unusable_bucket_is_reported_and_retried_after_a_delay(
         gate = made.node("gate", object_store=nowhere)
         digest = gate.make(b"x", "model")
         async with looked_after(gate):
-            await eventually(lambda: "store:nowhere" in gate.storage.status().last_error)
-            await eventually(lambda: gate.transfers.backoff.remaining_backoff_s("store:nowhere") > 0)
+            await wait_until_async(lambda: "store:nowhere" in gate.storage.status().last_error)
+            await wait_until_async(lambda: gate.transfers.backoff.remaining_backoff_s("store:nowhere") > 0)
         assert made.row(digest).holders == ("gate",)
 
     run(go)

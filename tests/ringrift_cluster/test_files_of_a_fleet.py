@@ -25,8 +25,8 @@ from statemachine.commands.artifacts import (
     RequestSync,
 )
 from statemachine.commands.peers import DrainPeer
-from tests.executors.memory import eventually
 from tests.support.stores import EAGER, Behind, Site, looked_after, site
+from tests.support.waiting import wait_until_async
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": %d}'
 
@@ -64,7 +64,7 @@ def check_spreading(tmp_path: Path, node_count: int, size_bytes: int) -> None:
         made.rules('{"copies": {"default": 0, "model": 0}}')
         async with looked_after(*nodes):
             paths = await asyncio.gather(*(node.fetch(digest) for node in nodes))
-            await eventually(lambda: len(made.row(digest).holders) == node_count + 1)
+            await wait_until_async(lambda: len(made.row(digest).holders) == node_count + 1)
         assert all(path.stat().st_size == size_bytes for path in paths)
         copies = {node.name: node.services.files.gate.sent_bytes / size_bytes for node in (source, *nodes)}
         assert copies["source"] <= 3.01
@@ -81,7 +81,7 @@ def test_a_busy_holder_is_waited_for_and_no_failure_is_counted(tmp_path: Path) -
         made.rules('{"uploads_per_holder": 1}')
         with source.services.files.gate.transfer("ab" * 32):
             fetching = asyncio.create_task(other.fetch(digest))
-            await eventually(lambda: source.services.files.gate.refused)
+            await wait_until_async(lambda: source.services.files.gate.refused)
             assert not fetching.done()
         assert (await fetching).read_bytes() == b"a model"
         assert other.transfers.backoff.remaining_backoff_s("source") == 0.0
@@ -112,8 +112,8 @@ def test_a_storage_node_fetches_what_is_planned_for_it(tmp_path: Path) -> None:
         worker, one, two = made.node("w"), made.node("s1", "storage"), made.node("s2", "storage")
         games, model = worker.make(b"games"), worker.make(b"weights", "model")
         async with looked_after(worker, one, two):
-            await eventually(lambda: set(made.row(model).holders) == {"w", "s1", "s2"})
-            await eventually(lambda: len(made.row(games).holders) == 2)
+            await wait_until_async(lambda: set(made.row(model).holders) == {"w", "s1", "s2"})
+            await wait_until_async(lambda: len(made.row(games).holders) == 2)
         assert one.blobs.path(model) is not None
         assert worker.storage.status().sent == 0
 
@@ -129,7 +129,7 @@ def test_unreachable_node_uploads_its_files_to_a_storage_node(tmp_path: Path) ->
         digest = hidden.make(data)
         async with looked_after(hidden, storage):
             assert (await reader.fetch(digest)).read_bytes() == data
-            await eventually(lambda: hidden.storage.status().sent)
+            await wait_until_async(lambda: hidden.storage.status().sent)
         assert made.row(digest).holders == ("hidden", "s")
         assert (hidden.storage.status().sent, storage.storage.status().sent) == (1, 0)
         assert not list((tmp_path / "s" / "partial").glob("push-*"))
@@ -143,10 +143,10 @@ def test_a_node_that_has_left_one_file_to_be_sent_is_sent_the_next_at_once(tmp_p
         hidden, storage = made.node("hidden", reachable=False), made.node("s", "storage")
         first = hidden.make(b"games")
         async with looked_after(hidden, storage):
-            await eventually(lambda: "s" in made.row(first).holders)
+            await wait_until_async(lambda: "s" in made.row(first).holders)
             made.rules(RULES % 3_600_000)
             second = hidden.make(b"more games")
-            await eventually(lambda: "s" in made.row(second).holders)
+            await wait_until_async(lambda: "s" in made.row(second).holders)
 
     run(tmp_path, go)
 
@@ -171,7 +171,7 @@ def test_interrupted_upload_resumes(tmp_path: Path) -> None:
 
         storage.app = watched
         async with looked_after(hidden):
-            await eventually(lambda: "s" in made.row(digest).holders)
+            await wait_until_async(lambda: "s" in made.row(digest).holders)
         assert seen[0].startswith("bytes 300000-")
         assert storage.blobs.path_for_digest(digest).read_bytes() == data
 
@@ -183,10 +183,12 @@ def test_a_sync_that_is_asked_for_happens_at_once_on_every_node(tmp_path: Path) 
         made.rules('{"collect_ms": 3600000, "push_after_ms": 3600000}')
         hidden, storage = made.node("hidden", reachable=False), made.node("s", "storage")
         async with looked_after(hidden, storage):
-            await eventually(lambda: storage.storage.status().listed_at_ms and hidden.storage.status().listed_at_ms)
+            await wait_until_async(
+                lambda: storage.storage.status().listed_at_ms and hidden.storage.status().listed_at_ms
+            )
             digest = hidden.make(b"games")
             made.cluster.must(RequestSync("by hand"))
-            await eventually(lambda: "s" in made.row(digest).holders)
+            await wait_until_async(lambda: "s" in made.row(digest).holders)
 
     run(tmp_path, go)
 
@@ -218,8 +220,8 @@ def test_a_copy_becomes_due_whatever_part_of_the_rows_it_is_in(tmp_path: Path, m
         hidden, _ = made.node("hidden", reachable=False), made.node("s", "storage")
         digests = [hidden.make(bytes([n])) for n in range(5)]
         async with looked_after(hidden):
-            await eventually(lambda: all("s" in made.row(digest).holders for digest in digests))
-            await eventually(lambda: not hidden.storage.replicator._missing_since_s)
+            await wait_until_async(lambda: all("s" in made.row(digest).holders for digest in digests))
+            await wait_until_async(lambda: not hidden.storage.replicator._missing_since_s)
 
     run(tmp_path, go)
 
@@ -238,10 +240,10 @@ def test_repeatedly_failing_copies_do_not_starve_other_copies(tmp_path: Path) ->
         sent = [digest for node, digest in held if node is hidden and plan[digest] == keeper.name]
         assert min(len(held) // 2 - len(fetched), len(fetched), len(sent), 8 - len(sent)) >= 2, plan
         async with looked_after(keeper):
-            await eventually(lambda: all(keeper.name in made.row(digest).holders for digest in fetched))
+            await wait_until_async(lambda: all(keeper.name in made.row(digest).holders for digest in fetched))
         made.rules(rules % 0)
         async with looked_after(hidden):
-            await eventually(lambda: all(keeper.name in made.row(digest).holders for digest in sent))
+            await wait_until_async(lambda: all(keeper.name in made.row(digest).holders for digest in sent))
         assert lost.blobs.digests() == set()
 
     run(tmp_path, go)
@@ -266,7 +268,7 @@ def test_eviction_is_lru_and_keeps_the_last_copy(tmp_path: Path) -> None:
         made.rules('{"copies": {"default": 0}, "collect_ms": 3600000}')
         with small.blobs.pin_files([digests[pinned[:1]]]):
             async with looked_after(small):
-                await eventually(lambda: small.storage.status().evicted == 2)
+                await wait_until_async(lambda: small.storage.status().evicted == 2)
         assert small.blobs.digests() == {digests[only[:1]], digests[pinned[:1]]}
         assert made.row(digests[only[:1]]).holders == ("small",)
         assert made.row(digests[older[:1]]).holders == ("keeper",)
@@ -282,8 +284,8 @@ def test_two_nodes_that_evict_the_same_file_at_once_leave_one_copy(tmp_path: Pat
         for node in nodes:
             await asyncio.to_thread(node.blobs.used_bytes)
         async with looked_after(*nodes):
-            await eventually(lambda: sum(node.storage.status().evicted for node in nodes) == 1)
-            await eventually(
+            await wait_until_async(lambda: sum(node.storage.status().evicted for node in nodes) == 1)
+            await wait_until_async(
                 lambda: all(node.storage.inventory._refused_until_s or node.storage.status().evicted for node in nodes)
             )
         (left,) = made.row(digest).holders
@@ -313,7 +315,7 @@ def test_the_last_copy_stays_also_when_its_row_does_not_name_it(tmp_path: Path) 
         asked: list[type] = []
         made.cluster.propose = withdrawn  # type: ignore[method-assign]
         async with looked_after(one):
-            await eventually(lambda: digest in one.storage.inventory._refused_until_s)
+            await wait_until_async(lambda: digest in one.storage.inventory._refused_until_s)
         assert asked[:3] == [ReleaseHolder, AddHolder, ReleaseHolder]
         assert one.blobs.path(digest) is not None
 
@@ -340,7 +342,7 @@ def test_a_file_that_is_stored_again_while_it_is_released_stays(tmp_path: Path) 
 
         made.cluster.propose = meanwhile  # type: ignore[method-assign]
         async with looked_after(one):
-            await eventually(lambda: not one.blobs.quota_bytes and "one" in made.row(digest).holders)
+            await wait_until_async(lambda: not one.blobs.quota_bytes and "one" in made.row(digest).holders)
         assert one.blobs.path(digest) is not None
 
     run(tmp_path, go)
@@ -354,8 +356,8 @@ def test_a_full_storage_node_says_so_and_takes_nothing_more(tmp_path: Path) -> N
         await asyncio.to_thread(full.blobs.used_bytes)
         digest = worker.make(b"y" * 1_000)
         async with looked_after(worker, full):
-            await eventually(lambda: digest in full.storage.status().last_error)
-            await eventually(lambda: "507" in worker.storage.status().last_error)
+            await wait_until_async(lambda: digest in full.storage.status().last_error)
+            await wait_until_async(lambda: "507" in worker.storage.status().last_error)
         assert made.row(digest).holders == ("w",)
 
     run(tmp_path, go)
@@ -373,9 +375,9 @@ def test_corrupt_copy_is_removed_withdrawn_and_fetched_again(tmp_path: Path) -> 
         other.make(data)
         spoil(one.blobs.path_for_digest(digest))
         async with looked_after(one):
-            await eventually(lambda: one.storage.status().quarantined == 1)
-            await eventually(lambda: (one.blobs.path(digest) or other.blobs.path_for_digest("0" * 64)).exists())
-            await eventually(lambda: made.row(digest).holders == ("one", "other"))
+            await wait_until_async(lambda: one.storage.status().quarantined == 1)
+            await wait_until_async(lambda: (one.blobs.path(digest) or other.blobs.path_for_digest("0" * 64)).exists())
+            await wait_until_async(lambda: made.row(digest).holders == ("one", "other"))
         assert one.blobs.path_for_digest(digest).read_bytes() == data
         assert len(list((tmp_path / "one" / "quarantine").iterdir())) == 1
 
@@ -389,7 +391,7 @@ def test_corrupt_last_copy_is_withdrawn(tmp_path: Path) -> None:
         digest = one.make(os.urandom(50_000))
         spoil(one.blobs.path_for_digest(digest))
         async with looked_after(one):
-            await eventually(lambda: made.row(digest).holders == ())
+            await wait_until_async(lambda: made.row(digest).holders == ())
         assert one.blobs.path(digest) is None
 
     run(tmp_path, go)
@@ -407,8 +409,8 @@ def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(
         monkeypatch.setattr(reader.transfers, "_order", lambda digest, holders: sorted(holders, reverse=True))
         async with looked_after(reader, liar):
             assert (await reader.fetch(digest)).read_bytes() == data
-            await eventually(lambda: made.row(digest).doubted == () and "reader" in made.row(digest).holders)
-            await eventually(lambda: liar.storage.status().quarantined == 1)
+            await wait_until_async(lambda: made.row(digest).doubted == () and "reader" in made.row(digest).holders)
+            await wait_until_async(lambda: liar.storage.status().quarantined == 1)
         assert "honest" in made.row(digest).holders
 
     run(tmp_path, go)
@@ -420,7 +422,7 @@ def test_wrongly_suspected_holder_is_cleared_by_verification(tmp_path: Path) -> 
         digest = one.make(b"fine")
         made.cluster.must(DoubtHolder(digest, "one", "somebody"))
         async with looked_after(one):
-            await eventually(lambda: made.row(digest).doubted == ())
+            await wait_until_async(lambda: made.row(digest).doubted == ())
         assert made.row(digest).holders == ("one",)
 
     run(tmp_path, go)
@@ -458,9 +460,9 @@ def test_directory_is_reconciled_with_the_cluster_state(tmp_path: Path) -> None:
         made.cluster.must(ForgetArtifact(unnamed))
         one.blobs.add(b"stray")
         async with looked_after(one):
-            await eventually(lambda: made.row(missing).holders == ())
-            await eventually(lambda: one.blobs.path(unnamed) is None)
-            await eventually(lambda: made.row(stray).holders == ("one", "two"))
+            await wait_until_async(lambda: made.row(missing).holders == ())
+            await wait_until_async(lambda: one.blobs.path(unnamed) is None)
+            await wait_until_async(lambda: made.row(stray).holders == ("one", "two"))
 
     run(tmp_path, go)
 
@@ -472,10 +474,10 @@ def test_node_with_stale_state_deletes_no_registered_file(tmp_path: Path) -> Non
         one.context.replica = Behind(made.cluster, "one", RULES % 60_000)
         made.cluster.cut = True
         async with looked_after(one):
-            await eventually(lambda: "cut the cluster off" in one.storage.status().last_error)
+            await wait_until_async(lambda: "cut the cluster off" in one.storage.status().last_error)
             assert one.blobs.digests() == {known, unnamed}
             made.cluster.cut = False
-            await eventually(lambda: one.blobs.digests() == {known})
+            await wait_until_async(lambda: one.blobs.digests() == {known})
 
     run(tmp_path, go)
 
@@ -487,9 +489,9 @@ def test_failed_reports_are_retried(tmp_path: Path) -> None:
         made.cluster.cut = True
         async with looked_after(two):
             await two.fetch(digest)
-            await eventually(lambda: "cut the cluster off" in two.storage.status().last_error)
+            await wait_until_async(lambda: "cut the cluster off" in two.storage.status().last_error)
             made.cluster.cut = False
-            await eventually(lambda: made.row(digest).holders == ("one", "two"))
+            await wait_until_async(lambda: made.row(digest).holders == ("one", "two"))
 
     run(tmp_path, go)
 
@@ -515,7 +517,7 @@ def test_a_drained_node_behind_nat_sends_its_last_copies_past_a_full_storage_nod
         made.rules(RULES % 0)
         made.cluster.must(DrainPeer("leaving", True))
         async with looked_after(*nodes):
-            await eventually(lambda: all("worker" in made.row(digest).holders for digest in digests))
+            await wait_until_async(lambda: all("worker" in made.row(digest).holders for digest in digests))
         assert all(nodes[2].blobs.path(digest) for digest in digests)
 
     run(tmp_path, go)
@@ -529,6 +531,6 @@ def test_a_last_copy_goes_to_another_node_when_its_target_fails(tmp_path: Path) 
         made.rules(RULES % 0)
         made.cluster.must(DrainPeer("leaving", True))
         async with looked_after(leaving, worker):
-            await eventually(lambda: "worker" in made.row(digest).holders)
+            await wait_until_async(lambda: "worker" in made.row(digest).holders)
 
     run(tmp_path, go)

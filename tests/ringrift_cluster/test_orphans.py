@@ -31,10 +31,11 @@ from statemachine.replica import ReplicaStatus, Stale
 from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.types import Evidence
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
 from tests.statemachine.test_recovery import FIRST
 from tests.support import s3
 from tests.support.stores import EAGER, Node, Site, looked_after, site
+from tests.support.waiting import wait_until_async
 
 CONFIG = "square8_2p"
 RULES = '{"collect_ms": 50, "manifest_age_ms": 50, "push_after_ms": 3600000, "store_audit_ms": 50}'
@@ -286,7 +287,7 @@ def test_files_without_metadata_are_registered_as_the_operator_describes_them(tm
         await cli(nodes, "register", model[:8], "--kind", "model", "--config", CONFIG)
         await cli(nodes, "register", games, "--kind", "games", "--config", CONFIG, "--games", "9")
         async with looked_after(node):
-            await eventually(lambda: node.blobs.digests() == {model, games})
+            await wait_until_async(lambda: node.blobs.digests() == {model, games})
         assert nodes.cluster.state.models[model].status is ModelStatus.CANDIDATE
         assert (nodes.row(games).name, nodes.row(games).counts) == ("games.db", {"games": 9})
 

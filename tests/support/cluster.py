@@ -9,12 +9,11 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import msgspec
@@ -28,31 +27,12 @@ from statemachine.replica import Proposed
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from tests.support.preloaded import Preloaded
+from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
-T = TypeVar("T")
 WORKLOAD = Path(__file__).with_name("workload.py")
 #: An empty context, because loading the CA bundle takes longer than a request.
 _NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-#: A multiplier for all timeouts, for slow or busy machines.
-PATIENCE = float(os.environ.get("RINGRIFT_TEST_PATIENCE", "1"))
 _HOLDERS: list[socket.socket] = []
-
-
-def eventually(look: Callable[[], T | None], what: str, timeout_s: float = 30.0) -> T:
-    """Poll `look` and return its first truthy value. On timeout, fail with the description `what`."""
-    began = time.monotonic()
-    last: object = None
-    while (waited := time.monotonic() - began) < timeout_s * PATIENCE:
-        try:
-            last = look()
-        except (httpx.HTTPError, KeyError) as error:
-            last = error
-        else:
-            if last:
-                return last  # type: ignore[return-value]
-        # Each poll takes CPU time from the nodes, so long waits poll less often.
-        time.sleep(min(0.05 + waited / 20, 0.25))
-    raise AssertionError(f"waited {timeout_s:g} s for {what}; last seen: {last!r}")
 
 
 def free_ports(count: int) -> list[int]:
@@ -168,7 +148,7 @@ class NodeProcess:
     def terminate(self, timeout_s: float = 15.0) -> int:
         assert self.process is not None
         self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(timeout_s * PATIENCE)
+        return self.process.wait(timeout_s * TIMEOUT_SCALE)
 
     def get(self, path: str) -> Any:
         answer = httpx.get(f"{self.url}{path}", headers=self.headers, timeout=5.0, verify=self._verify)
@@ -242,7 +222,7 @@ class TestCluster:
             node.start()
         self.leader()
         for node in self.nodes.values():
-            eventually(partial(is_ready, node), f"{node.name} to be ready", 60.0)
+            wait_until(partial(is_ready, node), f"{node.name} to be ready", 60.0)
 
     def stop(self) -> None:
         for node in self.nodes.values():
@@ -263,7 +243,7 @@ class TestCluster:
                         return node
             return None
 
-        return eventually(look, "a leader", timeout_s)
+        return wait_until(look, "a leader", timeout_s)
 
     def living(self) -> list[NodeProcess]:
         return [n for n in self.nodes.values() if n.alive]
@@ -284,7 +264,7 @@ class TestCluster:
                 assert len(set(chains.values())) == 1, f"nodes differ at index {index}: {chains}"
             return next(({i: min(c.values())} for i, c in shown.items() if len(c) == len(living)), None)
 
-        return eventually(look, "all nodes to show the same digest", timeout_s)
+        return wait_until(look, "all nodes to show the same digest", timeout_s)
 
     def seed(self) -> None:
         """Configure short timeouts and register the stand-in workload as the template `stand-in`."""

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +16,11 @@ from ringrift_cluster.replication.options import FollowerConfig
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from tests.support.feeding import Cluster
+from tests.support.waiting import wait_until_async
 
 DEADLINE_S = 5.0
+#: The deadline is shorter than the lifetime of a stream, so a stream that merely expires does not satisfy a wait.
+wait_within_deadline = partial(wait_until_async, timeout_s=DEADLINE_S, interval_s=0.002)
 
 
 def run(scenario: Coroutine[Any, Any, None]) -> None:
@@ -54,14 +58,8 @@ async def following(
             await replica.stop()
 
 
-async def eventually(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(DEADLINE_S):
-        while not holds():
-            await asyncio.sleep(0.002)
-
-
 async def caught_up(replica: FollowerReplica, cluster: Cluster) -> None:
     target = cluster.leader.machine.index
     assert await replica.wait_for(target, DEADLINE_S) >= target
-    await eventually(lambda: replica.status().ready)
+    await wait_within_deadline(lambda: replica.status().ready)
     assert replica.status().chain == cluster.leader.machine.chain.hex()

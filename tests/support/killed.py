@@ -29,8 +29,9 @@ from executors.storage.store import BlobStore
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.errors import Result
 from statemachine.machine import StateMachine
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
 from tests.support.stores import EAGER, Node, Site, looked_after
+from tests.support.waiting import wait_until_async
 
 POINTS = frozenset(("open", "os.rename", "os.link", "os.remove", "os.chmod"))
 #: An upper bound on the number of kill points in a step.
@@ -131,28 +132,28 @@ async def adopt(scene: Scene) -> None:
 async def fetch(scene: Scene) -> None:
     async with looked_after(scene.b):
         await scene.b.fetch(DIGEST)
-        await eventually(lambda: "b" in scene.holders)
+        await wait_until_async(lambda: "b" in scene.holders)
 
 
 async def copy(scene: Scene) -> None:
     scene.rules('{"collect_ms": 10, "push_after_ms": 3600000, "scrub_ms": 3600000}')
     async with looked_after(scene.s):
-        await eventually(lambda: "s" in scene.holders)
+        await wait_until_async(lambda: "s" in scene.holders)
 
 
 async def send(scene: Scene) -> None:
     scene.rules('{"collect_ms": 10, "push_after_ms": 0, "scrub_ms": 3600000}')
     async with looked_after(scene.a):
-        await eventually(lambda: scene.s.blobs.path(DIGEST) is not None)
+        await wait_until_async(lambda: scene.s.blobs.path(DIGEST) is not None)
     # If the file was stored but not yet registered, its holder finds it in the next directory scan.
     async with looked_after(scene.s):
-        await eventually(lambda: "s" in scene.holders)
+        await wait_until_async(lambda: "s" in scene.holders)
 
 
 async def evict(scene: Scene) -> None:
     scene.b.blobs.quota_bytes = 10
     async with looked_after(scene.b):
-        await eventually(lambda: "b" not in scene.holders and scene.b.blobs.path(DIGEST) is None)
+        await wait_until_async(lambda: "b" not in scene.holders and scene.b.blobs.path(DIGEST) is None)
 
 
 def spoiled(scene: Scene) -> None:
@@ -174,10 +175,10 @@ async def scrub(scene: Scene) -> None:
     scene.rules('{"copies": {"default": 0}, "manifest_age_ms": 10, "collect_ms": 3600000, "scrub_ms": 20}')
     place = scene.b.blobs.path_for_digest(DIGEST)
     async with looked_after(scene.b):
-        await eventually(lambda: bytes_of(place) in (DATA, b""))
+        await wait_until_async(lambda: bytes_of(place) in (DATA, b""))
         # A process that starts after the corrupt copy was removed finds it missing and fetches it on demand.
         await scene.b.fetch(DIGEST)
-        await eventually(lambda: "b" in scene.holders)
+        await wait_until_async(lambda: "b" in scene.holders)
 
 
 def forgotten(scene: Scene) -> None:
@@ -187,7 +188,7 @@ def forgotten(scene: Scene) -> None:
 
 async def sweep(scene: Scene) -> None:
     async with looked_after(scene.a):
-        await eventually(lambda: scene.a.blobs.path(DIGEST) is None)
+        await wait_until_async(lambda: scene.a.blobs.path(DIGEST) is None)
 
 
 def astray(scene: Scene) -> None:
@@ -199,7 +200,7 @@ def astray(scene: Scene) -> None:
 
 async def compare(scene: Scene) -> None:
     async with looked_after(scene.b, scene.s):
-        await eventually(lambda: scene.holders == ("a", "s"))
+        await wait_until_async(lambda: scene.holders == ("a", "s"))
 
 
 #: Step name -> (setup, step).

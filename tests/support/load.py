@@ -12,7 +12,8 @@ import httpx
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.errors import ClientError
 from ringrift_cluster.protocol.work import NewWork
-from tests.support.cluster import NodeProcess, eventually
+from tests.support.cluster import NodeProcess
+from tests.support.waiting import wait_until
 
 
 class Load:
@@ -50,7 +51,7 @@ class Load:
     def goes_on(self) -> None:
         """Wait until more items have been added."""
         goal = len(self.added) + 5
-        eventually(lambda: len(self.added) >= goal or self.failures, "the clients to go on", 60.0)
+        wait_until(lambda: len(self.added) >= goal or self.failures, "the clients to go on", 60.0)
         assert not self.failures
 
 

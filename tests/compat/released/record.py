@@ -31,7 +31,8 @@ from statemachine.settings.templates import Template
 from statemachine.types import Scope
 from tests.compat.released.interface import metrics, offered, types
 from tests.ringrift_cluster.api.conftest import populate
-from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster, eventually
+from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 
 #: says where and how it ran, which is nobody's business
 NOT_KEPT = re.compile(r"/(jobs|node\.log)$")
@@ -64,7 +65,7 @@ def record(into: Path) -> None:
             run(voter, ChangeSetting("template/games", settings_codec.encode(template)))
             item = {"work_id": "real", "work_type": "games", "template": "games", "params": {"games": "3"}}
             voter.post("/work/add", item).raise_for_status()
-            eventually(lambda: voter.get("/work/real")["work"]["status"] == "completed", "the item to be done")
+            wait_until(lambda: voter.get("/work/real")["work"]["status"] == "completed", "the item to be done")
             populate(SimpleNamespace(run=lambda *commands: run(voter, *commands)))  # type: ignore[arg-type]
             run(voter, CreateToken(name="operator", scope=Scope.ADMIN, sha256="ab" * 32))
             samples = metrics(httpx.get(f"{voter.url}/metrics").text)

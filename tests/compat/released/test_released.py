@@ -8,8 +8,9 @@ import httpx
 import pytest
 
 from tests.compat.released.interface import lost, metrics, offered
-from tests.support.cluster import NodeProcess, eventually, free_ports
+from tests.support.cluster import NodeProcess, free_ports
 from tests.support.preloaded import run_cli
+from tests.support.waiting import wait_until
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/interface.json"))
 
@@ -59,7 +60,7 @@ def voter(data):
 
 @pytest.mark.cluster
 def test_a_voter_goes_on_from_released_data_and_offers_what_was_offered(release, data, voter):
-    eventually(lambda: voter.get("/status")["is_leader"] and voter.get("/ready"), "the voter to lead", 60)
+    wait_until(lambda: voter.get("/status")["is_leader"] and voter.get("/ready"), "the voter to lead", 60)
     (cluster,) = json.loads((release / "rows.json").read_text())["cluster"].values()
     assert voter.get("/status")["feature_level"] == cluster["feature_level"]
     item = {"work_id": "later", "work_type": "games", "template": "games", "params": {"games": "3"}}

@@ -21,34 +21,35 @@ from statemachine.schema.peers import STOPPING
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, STUBBORN, UNTIL_GO, WAIT, Node, first_steps, node, strays_of
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 
 async def test_jobs_survive_the_agent_and_are_adopted_by_the_next_one(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(GAMES + UNTIL_GO)
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         pids = strays_of(tmp_path)
         await one.crash()
         assert sorted(strays_of(tmp_path)) == sorted(pids)
         await one.again()
         await one.joined()
-        await eventually(lambda: one.agent.status().running == 1)
+        await wait_until_async(lambda: one.agent.status().running == 1)
         assert sorted(strays_of(tmp_path)) == sorted(pids)
         (one.folder(job.job) / "go").touch()
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert len(one.cluster.jobs_of("w")) == 1
 
 
 async def test_unobserved_exit_is_reported_by_the_next_agent(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(UNTIL_GO + GAMES)
-        await eventually(lambda: one.agent.status().running == 1)
+        await wait_until_async(lambda: one.agent.status().running == 1)
         await one.crash()
         (one.folder(job.job) / "go").touch()
-        await eventually(lambda: (one.folder(job.job) / "exit.json").exists())
+        await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
         await one.again()
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
 async def test_a_job_that_is_not_wanted_any_more_is_killed_by_the_next_agent(tmp_path: Path) -> None:
@@ -57,8 +58,8 @@ async def test_a_job_that_is_not_wanted_any_more_is_killed_by_the_next_agent(tmp
         await one.crash()
         one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "lost meanwhile"))
         await one.again()
-        await eventually(lambda: not strays_of(tmp_path))
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not one.agent.runners)
 
 
 async def test_a_shim_whose_handle_was_not_saved_in_time_is_found_again(tmp_path: Path) -> None:
@@ -68,14 +69,14 @@ async def test_a_shim_whose_handle_was_not_saved_in_time_is_found_again(tmp_path
         await one.crash()
         pids = strays_of(tmp_path)
         await one.again()
-        await eventually(lambda: one.agent.status().running == 1)
+        await wait_until_async(lambda: one.agent.status().running == 1)
         assert sorted(strays_of(tmp_path)) == sorted(pids)
 
 
 async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(STUBBORN)
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         await one.crash()
         state_db = StateDb(tmp_path / "ledger.sqlite")
         (entry,) = state_db.entries()
@@ -83,8 +84,8 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
         state_db.handle(job.job, job.fence, entry.process)
         state_db.close()
         await one.again()
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: not strays_of(tmp_path))
 
 
 async def test_first_release_can_read_the_stored_job_state(tmp_path: Path) -> None:
@@ -102,14 +103,14 @@ async def test_first_release_can_read_the_stored_job_state(tmp_path: Path) -> No
 async def test_after_a_reboot_nothing_is_adopted(tmp_path: Path) -> None:
     async with node(tmp_path, boot_id="first") as one:
         job = await one.runs(UNTIL_GO)
-        await eventually(lambda: one.agent.status().running == 1)
+        await wait_until_async(lambda: one.agent.status().running == 1)
         await one.crash()
         (one.folder(job.job) / "go").touch()
-        await eventually(lambda: (one.folder(job.job) / "exit.json").exists())
+        await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
         one._options["boot_id"] = "second"
         await one.again()
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.LOST)
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.LOST)
+        await wait_until_async(lambda: not one.agent.runners)
         assert not one.agent.context.state_db.entries()
 
 
@@ -121,10 +122,10 @@ async def test_agent_shutdown_either_leaves_jobs_running_or_stops_them(tmp_path:
         assert strays_of(tmp_path)
         await one.again()
         await one.joined()
-        await eventually(lambda: one.agent.status().running == 1)
+        await wait_until_async(lambda: one.agent.status().running == 1)
         await one.agent.stop(stop_jobs=True)
         await one.task
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not strays_of(tmp_path))
         assert one.cluster.state.jobs[job.job].actual is Actual.STOPPED
         (peer,) = one.cluster.state.peers.values()
         assert peer.facts.not_ready == STOPPING, "the item that comes back is not placed here"
@@ -140,15 +141,15 @@ async def test_stopping_jobs_before_adoption_stops_leftover_processes(tmp_path: 
         assert not one.agent.runners
         await one.agent.stop(stop_jobs=True)
         await one.task
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not strays_of(tmp_path))
 
 
 KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from tests.executors.memory import QUICK
 from tests.executors.agents import Node, WAIT, first_steps
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 async def main():
     cluster = MemoryCluster()
@@ -157,7 +158,7 @@ async def main():
     await one.joined()
     first_steps(cluster)
     await one.says("w.1", "up")
-    await eventually(lambda: one.agent.status().running == 1)
+    await wait_until_async(lambda: one.agent.status().running == 1)
     os.kill(os.getpid(), signal.SIGKILL)
 
 asyncio.run(main())
@@ -179,7 +180,7 @@ async def test_a_node_process_that_is_killed_leaves_its_job_running_for_the_next
     first_steps(cluster)  # The same commands produce the same job with the same fencing token.
     one = Node(cluster, tmp_path)
     await one.joined()
-    await eventually(lambda: cluster.state.jobs["w.1"].actual is Actual.RUNNING)
+    await wait_until_async(lambda: cluster.state.jobs["w.1"].actual is Actual.RUNNING)
     assert sorted(strays_of(tmp_path)) == sorted(pids)
     await one.agent.stop(stop_jobs=True)
     assert not strays_of(tmp_path)

@@ -28,18 +28,19 @@ from statemachine.state import State
 from statemachine.types import Needs
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, node, program
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 
 async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(UNTIL_GO + GAMES)
-        await eventually(lambda: one.agent.status().running == 1)
+        await wait_until_async(lambda: one.agent.status().running == 1)
         one.cluster.cut = True
         (one.folder(job.job) / "go").touch()
-        await eventually(lambda: (one.folder(job.job) / "exit.json").exists())
+        await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
         one.cluster.cut = False
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
 async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent(tmp_path: Path) -> None:
@@ -47,10 +48,10 @@ async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent
         job = await one.runs(WAIT)
         folder = str(one.folder(job.job))
         first = shim.read_lease(folder, 0.0)
-        await eventually(lambda: shim.read_lease(folder, 0.0) > first)
+        await wait_until_async(lambda: shim.read_lease(folder, 0.0) > first)
         one.cluster.cut = True
         refused = one.cluster.refused
-        await eventually(lambda: one.cluster.refused > refused + 3)
+        await wait_until_async(lambda: one.cluster.refused > refused + 3)
         end = shim.read_lease(folder, 0.0)
         assert end == pytest.approx(one.agent.context.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
         assert end < shim.seconds_since_boot() + job.lease_ms / 1000
@@ -66,7 +67,7 @@ for n in range(1, 1000):
 
     async with node(tmp_path) as one:
         job = one.granted(program(code))
-        await eventually(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 3)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 3)
         assert one.cluster.state.jobs[job.job].total == {"games": 1000}
 
 
@@ -89,9 +90,9 @@ async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
 
 async def test_a_peer_that_was_forgotten_joins_again(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        await eventually(lambda: one.agent.context.timing == QUICK)
+        await wait_until_async(lambda: one.agent.context.timing == QUICK)
         del one.cluster.state.tables["peers"]["n1"]
-        await eventually(lambda: "n1" in one.cluster.state.peers)
+        await wait_until_async(lambda: "n1" in one.cluster.state.peers)
 
 
 async def test_stale_view_changes_nothing(tmp_path: Path) -> None:
@@ -105,7 +106,7 @@ async def test_stale_view_changes_nothing(tmp_path: Path) -> None:
             return Read(query(MemoryCluster().state), 1)
 
         now, one.cluster.read = one.cluster.read, past  # type: ignore[method-assign, assignment]
-        await eventually(lambda: passes > 3)
+        await wait_until_async(lambda: passes > 3)
         assert one.agent.status().running == 1
         one.cluster.read = now  # type: ignore[method-assign]
 
@@ -122,7 +123,7 @@ class ClockAhead(HostClock):
 async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) -> None:
     clock = ClockAhead()
     async with node(tmp_path, clock=clock) as one:
-        await eventually(lambda: one.agent.context.timing == QUICK)
+        await wait_until_async(lambda: one.agent.context.timing == QUICK)
         facts = lambda: one.cluster.state.peers["n1"].facts  # noqa: E731
         assert facts().not_ready == ""
 
@@ -131,13 +132,13 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
 
         now, one.cluster.read = one.cluster.read, nothing
         clock.ahead_s = reconcile.STALE_VIEW_S + 1
-        await eventually(lambda: facts().not_ready == reconcile.STALE_VIEW)
+        await wait_until_async(lambda: facts().not_ready == reconcile.STALE_VIEW)
         one.cluster.read = now
-        await eventually(lambda: facts().not_ready == "")
+        await wait_until_async(lambda: facts().not_ready == "")
         one.cluster.unfit_because = "unfit-marker"
-        await eventually(lambda: facts().not_ready == "unfit-marker")
+        await wait_until_async(lambda: facts().not_ready == "unfit-marker")
         one.cluster.unfit_because = ""
-        await eventually(lambda: facts().not_ready == "")
+        await wait_until_async(lambda: facts().not_ready == "")
 
 
 async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path: Path) -> None:
@@ -156,7 +157,7 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
         granted = one.cluster.place("late", "n1")
         clock.ahead_s = reconcile.STALE_VIEW_S + 1
         given_back = ReleaseJob(granted.job, granted.fence, reconcile.STALE_VIEW)
-        await eventually(lambda: given_back in one.cluster.commands)
+        await wait_until_async(lambda: given_back in one.cluster.commands)
         assert one.agent.status().running == 1
         one.cluster.read = now
 
@@ -166,7 +167,7 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
                 one.cluster.apply(PlaceWork("late", "n1", one.cluster.state.peers["n1"].incarnation))
             return one.agent.status().running == 2
 
-        await eventually(runs_both)
+        await wait_until_async(runs_both)
 
 
 async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path: Path) -> None:
@@ -177,15 +178,15 @@ async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path:
             one.cluster.add(work, "t", needs=Needs(gpus=1))
         one.cluster.place("a", "n1", gpus=("GPU-0",))
         gpus.used = 70 << 30
-        await eventually(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
-        await eventually(lambda: one.agent.node.unavailable_gpus)
+        await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.agent.node.unavailable_gpus)
         one.cluster.place("b", "n1", gpus=("GPU-0",))
         passes = one.agent.status().index
-        await eventually(lambda: one.agent.status().index > passes + 2)
+        await wait_until_async(lambda: one.agent.status().index > passes + 2)
         assert one.agent.status().started == 1
         assert one.agent.status().last_pass_at_ms > 0
         gpus.used = 100 << 20
-        await eventually(lambda: one.cluster.work("b").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("b").status is WorkStatus.COMPLETED)
 
 
 async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Path) -> None:
@@ -196,7 +197,7 @@ async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Pat
         try:
             lease = one.folder(job.job) / "lease"
             beats, before = len(one.cluster.beats), float(lease.read_text())
-            await eventually(lambda: len(one.cluster.beats) > beats + 3 and float(lease.read_text()) > before)
+            await wait_until_async(lambda: len(one.cluster.beats) > beats + 3 and float(lease.read_text()) > before)
         finally:
             enough.set()
         await asyncio.gather(*busy)
@@ -220,8 +221,8 @@ async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
             one.cluster.add(work, "t")
         job = one.cluster.place("bad", "n1")
         one.cluster.place("good", "n1")
-        await eventually(lambda: one.cluster.work("good").status is WorkStatus.COMPLETED)
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.work("good").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, "defect-marker" in row.error) == ("infrastructure", True)
 
@@ -233,17 +234,17 @@ async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> No
             one.cluster.add(f"w{number}", "t")
         before = 0
         for number in range(12):
-            await eventually(lambda: len(one.cluster.state.index.live_jobs_of("n1")) < 6)
+            await wait_until_async(lambda: len(one.cluster.state.index.live_jobs_of("n1")) < 6)
             one.cluster.place(f"w{number}", "n1")
             if not number:
                 # By this point, all of the agent's components have started.
-                await eventually(lambda: one.agent.status().completed == 1 and not one.agent.runners)
+                await wait_until_async(lambda: one.agent.status().completed == 1 and not one.agent.runners)
                 before = len(asyncio.all_tasks())
-        await eventually(lambda: one.agent.status().completed == 12 and not one.agent.runners)
+        await wait_until_async(lambda: one.agent.status().completed == 12 and not one.agent.runners)
         left = {task.get_name() for task in asyncio.all_tasks() if "attempt" in task.get_name()}
         assert left == set()
         # The agent's own task count fluctuates; a leak would add one task per attempt.
-        await eventually(lambda: len(asyncio.all_tasks()) <= before + 6)
+        await wait_until_async(lambda: len(asyncio.all_tasks()) <= before + 6)
         assert one.agent.context.state_db.entries() == []
 
 
@@ -257,14 +258,14 @@ async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(tmp_pat
 
         one.agent.heartbeat._renewable = listed
         await one.runs(WAIT)
-        await eventually(lambda: len(threads) > 3)
+        await wait_until_async(lambda: len(threads) > 3)
         assert set(threads) == {threading.current_thread()}
 
 
 async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: Path) -> None:
     async with node(tmp_path, options=replace(OPTIONS, storage_every_s=0.05)) as one:
         storage = one.agent.storage
-        await eventually(lambda: storage.inventory.listed_at_ms)
+        await wait_until_async(lambda: storage.inventory.listed_at_ms)
         reconcile, plan, planned, failures = storage.inventory.reconcile, storage.replicator.plan, [], []
 
         async def fails_once() -> None:
@@ -291,7 +292,7 @@ async def test_a_cancelled_agent_ends_although_its_disk_hangs(tmp_path: Path, mo
         hanging_call = worker.agent.context.disk.submit(disk_answers.wait)
         try:
             worker.task.cancel()
-            await eventually(worker.task.done)
+            await wait_until_async(worker.task.done)
             assert worker.task.cancelled()
             assert not hanging_call.done()
         finally:

@@ -19,7 +19,8 @@ from statemachine.schema.jobs import Actual
 from statemachine.state import State
 from statemachine.types import PeerFacts
 from tests.executors.agents import OPTIONS, QUICK, WAIT, Node, node
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
+from tests.support.waiting import wait_until_async
 
 LEVEL_4 = dataclasses.replace(OPTIONS, feature_level=4)
 
@@ -29,7 +30,7 @@ async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path:
     async with node(tmp_path / "original", options=LEVEL_4) as original:
         original.cluster.must(RaiseFeatureLevel(4))
         job = await original.runs(WAIT)
-        await eventually(lambda: original.cluster.state.jobs[job.job].actual is Actual.RUNNING)
+        await wait_until_async(lambda: original.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         incarnation = original.agent.status().incarnation
         shutil.copytree(tmp_path / "original", tmp_path / "clone", ignore=shutil.ignore_patterns("jobs"))
         if boot_id:

@@ -19,7 +19,8 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.replica import Consistency, Read
 from tests.executors.agents import GAMES, OPTIONS, Node, program, run
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 
 @asynccontextmanager
@@ -49,7 +50,7 @@ def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
             def reports() -> list[Any]:
                 return [command for command in node.cluster.commands if isinstance(command, CompleteJob | FailJob)]
 
-            await eventually(reports)
+            await wait_until_async(reports)
             assert [(type(report), report.error_class) for report in reports()] == [(FailJob, "infrastructure")]
             assert node.cluster.work("w").status == "pending"
             assert not node.cluster.state.artifacts

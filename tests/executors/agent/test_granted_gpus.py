@@ -14,8 +14,9 @@ from ringrift_cluster.monitoring.alarms import all_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.types import Needs
 from tests.executors.agents import OPTIONS, node, program, run
-from tests.executors.memory import QUICK, eventually
+from tests.executors.memory import QUICK
 from tests.executors.nvml import Driver
+from tests.support.waiting import wait_until_async
 
 SHOWS_GPUS = "import os, time; print('sees', os.environ['CUDA_VISIBLE_DEVICES'], flush=True); time.sleep(600)"
 
@@ -41,8 +42,8 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
             def is_alerted() -> bool:
                 return any(alarm.kind == "idle_gpus" for alarm in all_alarms(cluster.state))
 
-            await eventually(is_alerted)
+            await wait_until_async(is_alerted)
             driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=40")
-            await eventually(lambda: not is_alerted())
+            await wait_until_async(lambda: not is_alerted())
 
     run(go)

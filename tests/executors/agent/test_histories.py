@@ -20,7 +20,8 @@ from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart
 from tests.executors.agents import Node, program, run, strays_of
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
+from tests.support.waiting import wait_until_async
 
 TIMING = Timing(
     heartbeat_ms=100,
@@ -82,7 +83,7 @@ async def trouble(one: Node, dice: random.Random) -> None:
     elif roll < 0.25:
         # An agent that has just started sends no heartbeats: it asks to join.
         refused, cluster.cut = cluster.refused + cluster.refused_proposals, True
-        await eventually(lambda: cluster.refused + cluster.refused_proposals > refused)
+        await wait_until_async(lambda: cluster.refused + cluster.refused_proposals > refused)
         cluster.cut = False
 
 
@@ -114,12 +115,12 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
                 async with asyncio.timeout(0.03):
                     await cluster.wait_for(cluster.machine.index + 1, 1.0)
         await one.joined()  # by then it has adopted what the last crash left
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not one.agent.runners)
         counted = sum(w.counts.get("games", 0) for w in cluster.state.work.values() if w.status is WorkStatus.COMPLETED)
         assert cluster.state.totals[""].games == counted
         assert not one.agent.context.state_db.entries()
         assert all(job.times_restarted <= 2 for job in cluster.state.jobs.values())
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not strays_of(tmp_path))
         await one.agent.stop()
         await one.task
 

@@ -12,7 +12,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from tests.executors.agents import GAMES, OPTIONS, node, program
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 NEWEST = replace(OPTIONS, feature_level=3)
 
@@ -32,8 +32,8 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
     async with node(tmp_path, options=NEWEST) as one:
         one.cluster.must(RaiseFeatureLevel(3))
         one.granted(template)
-        await eventually(lambda: "t" in one.cluster.state.index.lacking)
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
+        await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
         row = one.cluster.work("w")
         assert (row.attempts, row.failed_on) == (0, ())
         assert missing in row.reason
@@ -41,7 +41,7 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
         assert not one.cluster.state.peers["n1"].failures
         assert "t" in one.agent.context.programs.told(2.0**60), "it is not tried again in vain"
         one.cluster.setting("template/t", program(GAMES))
-        await eventually(lambda: not one.cluster.state.index.lacking)
+        await wait_until_async(lambda: not one.cluster.state.index.lacking)
 
 
 async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
@@ -49,12 +49,12 @@ async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
     async with node(tmp_path / "node", options=NEWEST) as one:
         one.cluster.must(RaiseFeatureLevel(3))
         one.granted(program(GAMES, tree=str(tree)))
-        await eventually(lambda: "t" in one.cluster.state.index.lacking)
+        await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         tree.mkdir()
-        await eventually(lambda: not one.cluster.state.index.lacking)
-        await eventually(lambda: one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms)
+        await wait_until_async(lambda: not one.cluster.state.index.lacking)
+        await wait_until_async(lambda: one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms)
         one.cluster.place("w", "n1")
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
 def test_unverifiable_program_is_retried_with_exponential_backoff() -> None:

@@ -18,8 +18,8 @@ from statemachine.schema.work import WorkStatus
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.executors.agents import GAMES, WAIT, node, program, run
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.executors.memory import eventually
 from tests.executors.nvml import Driver
+from tests.support.waiting import wait_until_async
 
 EAGER = AgentOptions(
     cpu_slots=3,
@@ -47,7 +47,7 @@ def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> N
         async with node(tmp_path, options=replace(EAGER, feature_level=2), gpus=ScriptedGpus()) as one:
             assert not one.cluster.state.peers["n1"].load
             one.cluster.must(RaiseFeatureLevel(2))
-            await eventually(lambda: one.cluster.state.peers["n1"].load)
+            await wait_until_async(lambda: one.cluster.state.peers["n1"].load)
 
     run(go)
 
@@ -74,8 +74,8 @@ def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> 
             cluster.must(ForgetArtifact(forgotten))
             blobs.path_for_digest(missing).unlink()
             one.agent.storage.check_now()
-            await eventually(lambda: blobs.path(forgotten) is None)
-            await eventually(lambda: "n1" not in cluster.state.artifacts[missing].holders)
+            await wait_until_async(lambda: blobs.path(forgotten) is None)
+            await wait_until_async(lambda: "n1" not in cluster.state.artifacts[missing].holders)
             assert blobs.path(kept) is not None
 
     run(go)
@@ -93,9 +93,9 @@ def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path) -> No
 
             one.agent.logs.sweep = fail
             one.agent.node._last_cleanup_s = -1e9
-            await eventually(lambda: tries)
+            await wait_until_async(lambda: tries)
             beats = len(one.cluster.beats)
-            await eventually(lambda: len(one.cluster.beats) > beats)
+            await wait_until_async(lambda: len(one.cluster.beats) > beats)
             assert not one.task.done()
 
     run(go)
@@ -105,12 +105,12 @@ def test_changed_facts_are_sent_once_with_the_next_heartbeat(tmp_path: Path) -> 
     async def go() -> None:
         gpus = ScriptedGpus()
         async with node(tmp_path, options=EAGER, gpus=gpus) as one:
-            await eventually(lambda: one.cluster.beats)
+            await wait_until_async(lambda: one.cluster.beats)
             assert all(beat.facts is None for beat in one.cluster.beats)
             one.agent.node._base = PeerFacts(cpu_slots=77)
-            await eventually(lambda: one.cluster.state.peers["n1"].facts.cpu_slots == 77)
+            await wait_until_async(lambda: one.cluster.state.peers["n1"].facts.cpu_slots == 77)
             told = len(one.cluster.beats)
-            await eventually(lambda: len(one.cluster.beats) > told + 2)
+            await wait_until_async(lambda: len(one.cluster.beats) > told + 2)
             assert sum(beat.facts is not None for beat in one.cluster.beats) == 1
 
     run(go)
@@ -134,7 +134,7 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             row = lambda: one.cluster.state.peers["n1"]  # noqa: E731
             driver.plays("device uuid=GPU-0", "device uuid=GPU-1", "event gpu=GPU-1 xid=79 number=1")
-            await eventually(lambda: row().gpu_drains)
+            await wait_until_async(lambda: row().gpu_drains)
             (drain,) = row().gpu_drains
             assert (drain.gpu, "79" in drain.reason) == ("GPU-1", True)
             left = drain.until_ms - one.cluster.state.now_ms
@@ -142,7 +142,7 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
             assert not row().draining
             one.cluster.must(DrainGpu("n1", "GPU-1", False))
             looks = one.agent.node._scanned_s
-            await eventually(lambda: one.agent.node._scanned_s > looks)
+            await wait_until_async(lambda: one.agent.node._scanned_s > looks)
             assert not row().gpu_drains
 
     run(go)
@@ -153,7 +153,7 @@ def test_gpu_that_needs_an_operator_stays_drained_until_fixed(tmp_path: Path, dr
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=8 number=1", "event gpu=GPU-0 xid=54 number=2")
-            await eventually(lambda: one.cluster.state.peers["n1"].gpu_drains)
+            await wait_until_async(lambda: one.cluster.state.peers["n1"].gpu_drains)
             (drain,) = one.cluster.state.peers["n1"].gpu_drains
             assert (drain.until_ms, xids.advice_for_xid(54).text in drain.reason) == (0, True)
 
@@ -167,7 +167,7 @@ def test_all_instances_of_a_mig_device_are_drained(tmp_path: Path, driver: Drive
         driver.plays(*divided)
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             driver.plays(*divided, "event gpu=GPU-0 xid=48 number=1")
-            await eventually(lambda: len(one.cluster.state.peers["n1"].gpu_drains) == 2)
+            await wait_until_async(lambda: len(one.cluster.state.peers["n1"].gpu_drains) == 2)
 
     run(go)
 
@@ -183,11 +183,11 @@ def test_foreign_gpu_processes_and_lost_gpus_are_reported(
             gpus = lambda: one.cluster.state.peers["n1"].facts.gpus  # noqa: E731
             assert [g.foreign_bytes for g in gpus()] == [0, 0]
             driver.plays("device uuid=GPU-0 used=31", "process gpu=GPU-0 pid=1 used=30", "device uuid=GPU-1 lost=1")
-            await eventually(lambda: gpus()[0].foreign_bytes == 30 * GIB and gpus()[1].fault)
+            await wait_until_async(lambda: gpus()[0].foreign_bytes == 30 * GIB and gpus()[1].fault)
             first = one.agent.node.telemetry[0]
             assert (first.foreign_bytes, first.reading is not None) == (30 * GIB, True)
             driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
-            await eventually(lambda: gpus()[0].foreign_bytes == 0 and not gpus()[1].fault)
+            await wait_until_async(lambda: gpus()[0].foreign_bytes == 0 and not gpus()[1].fault)
 
     run(go)
 
@@ -208,15 +208,15 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
             one.cluster.setting("template/t", program(waits + GAMES))
             one.cluster.add("a", "t", needs=Needs(gpus=1))
             one.cluster.place("a", "n1", gpus=("GPU-0",))
-            await eventually(up.exists)
+            await wait_until_async(up.exists)
             driver.plays("device uuid=GPU-0 used=40")
             over.touch()
-            await eventually(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
-            await eventually(lambda: gpu().fault)
+            await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
+            await wait_until_async(lambda: gpu().fault)
             assert one.agent.node.unavailable_gpus == {"GPU-0"}
             assert gpu().foreign_bytes == 0
             driver.plays("device uuid=GPU-0 used=1")
-            await eventually(lambda: not gpu().fault)
+            await wait_until_async(lambda: not gpu().fault)
 
     run(go)
 
@@ -258,8 +258,8 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
             for work in ("first", "second"):
                 one.cluster.add(work, "t", needs=Needs(gpus=1))
                 one.cluster.place(work, "n1", gpus=("GPU-0",))
-                await eventually(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
-                await eventually(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
+                await wait_until_async(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
+                await wait_until_async(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
             (gpu,) = (await one.agent.node.facts()).gpus
             assert (gpu.fault, gpu.foreign_bytes) == ("", 0)
 
@@ -287,10 +287,10 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
             for work in ("first", "second"):
                 one.cluster.add(work, "t", needs=Needs(gpus=1))
                 one.cluster.place(work, "n1", gpus=("MPS-0",))
-                await eventually(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
-                await eventually(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
+                await wait_until_async(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
+                await wait_until_async(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
                 # The cluster may have received a report from before the GPU was free.
-                await eventually(lambda: not one.cluster.state.peers["n1"].facts.gpus[0].fault)
+                await wait_until_async(lambda: not one.cluster.state.peers["n1"].facts.gpus[0].fault)
             facts = await one.agent.node.facts()
             assert [(gpu.uuid, gpu.fault) for gpu in facts.gpus] == [("MPS-0", "")]
 
@@ -306,11 +306,11 @@ def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) 
             job = one.cluster.place("a", "n1", gpus=("GPU-0",))
             await one.says(job.job, "up")
             (attempt,) = one.agent.runners.values()
-            await eventually(lambda: attempt.process)
+            await wait_until_async(lambda: attempt.process)
             assert attempt.process is not None
             lines = (f"process gpu=GPU-0 pid={attempt.process.pid} used=20", "process gpu=GPU-0 pid=1 used=5")
             driver.plays("device uuid=GPU-0 used=26", *lines)
-            await eventually(lambda: one.cluster.state.peers["n1"].facts.gpus[0].foreign_bytes == 5 * GIB)
+            await wait_until_async(lambda: one.cluster.state.peers["n1"].facts.gpus[0].foreign_bytes == 5 * GIB)
             assert one.agent.node.telemetry[0].jobs == {job.job: 20 * GIB}
 
     run(go)
@@ -327,7 +327,7 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             one.cluster.setting("template/t", program(WAIT))
             programs = [stranger]
-            await eventually(lambda: one.agent.node.telemetry[0].foreign_bytes == GIB // 10)
+            await wait_until_async(lambda: one.agent.node.telemetry[0].foreign_bytes == GIB // 10)
             for number in range(3):
                 one.cluster.add(f"w{number}", "t", needs=Needs(gpus=1, vram_bytes=10 * GIB))
                 job = one.cluster.place(f"w{number}", "n1", gpus=("GPU-0",))
@@ -335,7 +335,7 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
                 programs.append(f"process gpu=GPU-0 pid={900000 + number} used=9")
                 driver.plays(f"device uuid=GPU-0 total=80 used={9 * (number + 1)}", *programs)
                 looked = one.agent.node._scanned_s
-                await eventually(lambda looked=looked: one.agent.node._scanned_s > looked)
+                await wait_until_async(lambda looked=looked: one.agent.node._scanned_s > looked)
             assert one.cluster.state.peers["n1"].facts.gpus[0].foreign_bytes == 0
             assert one.agent.node.telemetry[0].foreign_bytes == GIB // 10
 
@@ -357,10 +357,12 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
             await one.says(job.job, "up")
             driver.plays("device uuid=GPU-0 used=41", "process gpu=GPU-0 pid=900000 used=40")
             one.cluster.must(StopJob(job.job, job.fence, "enough"))
-            await eventually(lambda: one.agent.node.unavailable_gpus)
+            await wait_until_async(lambda: one.agent.node.unavailable_gpus)
             assert row().facts.gpus[0].foreign_bytes == 0
             monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
-            await eventually(lambda: not one.agent.node.unavailable_gpus)
-            await eventually(lambda: row().facts.gpus[0].foreign_bytes == 40 * GIB and not row().facts.gpus[0].fault)
+            await wait_until_async(lambda: not one.agent.node.unavailable_gpus)
+            await wait_until_async(
+                lambda: row().facts.gpus[0].foreign_bytes == 40 * GIB and not row().facts.gpus[0].fault
+            )
 
     run(go)

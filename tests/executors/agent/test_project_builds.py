@@ -34,7 +34,7 @@ from statemachine.types import Input, PeerFacts
 from tests.executors import sticks
 from tests.executors.agents import OPTIONS, Node, node, run
 from tests.executors.holders import Holder
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 NEWEST = replace(OPTIONS, feature_level=3)
 
@@ -82,11 +82,11 @@ class Fleet:
         self.cluster.place(work, "n1")
 
     async def completed(self, work: str) -> dict[str, str]:
-        await eventually(lambda: self.cluster.work(work).status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: self.cluster.work(work).status is WorkStatus.COMPLETED)
         return self.cluster.work(work).metrics
 
     async def lacks(self, version: ProjectVersion) -> str:
-        await eventually(lambda: version.digest in self.cluster.state.index.lacking)
+        await wait_until_async(lambda: version.digest in self.cluster.state.index.lacking)
         return self.cluster.state.peers["n1"].lacking[version.digest]
 
     @property
@@ -130,7 +130,7 @@ def test_jobs_that_start_together_wait_for_one_build_and_write_into_copies_of_th
         one.begin("d")
         await one.completed("d")
         assert one.builds == 2, "somebody has deleted it"
-        await eventually(lambda: one.cluster.state.peers["n1"].programs == {version.digest: ""})
+        await wait_until_async(lambda: one.cluster.state.peers["n1"].programs == {version.digest: ""})
 
     fleet(go)
 
@@ -143,7 +143,7 @@ def test_a_build_that_fails_costs_no_attempt_and_the_next_version_runs(fleet: An
         assert version.digest[:12] in said
         assert "othello" in said
         assert "workload update" in said
-        await eventually(lambda: one.cluster.work("a").status is WorkStatus.PENDING)
+        await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.PENDING)
         assert (one.cluster.work("a").attempts, one.cluster.state.peers["n1"].failures) == (0, 0)
         one.select(*BUILD, number=2)
         one.begin("b")
@@ -173,13 +173,13 @@ def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_pa
         go_on = tmp_path / "go-on"
         one.select(f"test -e {go_on} || sleep 600", *BUILD)
         one.begin("a")
-        await eventually(lambda: building(one.one))
+        await wait_until_async(lambda: building(one.one))
         await one.one.crash()
-        await eventually(lambda: not building(one.one))
+        await wait_until_async(lambda: not building(one.one))
         go_on.touch()
         await one.one.again()
         await one.one.joined()
-        await eventually(lambda: one.cluster.work("a").status is WorkStatus.PENDING or one.builds)
+        await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.PENDING or one.builds)
         if one.cluster.work("a").status is WorkStatus.PENDING:
             one.cluster.place("a", "n1")
         await one.completed("a")
@@ -202,7 +202,7 @@ def test_build_that_exceeds_its_limits_is_terminated(
     async def go(one: Fleet) -> None:
         version = one.select("sleep 600")
         one.begin("a")
-        await eventually(lambda: building(one.one))
+        await wait_until_async(lambda: building(one.one))
         projects = one.one.agent.context.projects
         if resource == "disk":
             monkeypatch.setattr(projects, "_disk_floor", FreeSpaceThreshold(100.0, 2**60))
@@ -219,19 +219,19 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
         one.select(*BUILD)
         one.begin("a")
         await one.completed("a")
-        await eventually(lambda: not one.one.agent.runners)
+        await wait_until_async(lambda: not one.one.agent.runners)
         used = one.select(*BUILD, f"until test -e {tmp_path}/go; do sleep 0.05; done", number=2)
         one.begin("b")
         projects = one.one.agent.context.projects
-        await eventually(lambda: building(one.one))
+        await wait_until_async(lambda: building(one.one))
         assert await projects.delete_unused(3600.0) == 0
         assert await projects.delete_unused() == 1
         (tmp_path / "go").touch()
-        await eventually(lambda: projects.ready == {used.digest})
+        await wait_until_async(lambda: projects.ready == {used.digest})
         one.one.agent.context.blobs.quota_bytes = 1
         await one.one.agent.storage.inventory.evict()
         await one.completed("b")
-        await eventually(lambda: not one.one.agent.runners)
+        await wait_until_async(lambda: not one.one.agent.runners)
         await one.one.agent.storage.inventory.evict()
         assert not projects.ready
         assert not list((one.one.data_dir / "projects").iterdir())
@@ -304,7 +304,7 @@ def test_version_forfeits_on_a_build_failure_but_not_a_fetch_failure(fault: str,
             one.holders.append(Holder(status=500))
             one.cluster.must(JoinPeer("h1", 2, "boot", "worker", one.holders[-1].address, PeerFacts()))
         meet(one, one.select(*BUILD, number=2), old)
-        await eventually(lambda: one.cluster.work("match").reason)
+        await wait_until_async(lambda: one.cluster.work("match").reason)
         row = one.cluster.work("match")
         assert (CANNOT_PLAY.format("b") in row.reason) is comes
         assert (row.error_class, row.attempts) == (("user", 1) if comes else ("infrastructure", 0))

@@ -20,8 +20,9 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, Node, node, program, strays_of
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
 from tests.executors.restarting import LATER, SOON, end_wait, place, restarting, starts
+from tests.support.waiting import wait_until_async
 
 
 async def test_restarted_agent_keeps_the_restart_delay_and_count(
@@ -30,14 +31,14 @@ async def test_restarted_agent_keeps_the_restart_delay_and_count(
     async with node(tmp_path) as one:
         place(one, tmp_path, 99, LATER)
         for count in (1, 2):
-            await eventually(lambda count=count: restarting(one, count))
+            await wait_until_async(lambda count=count: restarting(one, count))
             await one.crash()
             await one.again()
             await one.joined()
-            await eventually(lambda count=count: restarting(one, count))
+            await wait_until_async(lambda count=count: restarting(one, count))
             assert len(starts(tmp_path)) == count
             end_wait(one)
-        await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert len(starts(tmp_path)) == 3
         row = one.cluster.state.jobs["w.1"]
         assert with_restart_count(2, "") in row.error
@@ -49,13 +50,13 @@ async def test_restarted_agent_keeps_the_restart_delay_and_count(
 async def test_original_failure_survives_an_agent_restart(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         await one.crash()
         await one.again()
         await one.joined()
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         one.cluster.must(StopJob(job.job, job.fence, "make room"))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert "start 1 was in vain" in one.cluster.state.jobs[job.job].error
 
 
@@ -64,7 +65,7 @@ async def test_restart_interrupted_before_the_shim_started_is_repeated(
 ) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         await one.crash()
         state_db = StateDb(tmp_path / "ledger.sqlite")
         (entry,) = state_db.entries()
@@ -74,7 +75,7 @@ async def test_restart_interrupted_before_the_shim_started_is_repeated(
         assert intended.started_at_s == entry.started_at_s
         state_db.close()
         await one.again()
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert starts(tmp_path) == [f"w.1-{job.fence}", folder.name]
 
 
@@ -94,11 +95,11 @@ async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Pa
         one.cluster.add("w", "t")
         job = one.cluster.place("w", "n1")
         await one.says(job.job, "up")
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         await one.crash()
         folder = one.folder(job.job)
         (folder / "go").touch()
-        await eventually(lambda: (folder / "exit.json").exists() and not strays_of(tmp_path))
+        await wait_until_async(lambda: (folder / "exit.json").exists() and not strays_of(tmp_path))
         tried, propose, one.cluster.cut = list[Any](), one.cluster.propose, True
 
         async def proposed(commands: Any) -> Any:
@@ -108,9 +109,9 @@ async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Pa
         one.cluster.propose = proposed
         await one.again()
         # The failure is handled before the cluster receives this agent's first heartbeat, from which its leases count.
-        await eventually(lambda: any(isinstance(c, RestartJob | FailJob) for c in tried))
+        await wait_until_async(lambda: any(isinstance(c, RestartJob | FailJob) for c in tried))
         one.cluster.cut = False
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         row = one.cluster.state.jobs[job.job]
         assert "nobody saw it" in row.restarts.error
         assert row.times_restarted == 1
@@ -119,7 +120,8 @@ async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Pa
 KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 from tests.executors.agents import Node
 from tests.executors.restarting import LATER, place, restarting
 
@@ -129,7 +131,7 @@ async def main():
     one = Node(cluster, Path(sys.argv[1]))
     await one.joined()
     place(one, Path(sys.argv[1]), 2, LATER)
-    await eventually(lambda: restarting(one))
+    await wait_until_async(lambda: restarting(one))
     os.kill(os.getpid(), signal.SIGKILL)
 
 asyncio.run(main())
@@ -159,10 +161,10 @@ async def test_pending_restart_survives_a_killed_node_process(
     cluster.must(RestartJob(job.job, job.fence, 1, "cuda", "CUDA error"))
     one = Node(cluster, tmp_path)
     await one.joined()
-    await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+    await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
     assert len(starts(tmp_path)) == 2
     assert cluster.state.jobs["w.1"].restarts.count == 1
-    await eventually(lambda: not one.agent.runners)
+    await wait_until_async(lambda: not one.agent.runners)
     await one.agent.stop()
     await asyncio.gather(one.task, return_exceptions=True)
 

@@ -23,8 +23,8 @@ from statemachine.alarms.current import active_alarms
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
 from tests.executors.agents import GAMES, OPTIONS, Node, node, program
-from tests.executors.memory import eventually
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until_async
 
 CHECKED = replace(OPTIONS, self_check_every_s=0.05)
 
@@ -57,14 +57,14 @@ async def test_a_node_that_cannot_run_a_job_takes_no_work_until_the_cause_is_gon
 ) -> None:
     cause = fault(monkeypatch)
     async with node(tmp_path, options=CHECKED) as one:
-        await eventually(lambda: refusal(one))
+        await wait_until_async(lambda: refusal(one))
         assert refusal(one).startswith(FAILURE_PREFIX)
         assert len(refusal(one)) <= MAX_REASON_CHARS
         assert [alarm.kind for alarm in active_alarms(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
         monkeypatch.undo()
-        await eventually(lambda: not refusal(one))
+        await wait_until_async(lambda: not refusal(one))
         one.granted(program(GAMES))
-        await eventually(lambda: one.cluster.state.work["w"].status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.state.work["w"].status is WorkStatus.COMPLETED)
 
 
 async def test_a_job_placed_before_the_first_result_is_handed_back_unstarted(
@@ -80,23 +80,23 @@ async def test_a_job_placed_before_the_first_result_is_handed_back_unstarted(
     async with node(tmp_path, options=CHECKED) as one:
         one.granted(program(GAMES))
         placed.set()
-        await eventually(lambda: one.cluster.state.work["w"].status is WorkStatus.PENDING)
+        await wait_until_async(lambda: one.cluster.state.work["w"].status is WorkStatus.PENDING)
         assert (one.agent.status().started, one.agent.status().failed) == (0, 0)
 
 
 async def test_a_failed_job_triggers_the_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with node(tmp_path, options=CHECKED) as one:
-        await eventually(lambda: one.agent.status().last_pass_at_ms)
+        await wait_until_async(lambda: one.agent.status().last_pass_at_ms)
         assert not list((tmp_path / "jobs").iterdir()) + list((tmp_path / "checkpoints").iterdir())
         cause = broken_environment(monkeypatch)
         one.granted(program(GAMES))
-        await eventually(lambda: cause in refusal(one))
+        await wait_until_async(lambda: cause in refusal(one))
 
 
 async def test_a_node_without_slots_and_gpus_is_not_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     unforeseen(monkeypatch)
     async with node(tmp_path, options=replace(CHECKED, cpu_slots=0)) as one:
-        await eventually(lambda: one.agent.status().last_pass_at_ms)
+        await wait_until_async(lambda: one.agent.status().last_pass_at_ms)
         assert not one.agent.status().not_ready
 
 
@@ -106,9 +106,9 @@ async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypa
     variables.write_text("PYTHONHOME=/nonexistent\n")
     monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, self_check_every_s=0.05, program_env_file=variables))
     async with hosts.site(server, tmp_path) as one:
-        await eventually(lambda: "encodings" in refusal(one, "h1"))
+        await wait_until_async(lambda: "encodings" in refusal(one, "h1"))
         variables.write_text("")
-        await eventually(lambda: not refusal(one, "h1") and not one.over_there())
+        await wait_until_async(lambda: not refusal(one, "h1") and not one.over_there())
 
 
 async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) -> None:
@@ -116,7 +116,7 @@ async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) ->
         probes = ProbeRunner(LocalDriver(tmp_path, threads, threads), tmp_path)
         with pytest.raises(ProbeError, match=r"\b0\.5\b"):
             await probes.run("import time; time.sleep(600)", 0.5, {"PROBE": str(tmp_path)})
-    await eventually(lambda: not shim.find_job_pids(str(tmp_path), "PROBE"))
+    await wait_until_async(lambda: not shim.find_job_pids(str(tmp_path), "PROBE"))
     assert not list((tmp_path / "jobs").iterdir())
 
 

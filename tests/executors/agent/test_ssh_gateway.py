@@ -19,8 +19,8 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, program
 from tests.executors.hosts import Site, door, pulse, site
-from tests.executors.memory import eventually
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until_async
 
 
 async def test_a_host_given_to_another_gateway_is_cleared_before_its_jobs_are_given_up(
@@ -34,8 +34,8 @@ async def test_a_host_given_to_another_gateway_is_cleared_before_its_jobs_are_gi
         one.cluster.must(JoinPeer("other", 1, "boot-2", "follower", "http://other:1", PeerFacts()))
         one.cluster.setting("host/h1", replace_gateway(one.host, "other"))
         one.begin("other")
-        await eventually(lambda: one.cluster.state.peers["h1"].address == "http://other:1")
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.peers["h1"].address == "http://other:1")
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert not one.living()
         assert one.cluster.state.jobs[job.job].error_class == "lost"
 
@@ -68,11 +68,11 @@ async def test_disconnected_gateway_does_not_reclaim_a_host(
             agent = one.gateway.hosts["h1"].agent
             return agent not in (None, before) and agent._adopted.is_set()
 
-        await eventually(anew)
+        await wait_until_async(anew)
         assert one.gateway.hosts["h1"].agent.heartbeat.incarnation > other
         assert owner(one) == other
         one.cluster.cut = False
-        await eventually(lambda: owner(one) > other)
+        await wait_until_async(lambda: owner(one) > other)
 
 
 async def test_an_agent_that_lost_the_host_is_followed_by_another_and_the_job_did_not_fail(
@@ -100,7 +100,7 @@ async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) 
         post.agent.context.state_db._write("update attempt set boot_id = 'before'")
         post.driver._connection.boot_id = "before"
         one.proxy.cut()
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "lost"
         assert not one.living()
 
@@ -111,12 +111,12 @@ async def test_disabled_host_stops_its_jobs_and_leaves(server: Sshd, tmp_path: P
         await one.says(job.job, "up")
         fields = {f: getattr(one.host, f) for f in one.host.__struct_fields__}
         one.cluster.setting("host/h1", settings.Host(**{**fields, "enabled": False}))
-        await eventually(lambda: one.cluster.state.peers["h1"].left)
+        await wait_until_async(lambda: one.cluster.state.peers["h1"].left)
         assert one.cluster.state.peers["h1"].status is PeerStatus.DEAD
         assert one.cluster.state.jobs[job.job].counts == {"games": 2}
         assert not one.living()
         one.cluster.setting("host/h1", one.host)
-        await eventually(lambda: not one.cluster.state.peers["h1"].left)
+        await wait_until_async(lambda: not one.cluster.state.peers["h1"].left)
 
 
 async def test_host_does_not_leave_if_its_jobs_could_not_be_stopped(server: Sshd, tmp_path: Path) -> None:
@@ -126,10 +126,10 @@ async def test_host_does_not_leave_if_its_jobs_could_not_be_stopped(server: Sshd
         driver = one.gateway.hosts["h1"].driver
         one.proxy.closed = True
         one.proxy.cut()
-        await eventually(lambda: not driver.is_reachable())
+        await wait_until_async(lambda: not driver.is_reachable())
         fields = {f: getattr(one.host, f) for f in one.host.__struct_fields__}
         one.cluster.setting("host/h1", settings.Host(**{**fields, "enabled": False}))
-        await eventually(lambda: "h1" not in one.gateway.hosts)
+        await wait_until_async(lambda: "h1" not in one.gateway.hosts)
         assert one.living()
         assert not one.cluster.state.peers["h1"].left
         assert one.cluster.state.jobs[job.job].actual is Actual.RUNNING
@@ -163,7 +163,7 @@ async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd,
         await one.says(first.job, "beat")
         second = one.place("w2", program(GAMES))
         beats = len(one.cluster.beats)
-        await eventually(lambda: len(one.cluster.beats) >= beats + 5)
+        await wait_until_async(lambda: len(one.cluster.beats) >= beats + 5)
         assert one.cluster.state.jobs[second.job].actual is Actual.PENDING
         (tmp_path / "go").touch()
         await one.ended("w2")

@@ -12,7 +12,7 @@ from executors.jobs import secrets_file
 from executors.text.files import InvalidTextError
 from statemachine.schema.work import WorkStatus
 from tests.executors.agents import OPTIONS, node, program
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 CLEAN = "KEY=s3cret#1\nURL=https://example.org/?a=b\n"
 MEANT = {"KEY": "s3cret#1", "URL": "https://example.org/?a=b"}
@@ -68,15 +68,15 @@ open("result.json", "w").write(json.dumps({"metrics": {"length": len(os.environ[
 
     async with node(tmp_path / "node", options=replace(OPTIONS, program_env_file=file)) as one:
         one.granted(program(code))
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics == {"length": "8"}
         written = [path for path in one.data_dir.rglob("*") if path.is_file()]
         assert [path for path in written if b"s3cret" in path.read_bytes()] == []
         assert "s3cret" not in str(one.cluster.commands)
         file.chmod(0o644)
-        await eventually(lambda: "chmod 600" in one.cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: "chmod 600" in one.cluster.state.peers["n1"].facts.not_ready)
         file.chmod(0o600)
-        await eventually(lambda: not one.cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: not one.cluster.state.peers["n1"].facts.not_ready)
 
 
 def test_a_template_that_is_tried_on_a_node_gets_them_too(tmp_path: Path) -> None:

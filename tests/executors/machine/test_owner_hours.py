@@ -16,7 +16,7 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
 from tests.executors.agents import KEEPS_A_PART, OPTIONS, node, program
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 
 def at(text: str) -> datetime:
@@ -98,7 +98,7 @@ async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_la
         cluster = one.cluster
         assert "Mon 20:00" in cluster.state.peers["n1"].facts.not_ready, "it joins without taking work"
         now[0] = at("Mon 21:00")
-        await eventually(lambda: not cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)
         cluster.setting("template/counts", program(COUNTS))
         cluster.setting("template/part", program(KEEPS_A_PART))
         cluster.add("counts", "counts")
@@ -106,14 +106,14 @@ async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_la
         for work in ("counts", "part"):
             job = cluster.place(work, "n1")
             await one.says(job.job, "up")
-            await eventually(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
+            await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         now[0] = at("Tue 07:50")
-        await eventually(lambda: "Tue 08:00" in cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: "Tue 08:00" in cluster.state.peers["n1"].facts.not_ready)
         assert cluster.work("counts").status is WorkStatus.RUNNING
         now[0] = at("Tue 08:00")
-        await eventually(lambda: "Tue 20:00" in cluster.state.peers["n1"].facts.not_ready)
-        await eventually(lambda: cluster.work("counts").status is WorkStatus.PENDING)
-        await eventually(lambda: cluster.work("part").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: "Tue 20:00" in cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: cluster.work("counts").status is WorkStatus.PENDING)
+        await wait_until_async(lambda: cluster.work("part").status is WorkStatus.COMPLETED)
         assert [row.kind for row in cluster.state.artifacts.values()].count("checkpoint") == 1
         now[0] = at("Tue 20:00")
-        await eventually(lambda: not cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)

@@ -28,7 +28,7 @@ from statemachine.schema.peers import PREEMPTED
 from statemachine.schema.work import WorkStatus
 from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
 from tests.executors.agents import KEEPS_A_PART, OPTIONS, WAIT, node, program
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 
 @contextmanager
@@ -263,7 +263,7 @@ def test_a_command_that_does_not_answer_leaves_nothing_behind(
     def left() -> list[int]:
         return [p.pid for p in psutil.process_iter(["cwd"]) if p.info["cwd"] == str(tmp_path)]
 
-    asyncio.run(eventually(lambda: not left()))
+    asyncio.run(wait_until_async(lambda: not left()))
 
 
 def test_unresponsive_url_is_not_a_notice() -> None:
@@ -299,16 +299,16 @@ async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_pat
         jobs = [cluster.place(work, "n1") for work in ("counts", "part")]
         for job in jobs:
             await one.says(job.job, "up")
-            await eventually(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
+            await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         file.write_text("soon")
-        await eventually(lambda: "soon" in cluster.state.peers["n1"].facts.not_ready)
-        await eventually(lambda: cluster.work("counts").status is WorkStatus.PENDING)
-        await eventually(lambda: cluster.work("part").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: "soon" in cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: cluster.work("counts").status is WorkStatus.PENDING)
+        await wait_until_async(lambda: cluster.work("part").status is WorkStatus.COMPLETED)
         assert cluster.work("part").counts == {"games": 2}
         (checkpoint,) = [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
         assert checkpoint.job == jobs[0].job
         file.unlink()
-        await eventually(lambda: not cluster.state.peers["n1"].facts.not_ready)
+        await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)
         job = cluster.place("late", "n1")
         await one.says(job.job, "up")
 
@@ -334,7 +334,7 @@ async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and
         job = cluster.place("w", "n1")
         await one.says(job.job, "up")
         file.write_text("soon")
-        await eventually(lambda: cluster.work("w").status is WorkStatus.PENDING)
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         assert [row.job for row in cluster.state.artifacts.values() if row.kind == "checkpoint"] == [job.job]
 
 
@@ -347,9 +347,9 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
         tell, told = one.agent.heartbeat.tell, []
         one.agent.heartbeat.tell = lambda facts, *more: told.append(facts.not_ready) or tell(facts, *more)
         file.write_text("soon")
-        await eventually(lambda: any("soon" in reason for reason in told))
+        await wait_until_async(lambda: any("soon" in reason for reason in told))
         file.unlink()
-        await eventually(lambda: told[-1] and "soon" not in told[-1])
+        await wait_until_async(lambda: told[-1] and "soon" not in told[-1])
         assert "" not in told
 
 

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,15 +23,10 @@ from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ExitRecord, ShimOrder
 from tests.executors.agents import STUBBORN, UNTIL_GO, WAIT
 from tests.support.selection import UNSUPPORTED
+from tests.support.waiting import wait_until
 
 BOOT = host.boot_id()
-
-
-def until(what: Callable[[], object], timeout_s: float = 60.0) -> None:
-    deadline = time.monotonic() + timeout_s
-    while not what():
-        assert time.monotonic() < deadline, f"it did not come true within {timeout_s:g} s"
-        time.sleep(0.005)
+wait_for_shim = partial(wait_until, timeout_s=60.0, interval_s=0.005, retry_on=())
 
 
 class Kept:
@@ -45,12 +41,12 @@ class Kept:
 
     @property
     def program(self) -> int:
-        until(lambda: (self.folder / "pids.json").exists())
+        wait_for_shim(lambda: (self.folder / "pids.json").exists())
         return int(json.loads((self.folder / "pids.json").read_text())["pid"])
 
     def says(self, text: str) -> None:
         log = self.folder / "stdout.log"
-        until(lambda: log.exists() and text in log.read_text())
+        wait_for_shim(lambda: log.exists() and text in log.read_text())
 
     def set_lease(self, seconds: float) -> float:
         """Set the lease to expire after `seconds` and return the expiry time."""
@@ -60,10 +56,10 @@ class Kept:
         return ends_at_s
 
     def ended(self) -> ExitRecord:
-        until(lambda: shim_client.read_exit_record(self.folder) is not None)
+        wait_for_shim(lambda: shim_client.read_exit_record(self.folder) is not None)
         record = shim_client.read_exit_record(self.folder)
         assert record is not None
-        until(lambda: not process_control.is_process_alive(self.identity, BOOT))
+        wait_for_shim(lambda: not process_control.is_process_alive(self.identity, BOOT))
         return record
 
 
@@ -117,12 +113,12 @@ def test_the_exit_code_is_kept_and_the_streams_are_files(keep: Keep) -> None:
 def test_a_program_that_cannot_be_started_is_named_in_the_exit_record(tmp_path: Path) -> None:
     order = ShimOrder(("/no/such/program",), {}, str(tmp_path))
     identity = shim_client.start(tmp_path, order, shim.seconds_since_boot() + 600, BOOT)
-    until(lambda: shim_client.read_exit_record(tmp_path) is not None)
+    wait_for_shim(lambda: shim_client.read_exit_record(tmp_path) is not None)
     record = shim_client.read_exit_record(tmp_path)
     assert record is not None
     assert record.cause == "spawn"
     assert "/no/such/program" in record.error
-    until(lambda: not process_control.is_process_alive(identity, BOOT))
+    wait_for_shim(lambda: not process_control.is_process_alive(identity, BOOT))
     process_control.reap_child(identity.pid)
 
 
@@ -153,7 +149,7 @@ def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_
         folder.mkdir()
         order = ShimOrder(("/" + lead + "\u00e9" * 1500,), {}, str(tmp_path))
         identity = shim_client.start(folder, order, shim.seconds_since_boot() + 600, BOOT)
-        until(lambda identity=identity: not process_control.is_process_alive(identity, BOOT))
+        wait_for_shim(lambda identity=identity: not process_control.is_process_alive(identity, BOOT))
         process_control.reap_child(identity.pid)
         record = shim_client.read_exit_record(folder)
         assert record is not None
@@ -246,7 +242,7 @@ def test_a_renewed_lease_lets_the_program_live_past_the_old_one(keep: Keep) -> N
     while True:
         first_end_s = shim.seconds_since_boot() + lease_s
         kept = keep(UNTIL_GO, lease_s=lease_s, grace_s=0.0, margin_s=0.0)
-        until(
+        wait_for_shim(
             lambda kept=kept: (
                 (kept.folder / "pids.json").exists() or not process_control.is_process_alive(kept.identity, BOOT)
             )
@@ -255,7 +251,7 @@ def test_a_renewed_lease_lets_the_program_live_past_the_old_one(keep: Keep) -> N
         if shim.seconds_since_boot() < first_end_s - 0.001:
             break
         lease_s *= 2  # the renewal came too late to prove anything
-    until(lambda: shim.seconds_since_boot() > first_end_s + 0.2)
+    wait_for_shim(lambda: shim.seconds_since_boot() > first_end_s + 0.2)
     (kept.folder / "go").touch()
     record = kept.ended()
     assert (record.code, record.signal, record.cause) == (0, 0, "exited")
@@ -305,7 +301,7 @@ def test_killed_shim_leaves_no_processes_even_without_an_agent(keep: Keep, own: 
     kept = keep(parent(own=own))
     child, program, guard = child_of(kept), kept.program, guard_of(kept)
     os.kill(kept.identity.pid, signal.SIGKILL)
-    until(lambda: not there(program) and not there(child) and not there(guard))
+    wait_for_shim(lambda: not there(program) and not there(child) and not there(guard))
     assert shim_client.read_exit_record(kept.folder) is None
 
 
@@ -313,10 +309,12 @@ def test_a_guard_that_is_killed_is_replaced_and_the_attempt_goes_on(keep: Keep) 
     kept = keep(parent(then="signal.pause()"))
     child, first = child_of(kept), guard_of(kept)
     os.kill(first, signal.SIGKILL)
-    until(lambda: not there(first) and len(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) == 2)
+    wait_for_shim(
+        lambda: not there(first) and len(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) == 2
+    )
     second = guard_of(kept)
     os.kill(kept.identity.pid, signal.SIGKILL)
-    until(lambda: not there(child) and not there(second))
+    wait_for_shim(lambda: not there(child) and not there(second))
 
 
 def test_a_lease_ends_an_attempt_though_its_shim_is_frozen(keep: Keep) -> None:
@@ -331,9 +329,9 @@ def test_a_lease_ends_an_attempt_though_its_shim_is_frozen(keep: Keep) -> None:
             set(shim.find_job_pids(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid, guard}
         )
 
-    until(lambda: is_replaced() or not process_control.is_process_alive(kept.identity, BOOT))
+    wait_for_shim(lambda: is_replaced() or not process_control.is_process_alive(kept.identity, BOOT))
     os.kill(kept.identity.pid, signal.SIGSTOP)
-    until(lambda: not there(child) and not process_control.is_process_alive(kept.identity, BOOT))
+    wait_for_shim(lambda: not there(child) and not process_control.is_process_alive(kept.identity, BOOT))
 
 
 def test_a_guard_ends_with_its_shim(keep: Keep) -> None:
@@ -342,7 +340,7 @@ def test_a_guard_ends_with_its_shim(keep: Keep) -> None:
     guard = guard_of(kept)
     (kept.folder / "go").touch()
     assert kept.ended().code == 0
-    until(lambda: not there(guard))
+    wait_for_shim(lambda: not there(guard))
 
 
 def test_leftover_processes_are_killed_by_marker_and_record(keep: Keep) -> None:
@@ -352,10 +350,10 @@ def test_leftover_processes_are_killed_by_marker_and_record(keep: Keep) -> None:
     os.kill(kept.identity.pid, signal.SIGSTOP)
     os.kill(guard, signal.SIGKILL)
     os.kill(kept.identity.pid, signal.SIGKILL)
-    until(lambda: not process_control.is_process_alive(kept.identity, BOOT))
+    wait_for_shim(lambda: not process_control.is_process_alive(kept.identity, BOOT))
     assert there(program)
     assert process_control.kill_leftover_processes(kept.folder, BOOT)
-    until(lambda: not there(program) and not there(child))
+    wait_for_shim(lambda: not there(program) and not there(child))
     assert shim_client.read_exit_record(kept.folder) is None
 
 
@@ -387,7 +385,7 @@ os.kill(os.getpid(), signal.SIGKILL)
     pid, ticks = map(int, dead.stdout.split())
     assert process_control.is_process_alive(ProcessIdentity(BOOT, pid, ticks), BOOT)
     (folder / "go").touch()
-    until(lambda: shim_client.read_exit_record(folder) is not None)
+    wait_for_shim(lambda: shim_client.read_exit_record(folder) is not None)
     record = shim_client.read_exit_record(folder)
     assert record is not None
     assert (record.code, record.signal, record.cause, record.error) == (0, 0, "exited", "")
@@ -409,7 +407,7 @@ shim_client.start(Path({str(folder)!r}), order, shim.seconds_since_boot() + 100.
 os.kill(os.getpid(), signal.SIGKILL)
 """
     subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=30, check=False)
-    until(lambda: shim_client.read_exit_record(folder) is not None)
+    wait_for_shim(lambda: shim_client.read_exit_record(folder) is not None)
     record = shim_client.read_exit_record(folder)
     assert record is not None
     assert record.cause == "lease"
@@ -433,7 +431,7 @@ print('last', flush=True)
 """
     kept = keep(code, max_log_bytes=50_000)
     log, older = kept.folder / "stdout.log", kept.folder / "stdout.log.1"
-    until(lambda: older.exists() and log.stat().st_size < 50_000)
+    wait_for_shim(lambda: older.exists() and log.stat().st_size < 50_000)
     assert older.stat().st_size == 25_000
     (kept.folder / "go").touch()
     kept.says("last")

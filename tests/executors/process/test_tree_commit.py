@@ -14,7 +14,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import projects
 from tests.executors.agents import GAMES, OPTIONS, node, program
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 
 def git(folder: Path, *words: str) -> str:
@@ -86,5 +86,5 @@ async def test_the_result_of_a_job_has_the_commit_of_its_tree(tmp_path: Path, tr
     async with node(tmp_path / "node", options=replace(OPTIONS, feature_level=3)) as one:
         one.cluster.must(RaiseFeatureLevel(3))
         one.granted(program(GAMES, tree=str(tree)))
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics[projects.COMMIT] == git(tree, "rev-parse", "HEAD")

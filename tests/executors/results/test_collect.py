@@ -24,7 +24,7 @@ from statemachine.commands.jobs import StopJob
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import OutputRule, Template
 from tests.executors.agents import node, program
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 
 def test_outputs_are_ordered_by_name_with_numbers_compared_by_value(tmp_path: Path) -> None:
@@ -285,7 +285,7 @@ def plays(games: int, pace_s: float) -> str:
 async def test_what_a_script_left_is_counted_stored_and_registered_with_its_result(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = one.granted(program(plays(5, 0), outputs=(GAMES,)), work_type="selfplay")
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").counts == {"games": 5}
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert output.kind == "games"
@@ -300,7 +300,7 @@ async def test_games_that_a_program_only_prints_are_those_of_its_file(tmp_path: 
             summary="played (?P<games>[0-9]+) games",
         )
         job = one.granted(template, work_type="selfplay")
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert one.cluster.state.artifacts[output.digest].counts == {"games": 740}
 
@@ -308,10 +308,10 @@ async def test_games_that_a_program_only_prints_are_those_of_its_file(tmp_path: 
 async def test_script_progress_is_reported_and_a_stop_keeps_partial_results(tmp_path: Path) -> None:
     async with node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
         job = one.granted(program(plays(10_000, 0.01), outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
-        await eventually(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         assert one.cluster.state.jobs[job.job].total == {"games": 10_000}
         one.cluster.must(StopJob(job.job, job.fence, "the test has seen enough"))
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work = one.cluster.work("w")
         assert 0 < work.counts["games"] < 10_000
         assert "the test has seen enough" in work.reason
@@ -320,7 +320,7 @@ async def test_script_progress_is_reported_and_a_stop_keeps_partial_results(tmp_
 async def test_a_script_that_made_nothing_fails_although_it_exits_with_0(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = one.granted(program("print('500 games, all fine')", outputs=(GAMES,)), work_type="selfplay")
-        await eventually(lambda: one.cluster.state.jobs[job.job].error_class == "no_output")
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].error_class == "no_output")
         assert "games_*.jsonl" in one.cluster.state.jobs[job.job].error
 
 
@@ -329,11 +329,11 @@ async def test_an_adopted_script_goes_on_being_watched(tmp_path: Path) -> None:
         gate = tmp_path / "gate"
         script = plays(60, 0) + f"        while number == 30 and not os.path.exists({str(gate)!r}): time.sleep(0.01)\n"
         job = one.granted(program(script, outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
-        await eventually(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         await one.crash()
         await one.again()
         gate.touch()
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").counts == {"games": 60}
 
 

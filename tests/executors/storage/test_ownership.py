@@ -12,7 +12,7 @@ from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore, metadata_path
 from tests.executors.agent.test_node_facts import EAGER
 from tests.executors.agents import node
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 CURRENT = "memory"
 
@@ -48,7 +48,7 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
 
     async def go() -> None:
         async with node(tmp_path, options=EAGER, cluster_id=CURRENT):
-            await eventually(lambda: blobs.path(digest) is None and StoreOwnership(blobs).owner() == CURRENT)
+            await wait_until_async(lambda: blobs.path(digest) is None and StoreOwnership(blobs).owner() == CURRENT)
 
     asyncio.run(go())
     assert StoreOwnership(blobs).orphans() == ({digest} if is_kept else set())

@@ -6,10 +6,11 @@ import json
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from tests.support.waiting import wait_until
 
 
 def start(job_dir: Path, workload: str, *words: str) -> subprocess.Popen[str]:
@@ -39,9 +40,13 @@ def progress(job_dir: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in lines if line.endswith("\n")]
 
 
-def wait_until(predicate: Callable[[], bool], process: subprocess.Popen[str]) -> None:
-    deadline = time.monotonic() + 60
-    while not predicate():
-        assert process.poll() is None, "the program ended before it got that far"
-        assert time.monotonic() < deadline, "the program did not get that far in a minute"
-        time.sleep(0.01)
+def wait_while_running(predicate: Callable[[], bool], process: subprocess.Popen[str]) -> None:
+    """Wait until the predicate holds, and fail at once if the process exits first."""
+
+    def has_reached_goal() -> bool:
+        if predicate():
+            return True
+        assert process.poll() is None, "the program exited before the condition held"
+        return False
+
+    wait_until(has_reached_goal, "the program's progress", 60.0, interval_s=0.01, retry_on=())

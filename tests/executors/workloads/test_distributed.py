@@ -46,7 +46,7 @@ def test_two_processes_stop_together_and_resume_to_the_loss_of_one(
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
     job_dir = tmp_path / "together"
     process = programs.start(job_dir, "training", *words)
-    programs.wait_until(lambda: bool(programs.progress(job_dir)), process)
+    programs.wait_while_running(lambda: bool(programs.progress(job_dir)), process)
     process.terminate()
     assert programs.finish(process)[0] == EXIT_STOPPED
     assert (job_dir / "checkpoint" / training.CHECKPOINT).exists()

@@ -120,7 +120,9 @@ def test_sigterm_keeps_the_finished_games_and_says_so(tmp_path: Path, model: str
     process = programs.start(
         tmp_path, "selfplay", "--config", "connect4_2p", "--games", "100000", "--batch", "16", "--model", model, *SMALL
     )
-    programs.wait_until(lambda: any(line["counts"]["games"] >= 5 for line in programs.progress(tmp_path)), process)
+    programs.wait_while_running(
+        lambda: any(line["counts"]["games"] >= 5 for line in programs.progress(tmp_path)), process
+    )
     process.send_signal(signal.SIGTERM)
     assert programs.finish(process) == (0, "")
     found = programs.result(tmp_path)

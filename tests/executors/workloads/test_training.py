@@ -135,7 +135,9 @@ def test_a_checkpoint_of_another_optimizer_is_not_continued(
 def test_sigterm_ends_in_a_checkpoint_and_the_next_attempt_goes_on_from_it(tmp_path: Path, shard: Path) -> None:
     words = [*SMALL, "--data", str(shard), "--steps", "100000"]
     process = programs.start(tmp_path, "training", *words)
-    programs.wait_until(lambda: any(line["counts"]["steps"] >= 3 for line in programs.progress(tmp_path)), process)
+    programs.wait_while_running(
+        lambda: any(line["counts"]["steps"] >= 3 for line in programs.progress(tmp_path)), process
+    )
     process.send_signal(signal.SIGTERM)
     assert programs.finish(process) == (143, "")
     reached = programs.progress(tmp_path)[-1]["counts"]["steps"]

@@ -16,7 +16,7 @@ from typing import Any
 import httpx
 import psutil
 
-from tests.support.cluster import eventually
+from tests.support.waiting import wait_until
 
 USER_ID = 10001
 TIMEOUT_S = 180
@@ -178,7 +178,7 @@ class VoterApi:
 
     def wait_until_ready(self, path: str = "/ready") -> None:
         """Wait until every voter responds successfully to a request for `path` that has no token."""
-        eventually(
+        wait_until(
             lambda: all(self.request(name, "GET", path, anonymous=True).is_success for name in self.voters),
             f"{path} to succeed on all voters",
             TIMEOUT_S,
@@ -193,7 +193,7 @@ class VoterApi:
             ("POST", "/work/add", item),
         ):
             self._send_until_accepted(method, path, body)
-        eventually(
+        wait_until(
             lambda: all(
                 self.request(name, "GET", f"/work/{work_id}").json()["work"]["status"] == "completed"
                 for name in self.voters
@@ -209,4 +209,4 @@ class VoterApi:
             assert not response.is_client_error or response.status_code == 409, response.text
             return not response.is_server_error
 
-        eventually(send, f"{method} {path}", TIMEOUT_S)
+        wait_until(send, f"{method} {path}", TIMEOUT_S)

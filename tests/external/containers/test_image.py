@@ -16,8 +16,8 @@ import yaml
 
 from tests.external.containers.definitions import DEPLOY, guide_commands, kubernetes_object
 from tests.external.containers.runtime import TIMEOUT_S, USER_ID, Container, ContainerSpec, Runtime, VoterApi
-from tests.support.cluster import eventually
 from tests.support.selection import UNSUPPORTED
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.long("test-containers"),
@@ -174,6 +174,6 @@ def test_kubernetes_pods_form_a_secure_cluster_that_survives_address_changes(run
 
     # A container that is restarted after its handover finds its old volume, and must join again.
     stop(follower)
-    eventually(lambda: not followers(api), "the follower to leave", TIMEOUT_S)
+    wait_until(lambda: not followers(api), "the follower to leave", TIMEOUT_S)
     runtime.start(follower.spec)
     api.complete_job("after-restart")

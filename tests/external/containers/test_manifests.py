@@ -18,7 +18,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.external.containers.definitions import DEPLOY, guide_commands, kubernetes_object
-from tests.support.cluster import eventually, free_ports
+from tests.support.cluster import free_ports
+from tests.support.waiting import wait_until
 
 PROGRAMS = ("etcd", "kube-apiserver", "kubectl", "docker-compose")
 pytestmark = [
@@ -96,7 +97,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
             assert all(server.poll() is None for server in servers)
             return run("sleep 1; kubectl get --raw /readyz").returncode == 0
 
-        eventually(is_ready, "kube-apiserver to be ready", 180)
+        wait_until(is_ready, "kube-apiserver to be ready", 180)
         yield run
 
 

@@ -20,7 +20,8 @@ from typing import Any
 
 import psutil
 
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "katago"
 CONFIG = "go7_2p"
@@ -71,7 +72,7 @@ def run(cluster: TestCluster, project: Path, python: Path) -> None:
     started_s = time.monotonic()
     # Generation 1 is the initial model, so the job for generation 3 is the first that has state.
     second_training = f"training-{CONFIG}-g3-0"
-    eventually(partial(kill_training_process, worker, second_training), "the second training job", TIMEOUT_S)
+    wait_until(partial(kill_training_process, worker, second_training), "the second training job", TIMEOUT_S)
     print(f"killed {second_training} after {time.monotonic() - started_s:.0f} s", flush=True)
 
     def is_finished() -> bool:
@@ -79,7 +80,7 @@ def run(cluster: TestCluster, project: Path, python: Path) -> None:
         has_promotion = any(model["status"] == "former" for model in models)
         return has_promotion and any(model["work"] == second_training for model in models)
 
-    eventually(is_finished, "a promotion and the second network", TIMEOUT_S)
+    wait_until(is_finished, "a promotion and the second network", TIMEOUT_S)
     print(f"finished after {time.monotonic() - started_s:.0f} s", flush=True)
     cli(voter, "models", "list")
     cli(voter, "gauntlet", "list")

@@ -8,7 +8,8 @@ import signal
 import subprocess
 from pathlib import Path
 
-from tests.support.cluster import eventually, free_ports
+from tests.support.cluster import free_ports
+from tests.support.waiting import wait_until
 
 CONFIG = """
 ClusterName=test
@@ -57,10 +58,10 @@ class Slurm:
         (folder / "munge.key").write_bytes(os.urandom(128))
         munge_files = {"key-file": "munge.key", "socket": "munge.sock", "pid-file": "munge.pid", "seed-file": "seed"}
         self._spawn("munged", "-F", "--force", *(f"--{flag}={folder / name}" for flag, name in munge_files.items()))
-        eventually((folder / "munge.sock").exists, "munged")
+        wait_until((folder / "munge.sock").exists, "munged")
         self._spawn("slurmctld", "-D")
         self._spawn("slurmd", "-D")
-        eventually(lambda: self.run("sinfo", "-h", "-o", "%t") == "idle", "the Slurm node")
+        wait_until(lambda: self.run("sinfo", "-h", "-o", "%t") == "idle", "the Slurm node")
 
     def _spawn(self, *command: str) -> None:
         with (self.folder / f"{command[0]}.log").open("ab") as log:

@@ -18,10 +18,11 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import nvml
 from tests.external.slurm.daemons import Slurm
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
 from tests.support.state_machine import setting
+from tests.support.waiting import wait_until
 from tests.system.nemesis.credentials import Credentials
 
 pytestmark = [
@@ -107,7 +108,7 @@ class Site:
 
     def wait_for_attempt(self, count: int) -> str:
         """Wait until the job has started `count` times, and return the job ID of its pilot."""
-        eventually(lambda: len(self.trace("resumed")) == count, f"attempt {count} of the job", 180.0)
+        wait_until(lambda: len(self.trace("resumed")) == count, f"attempt {count} of the job", 180.0)
         node = self.running_job()["peer"]
         return self.slurm.run("squeue", "-h", f"--name={node}", "-o", "%i")
 
@@ -142,7 +143,7 @@ def site(slurm: Slurm, tmp_path: Path) -> Iterator[Site]:
         site.cluster.stop()
         for pilot in slurm.pilots():
             slurm.run("scancel", pilot)
-        eventually(lambda: not slurm.pilots(), "the remaining pilots to end", 60.0)
+        wait_until(lambda: not slurm.pilots(), "the remaining pilots to end", 60.0)
 
 
 def test_a_training_job_outlives_three_pilots_and_a_requeue(site: Site):
@@ -157,7 +158,7 @@ def test_a_training_job_outlives_three_pilots_and_a_requeue(site: Site):
     assert slurm.pilots("COMPLETED") == [first]
     site.change_policy(up_pause_ms=3_600_000)  # Otherwise a replacement could race with the requeued pilot.
     slurm.run("scontrol", "requeue", second)
-    eventually(lambda: second in slurm.pilots("PENDING"), "the requeue", 60.0)
+    wait_until(lambda: second in slurm.pilots("PENDING"), "the requeue", 60.0)
     slurm.run("scontrol", "update", f"job={second}", "StartTime=now")
     assert site.wait_for_attempt(3) == second
     site.change_policy(up_pause_ms=1)
@@ -168,7 +169,7 @@ def test_a_training_job_outlives_three_pilots_and_a_requeue(site: Site):
     # The third pilot is killed without notice. Its job's lease would last for an hour.
     site.voter.propose(setting("timing", replace(TIMING, checkpoint_ms=1_000)))
     job = site.running_job()["job"]
-    eventually(
+    wait_until(
         lambda: any(row["job"] == job and "v1" in row["holders"] for row in site.table("artifacts").values()),
         "a periodic checkpoint on the voter",
         90.0,
@@ -180,10 +181,10 @@ def test_a_training_job_outlives_three_pilots_and_a_requeue(site: Site):
     assert len({first, second, third, fourth}) == 4
 
     (site.folder / "finish").touch()
-    eventually(lambda: site.table("work")["train"]["status"] == "completed", "the job to complete")
-    eventually(lambda: fourth in slurm.pilots("COMPLETED"), "the idle pilot to release its allocation", 60.0)
+    wait_until(lambda: site.table("work")["train"]["status"] == "completed", "the job to complete")
+    wait_until(lambda: fourth in slurm.pilots("COMPLETED"), "the idle pilot to release its allocation", 60.0)
     assert {row[1] for row in site.trace("resumed")} == {"GPU-2"}, "the other job holds GPUs 0 and 1"
-    eventually(lambda: not site.has_valid_pilot_tokens(), "the tokens to end", 120.0)
+    wait_until(lambda: not site.has_valid_pilot_tokens(), "the tokens to end", 120.0)
     assert (slurm.pilots(), site.voter.get("/fleet")["machines"]) == ([], [])
     assert site.voter.get("/settings/rentals")["value"]["failures"] == {"gpu": 0}
 
@@ -197,11 +198,11 @@ def test_over_ssh_a_queued_pilot_is_cancelled_when_its_work_is_cancelled(site: S
     try:
         site.configure("--hold")
         site.start_training(*ssh)
-        (pilot,) = eventually(lambda: site.slurm.pilots("PENDING"), "a queued pilot", 60.0)
-        eventually(lambda: "JobHeld" in site.voter.get("/autoscale/recommendations")["does"], "the reason", 60.0)
+        (pilot,) = wait_until(lambda: site.slurm.pilots("PENDING"), "a queued pilot", 60.0)
+        wait_until(lambda: "JobHeld" in site.voter.get("/autoscale/recommendations")["does"], "the reason", 60.0)
         assert site.has_valid_pilot_tokens()
         site.voter.propose(CancelWork("train"))
-        eventually(lambda: pilot in site.slurm.pilots("CANCELLED"), "the pilot to be cancelled", 90.0)
+        wait_until(lambda: pilot in site.slurm.pilots("CANCELLED"), "the pilot to be cancelled", 90.0)
         assert site.slurm.run("squeue", "-h", "-o", "%j %T") == "other RUNNING"
     finally:
         sshd.kill()

@@ -7,8 +7,9 @@ import contextlib
 import json
 import resource
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import pytest
 import uvicorn
@@ -21,8 +22,10 @@ from ringrift_cluster.connections import limits as module
 from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_to_open_file_limit
 from statemachine.commands.work import AddWork
 from tests.support.memory_replica import MemoryReplica
+from tests.support.waiting import wait_until_async
 
 LIMITS = ConnectionLimits(connections=20, pipelined=4)
+wait_for_server = partial(wait_until_async, timeout_s=120.0, interval_s=0.001)
 
 
 @dataclass
@@ -82,7 +85,9 @@ class Port:
 
     async def received(self, path: bytes) -> None:
         """Wait until the server has parsed this much of a request's path."""
-        await until(lambda: any(getattr(connection, "url", b"") == path for connection in self.connections.open))
+        await wait_for_server(
+            lambda: any(getattr(connection, "url", b"") == path for connection in self.connections.open)
+        )
 
     async def open(self) -> Raw:
         raw = Raw(*await asyncio.open_connection("127.0.0.1", self.number, limit=1 << 20))
@@ -93,11 +98,6 @@ class Port:
         raw = await self.open()
         raw.say(request)
         return await raw.answer(head=head)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.001)
 
 
 @contextlib.asynccontextmanager
@@ -123,7 +123,7 @@ async def serving(services: Services, limits: ConnectionLimits) -> AsyncIterator
             connection.transport.abort()
         for task in state.tasks:
             task.cancel()
-        await until(lambda: not state.tasks and not state.connections)
+        await wait_for_server(lambda: not state.tasks and not state.connections)
 
 
 @pytest.fixture
@@ -270,7 +270,7 @@ class TestSlowAndSilent:
     async def test_headers_that_trickle_are_ended_in_time(self, port: Port, reused: bool) -> None:
         """The header timeout starts with the first byte, even if that byte arrives just before the idle timeout."""
         raw = await port.open()
-        await until(lambda: port.connections.open)
+        await wait_for_server(lambda: port.connections.open)
         if reused:
             raw.say(f"{GET}\r\n")
             await raw.answer()
@@ -283,7 +283,7 @@ class TestSlowAndSilent:
         assert (await raw.answer()).problem == (408, "request_timeout")
         assert await raw.ended() == b""
         port.advance(module.LINGER_S + 1)
-        await until(lambda: not port.connections.open)
+        await wait_for_server(lambda: not port.connections.open)
 
     async def test_a_body_that_trickles_is_ended_and_changes_nothing(self, port: Port, replica: MemoryReplica) -> None:
         before = replica.machine.index
@@ -314,7 +314,7 @@ class TestSlowAndSilent:
         assert [connection.closed for connection in port.connections.idle] == [False]
         port.now += LIMITS.idle_s
         assert await served.ended() == b""
-        await until(lambda: not port.connections.open)
+        await wait_for_server(lambda: not port.connections.open)
 
     async def test_connection_flood_does_not_block_other_clients(self, port: Port) -> None:
         busy = await port.open()
@@ -335,7 +335,7 @@ class TestSlowAndSilent:
         raw = await port.open()
         raw.writer.transport.pause_reading()
         raw.say(f"GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\nconnection: {connection}\r\n\r\n")
-        await until(lambda: port.connections.idle)
+        await wait_for_server(lambda: port.connections.idle)
         port.advance(0)
         port.advance(LIMITS.unread_s)
         assert not port.connections.refusals
@@ -351,7 +351,7 @@ class TestTogether:
                 raw = await port.open()
                 raw.writer.transport.pause_reading()
                 raw.say("GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\n\r\n")
-            await until(lambda: len(port.connections.idle) == 4)
+            await wait_for_server(lambda: len(port.connections.idle) == 4)
             port.advance(0)
             assert port.connections.refusals == {"too_much_unread": 3}
             answer = await port.ask(f"{GET}\r\n")
@@ -370,7 +370,7 @@ class TestTogether:
             for raw in slow:
                 raw.writer.transport.abort()
             await asyncio.gather(*answers, return_exceptions=True)
-            await until(lambda: services.load.buffered_body_bytes == 0)
+            await wait_for_server(lambda: services.load.buffered_body_bytes == 0)
             assert replica.machine.index == before
 
 

@@ -29,9 +29,10 @@ from ringrift_cluster.demo.view import (
     render_screen,
     untrained_and_champion_ratings,
 )
-from tests.support.cluster import eventually, free_block
+from tests.support.cluster import free_block
 from tests.support.messages import mentions
 from tests.support.preloaded import Preloaded
+from tests.support.waiting import wait_until
 
 
 def plan(voters: int = 3, followers: int = 2) -> DemoPlan:
@@ -152,7 +153,7 @@ def test_demo_ignores_credentials_of_another_cluster(tmp_path: Path, monkeypatch
     nodes.start()
     try:
         url = nodes.plan.url("voter-1")
-        eventually(lambda: httpx.get(f"{url}/status", timeout=5).raise_for_status(), nodes.log_tail("voter-1"))
+        wait_until(lambda: httpx.get(f"{url}/status", timeout=5).raise_for_status(), nodes.log_tail("voter-1"))
     finally:
         nodes.stop()
 

@@ -15,8 +15,8 @@ import pytest
 from ringrift_cluster.fleet import node_service
 from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
 from ringrift_cluster.fleet.on_machine import Installation
-from tests.support.cluster import eventually
 from tests.support.systemd import stand_ins
+from tests.support.waiting import wait_until
 
 ODD = """odd % $HOME "quo'ted" \\ back; ü"""
 
@@ -84,7 +84,7 @@ def test_the_reason_of_a_failure_is_known_also_where_the_journal_is_not(machine,
     node.service.install()
     (node.folder / "start").write_text('echo "ringrift-node: $(basename "$(dirname "$0")") has no disk"; exit 2')
     node.service.restart()
-    eventually(lambda: node.service.pid() == 0, "the node to end")
+    wait_until(lambda: node.service.pid() == 0, "the node to end")
     assert node.do_log({})["lines"][-1] == "ringrift-node: n has no disk"
 
 
@@ -97,7 +97,7 @@ def test_script_supervised_node_migrates_to_systemd(machine, tmp_path):
     before.install()
     (before.folder / "start").write_text('#!/bin/sh\ncd "$(dirname "$0")"; exec sleep 60')
     before.restart()
-    kept = eventually(before.pid, "the node to run")
+    kept = wait_until(before.pid, "the node to run")
 
     (folder / "no-user").unlink()
     after = NodeService(tmp_path / "n", "n")

@@ -16,8 +16,9 @@ from ringrift_cluster.config.members import NODE_ID_FILE
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node import disk_wait, process
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
-from tests.support.cluster import eventually, free_ports
+from tests.support.cluster import free_ports
 from tests.support.messages import mentions
+from tests.support.waiting import wait_until
 
 BEGUN_ANEW = 99
 
@@ -50,7 +51,7 @@ def test_a_node_on_a_full_disk_answers_why_until_there_is_room(
 
     def ask() -> None:
         try:
-            reasons.append(eventually(lambda: httpx.get(f"{config.url}/ready").json()["reason"], "an answer"))
+            reasons.append(wait_until(lambda: httpx.get(f"{config.url}/ready").json()["reason"], "an answer"))
         finally:
             room.set()
 

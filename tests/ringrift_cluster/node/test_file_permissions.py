@@ -9,7 +9,8 @@ import pytest
 from executors.agent.clones import LOCATION_FILE
 from ringrift_cluster.node.file_permissions import PRIVATE_PATTERNS, restrict_data_dir_permissions
 from ringrift_cluster.raft.data_dir import DataDir
-from tests.support.cluster import NodeProcess, eventually, free_ports
+from tests.support.cluster import NodeProcess, free_ports
+from tests.support.waiting import wait_until
 
 
 def open_to_others(folder: Path) -> set[str]:
@@ -46,7 +47,7 @@ def test_a_node_in_a_directory_that_systemd_made_shows_others_its_name_alone(tmp
     voter = NodeProcess("v1", f"v1=127.0.0.1:{http}/{raft}", http, data, "voter", 0, log_file=tmp_path / "log")
     voter.start()
     try:
-        eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready", 60.0)
+        wait_until(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready", 60.0)
         assert open_to_others(data) == {"lock", "node-id", LOCATION_FILE}
         assert {path.name for pattern in PRIVATE_PATTERNS for path in data.glob(pattern)} >= {
             "raft",

@@ -39,9 +39,10 @@ from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.raft.errors import VoterRemoved
 from tests.executors.agents import OPTIONS, WAIT, node, program, strays_of
 from tests.ringrift_cluster.node.patched_node import PatchedNode, hang_in_leadership, hang_on_disk, write_to_terminal
-from tests.support.cluster import NodeProcess, eventually, free_ports
+from tests.support.cluster import NodeProcess, free_ports
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import mentions, naming
+from tests.support.waiting import wait_until
 
 
 class StubAgent:
@@ -84,7 +85,7 @@ def lone_voter(folder: Path) -> NodeProcess:
 def hanging(voter: NodeProcess, patch: Callable[[], None]) -> Iterator[PatchedNode]:
     hanging_node = PatchedNode(patch, voter.command(), voter.log_path)
     try:
-        eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready")
+        wait_until(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready")
         yield hanging_node
     finally:
         hanging_node.kill()
@@ -149,14 +150,14 @@ def test_a_voter_writes_snapshots_as_often_as_it_is_told(tmp_path: Path) -> None
     often = replace(voter, flags=("--snapshot-every-entries", "100"))
     often.start()
     try:
-        eventually(lambda: often.get("/status")["ready"], "the voter to be ready", 30.0)
+        wait_until(lambda: often.get("/status")["ready"], "the voter to be ready", 30.0)
 
         def written() -> list[Path]:
             for _ in range(20):
                 often.post("/work/add", {"work_type": "validation"})
             return list((often.folder / "raft" / "snapshots").glob("*.snap"))
 
-        first = eventually(written, "a snapshot after a hundred entries")
+        first = wait_until(written, "a snapshot after a hundred entries")
         assert int(first[0].name.partition("-")[0]) < 300
     finally:
         often.kill()
@@ -214,7 +215,7 @@ def test_a_node_that_waits_to_be_let_in_answers_why(tmp_path: Path) -> None:
     follower.start()
     try:
         for path, field in (("/ready", "reason"), ("/status", "detail")):
-            eventually(
+            wait_until(
                 lambda path=path, field=field: mentions(
                     httpx.get(follower.url + path).json()[field], f"127.0.0.1:{nobody}", os.strerror(errno.ECONNREFUSED)
                 ),
@@ -281,7 +282,7 @@ def test_a_second_signal_while_leaving_ends_the_node_at_once(tmp_path: Path) -> 
     voter = lone_voter(tmp_path)
     with hanging(voter, hang_in_leadership) as hanging_node:
         hanging_node.send_signal(signal.SIGTERM)
-        eventually(lambda: "event=node_leaving" in voter.log, "the shutdown to begin")
+        wait_until(lambda: "event=node_leaving" in voter.log, "the shutdown to begin")
         hanging_node.send_signal(signal.SIGINT)
         assert hanging_node.wait(10) == 128 + signal.SIGINT
 
@@ -293,15 +294,15 @@ def test_a_hangup_ends_no_node_at_any_time(tmp_path: Path) -> None:
         assert voter.process is not None
         pid = voter.process.pid
         # A non-default signal handler shows that the node's startup code has begun to run.
-        eventually(lambda: catches(pid, signal.SIGHUP), "the node to take the signal")
+        wait_until(lambda: catches(pid, signal.SIGHUP), "the node to take the signal")
 
         def heard() -> bool:
             assert voter.process is not None
             voter.process.send_signal(signal.SIGHUP)
             return "event=hangup" in voter.log
 
-        eventually(heard, "the node to speak of the signal")
-        eventually(lambda: voter.get("/ready")["ready"], "the node to be ready")
+        wait_until(heard, "the node to speak of the signal")
+        wait_until(lambda: voter.get("/ready")["ready"], "the node to be ready")
         assert voter.alive
     finally:
         assert voter.terminate() == 0
@@ -320,11 +321,11 @@ def test_a_follower_that_cannot_follow_says_why(tmp_path: Path) -> None:
     try:
         reason = (f"127.0.0.1:{nobody}", os.strerror(errno.ECONNREFUSED))
         for path, field in (("/ready", "reason"), ("/status", "detail")):
-            eventually(
+            wait_until(
                 lambda path=path, field=field: mentions(httpx.get(follower.url + path).json()[field], *reason),
                 f"{path} to say it",
             )
-        eventually(lambda: mentions(follower.log, *reason), "the log to name the cause")
+        wait_until(lambda: mentions(follower.log, *reason), "the log to name the cause")
     finally:
         follower.terminate()
 
@@ -378,11 +379,11 @@ def test_a_node_that_ends_in_a_terminal_tells_how_to_end_its_jobs(tmp_path: Path
         command = [*voter.command(), "--log-level", "error", *more]
         process = PatchedNode(partial(write_to_terminal, os.ttyname(terminal)), command, voter.log_path)
         try:
-            eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node", 30.0)
+            wait_until(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node", 30.0)
             with Client(voter.url) as client:
                 client.change_setting("template/nap", {"argv": ["sleep", "300"]})
                 client.work_add(NewWork(work_id="nap-1", work_type="nap", template="nap"))
-            eventually(lambda: [job["actual"] for job in voter.get("/jobs")["active_jobs"]] == ["running"], "it", 30.0)
+            wait_until(lambda: [job["actual"] for job in voter.get("/jobs")["active_jobs"]] == ["running"], "it", 30.0)
             process.send_signal(signal.SIGINT)
             assert process.wait(30) == 0
         finally:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import TracebackType
@@ -18,6 +17,7 @@ from statemachine.commands.work import AddWork
 from statemachine.replica import NoLeader
 from tests.ringrift_cluster.raft.lockstep import LockstepClock
 from tests.support.cluster import free_ports as free_ports
+from tests.support.waiting import wait_until_async
 
 A = TypeVar("A")
 
@@ -27,14 +27,6 @@ SECRET = b"a secret of this test"
 
 def add(name: str) -> bytes:
     return encode_command(AddWork(work=name, work_type="t"))
-
-
-async def until(true: Callable[[], bool], what: str, timeout_s: float = 60.0) -> None:
-    deadline = time.monotonic() + timeout_s
-    while not true():
-        if time.monotonic() > deadline:
-            raise AssertionError(f"not within {timeout_s} s: {what}")
-        await asyncio.sleep(0.005)
 
 
 class Loopback:
@@ -69,7 +61,7 @@ class Loopback:
         await self.running.pop(name).stop()
 
     async def leader(self) -> RaftReplica:
-        await until(lambda: self._leader() is not None, "a ready leader")
+        await wait_until_async(lambda: self._leader() is not None, "a ready leader")
         leader = self._leader()
         assert leader is not None
         return leader
@@ -95,7 +87,7 @@ class Loopback:
 
     async def others(self) -> list[RaftReplica]:
         leader = await self.leader()
-        await until(lambda: all(r.status().ready for r in self.running.values()), "everyone is ready")
+        await wait_until_async(lambda: all(r.status().ready for r in self.running.values()), "everyone is ready")
         return [r for r in self.running.values() if r is not leader]
 
     async def __aenter__(self) -> Loopback:

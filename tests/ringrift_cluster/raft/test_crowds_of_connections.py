@@ -22,9 +22,10 @@ from ringrift_cluster.connections.listener import (
 )
 from ringrift_cluster.raft import transport
 from ringrift_cluster.security.tls import NodeTlsContexts
-from tests.ringrift_cluster.raft.loopback import Loopback, add, until
+from tests.ringrift_cluster.raft.loopback import Loopback, add
 from tests.ringrift_cluster.raft.test_tls import Certified
 from tests.ringrift_cluster.raft.test_transport import run
+from tests.support.waiting import wait_until_async
 
 
 def connection(origin: str, *, greeted: bool = False) -> PendingConnection:
@@ -138,7 +139,7 @@ class TestAFlood:
                 refusals, links = target.counters.refusals, target.counters.connections
                 before = psutil.Process().memory_info().rss
                 flood = asyncio.ensure_future(asyncio.to_thread(crowd, port, count, held, context))
-                await until(lambda: refusals["too_many_strangers"] > min(200, count // 2), "a crowd", 60)
+                await wait_until_async(lambda: refusals["too_many_strangers"] > min(200, count // 2), "a crowd", 60)
 
                 def cut() -> None:
                     for link in list(target._thread._transport._links.values()):
@@ -146,14 +147,14 @@ class TestAFlood:
 
                 target._thread.call(cut)
                 placed = [await leader.propose([add(f"w{n}")]) for n in range(20)]
-                await until(lambda: target.counters.connections >= links + 2, "the voters to be back")
+                await wait_until_async(lambda: target.counters.connections >= links + 2, "the voters to be back")
                 seen = await target.read(lambda s: len(s.work), at_least=placed[-1].index, wait_s=10)
                 assert seen.value == 20
                 await flood
-                await until(lambda: sum(refusals.values()) >= count - MAX_PENDING, "the rest to be refused")
+                await wait_until_async(lambda: sum(refusals.values()) >= count - MAX_PENDING, "the rest to be refused")
                 assert refusals["too_many_strangers"] >= (count - MAX_PENDING) * 0.9
                 pending = target._thread._transport._pending  # briefly includes a connection being evicted
-                await until(lambda: len(pending) <= MAX_PENDING, "no more than the lobby holds")
+                await wait_until_async(lambda: len(pending) <= MAX_PENDING, "no more than the lobby holds")
                 assert psutil.Process().memory_info().rss - before < 64 * 1024 * 1024
                 assert cluster.halted == {}
 
@@ -174,7 +175,9 @@ class TestAFlood:
                 gc.collect()
                 gc.disable()
                 await asyncio.to_thread(crowd, port, 4 * MAX_PENDING, held, None)
-                await until(lambda: refusals["too_many_strangers"] >= 3 * MAX_PENDING, "the crowd to be sent away")
+                await wait_until_async(
+                    lambda: refusals["too_many_strangers"] >= 3 * MAX_PENDING, "the crowd to be sent away"
+                )
 
                 def left() -> int:
                     # Compare types only: isinstance could trigger the loading of another library's lazy object.
@@ -182,7 +185,7 @@ class TestAFlood:
 
                 # Allow for pending connections and a voter being dialed. The last evicted connections take a moment to
                 # close.
-                await until(lambda: left() <= MAX_PENDING + 8, "the others to be gone without the collector")
+                await wait_until_async(lambda: left() <= MAX_PENDING + 8, "the others to be gone without the collector")
 
         try:
             run(story())

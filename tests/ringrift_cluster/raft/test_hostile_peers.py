@@ -38,9 +38,10 @@ from ringrift_cluster.raft.messages import (
     encode,
 )
 from ringrift_cluster.raft.pysyncobj_guard import MAX_TERM_JUMP
-from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, add, free_ports, until
+from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, add, free_ports
 from tests.ringrift_cluster.raft.single_voter import Guarded, entry
 from tests.ringrift_cluster.raft.test_transport import Pair, framed
+from tests.support.waiting import wait_until_async
 
 DEEP = b"\x91" * 60_000 + b"\xc0"
 
@@ -190,7 +191,7 @@ class TestBeforeTheProof:
 
         server = await asyncio.start_server(mirror, "127.0.0.1", pair.port)
         await pair.start(0)
-        await until(lambda: pair.counters[0].refusals["wrong_secret"] > 0, "the refusal")
+        await wait_until_async(lambda: pair.counters[0].refusals["wrong_secret"] > 0, "the refusal")
         await pair.transports[0].stop()
         server.close()
         assert pair.houses[0].seen == []
@@ -221,7 +222,7 @@ class TestWithTheSecret:
                 assert answer.reason == "not_a_voter"
                 knock.say(HandshakeResponse("other_log", "you are not who you were"))
                 await knock.closed()
-            await until(lambda: counters.refusals["not_a_voter"] == 40, "the refusals")
+            await wait_until_async(lambda: counters.refusals["not_a_voter"] == 40, "the refusals")
             assert len(cluster.running["b"].status().refused) <= 16
             await cluster.start("a")
             assert (await (await cluster.leader()).propose([add("w")])).index > 0
@@ -249,7 +250,7 @@ class TestWithTheSecret:
             await knock.open()
             seal = await knock.enter()
             knock.writer.write(framed(data) + seal.next(data))
-            await until(lambda: ("a", "down") in pair.houses[1].seen, "the end of the link")
+            await wait_until_async(lambda: ("a", "down") in pair.houses[1].seen, "the end of the link")
             await knock.closed()
             assert pair.counters[1].refusals["undecodable"] == 1
 
@@ -262,7 +263,7 @@ class TestWithTheSecret:
             for byte in framed(data) + seal.next(data):
                 knock.writer.write(bytes([byte]))
                 await knock.writer.drain()
-            await until(lambda: ("a", RequestVote(7, 1, 1)) in pair.houses[1].seen, "the message")
+            await wait_until_async(lambda: ("a", RequestVote(7, 1, 1)) in pair.houses[1].seen, "the message")
             knock.writer.close()
 
 
@@ -332,14 +333,14 @@ class TestOnTheLine:
             await pair.up()
             active.append(True)
             pair.transports[0].send("b", RequestVote(666, 1, 1))
-            await until(intercepted.is_set, "the first message to pass the proxy")
+            await wait_until_async(intercepted.is_set, "the first message to pass the proxy")
             pair.transports[0].send("b", RequestVote(667, 1, 1))
-            await until(lambda: ("a", "down") in pair.houses[1].seen, "the end of the link")
+            await wait_until_async(lambda: ("a", "down") in pair.houses[1].seen, "the end of the link")
             assert pair.counters[1].refusals["broken_seal"] == 1
             got = [m.term for _, m in pair.houses[1].seen if isinstance(m, RequestVote)]
             assert got == ([666] if deed == "repeat" else [])
             active.clear()
-            await until(lambda: pair.houses[1].seen.count(("a", "up")) == 2, "a new link")
+            await wait_until_async(lambda: pair.houses[1].seen.count(("a", "up")) == 2, "a new link")
 
 
 class TestABadVoter:
@@ -403,11 +404,11 @@ class TestABadVoter:
 
                 heard, said = asyncio.ensure_future(listen()), asyncio.ensure_future(flood())
                 counters = leader.counters
-                await until(lambda: counters.frames_in > 1000, "the flood")
+                await wait_until_async(lambda: counters.frames_in > 1000, "the flood")
                 placed = [await leader.propose([add(f"w{n}")]) for n in range(10)]
                 assert len({p.index for p in placed}) == 10
                 await asyncio.wait_for(said, 60)
-                await until(lambda: counters.frames_in > frames, "everything to be read in the end", 60)
+                await wait_until_async(lambda: counters.frames_in > frames, "everything to be read in the end", 60)
                 assert 0 < most < 1 << 20
                 heard.cancel()
                 knock.writer.transport.abort()

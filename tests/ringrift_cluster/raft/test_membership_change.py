@@ -12,8 +12,9 @@ from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import ChangeRefused, NoLeader
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.raft.loopback import FAST, SECRET, Loopback, add, free_ports, until
+from tests.ringrift_cluster.raft.loopback import FAST, SECRET, Loopback, add, free_ports
 from tests.support.messages import naming
+from tests.support.waiting import wait_until_async
 
 
 class Growing(Loopback):
@@ -37,7 +38,7 @@ class Growing(Loopback):
         return VoterInfo(name, address, f"http://{name}", self.running[name].log_id)
 
     async def all_count(self, *names: str) -> None:
-        await until(
+        await wait_until_async(
             lambda: all(r.status().voters == names and r.status().ready for r in self.running.values()),
             f"everyone counts {names}",
         )
@@ -57,7 +58,9 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
             assert changed.of(name) == voter
             assert (await cluster.of_leader(adding)).index == changed.index
         await cluster.all_count("a", "b", "c")
-        await until(lambda: all(r.is_voter for r in cluster.running.values()), "they know that they are voters")
+        await wait_until_async(
+            lambda: all(r.is_voter for r in cluster.running.values()), "they know that they are voters"
+        )
         placed = await cluster.running["c"].propose([add("after")])
         seen = await cluster.running["b"].read(lambda s: len(s.work), at_least=placed.index, wait_s=5)
         assert seen.value == 61
@@ -69,7 +72,9 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         second, last = (n for n in "cba" if n != first)
         for name in (first, second):
             await cluster.of_leader(partial(RaftReplica.remove_voter, name=name))
-            await until(lambda name=name: cluster.running[name].removed is not None, f"{name} knows that it is out")
+            await wait_until_async(
+                lambda name=name: cluster.running[name].removed is not None, f"{name} knows that it is out"
+            )
             await cluster.stop(name)
         leader = await cluster.leader()
         with pytest.raises(ChangeRefused, match=naming(last)):
@@ -82,7 +87,9 @@ async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_pa
     async with Growing(tmp_path, "abc") as cluster:
         await cluster.start()
         await (await cluster.leader()).propose([add("before")])
-        await until(lambda: all(len(r.live_state().voters.voters) == 3 for r in cluster.running.values()), "the list")
+        await wait_until_async(
+            lambda: all(len(r.live_state().voters.voters) == 3 for r in cluster.running.values()), "the list"
+        )
         before = cluster.running["a"].live_state().voters.voters
         for name in "abc":
             await cluster.stop(name)

@@ -23,9 +23,10 @@ from ringrift_cluster.raft.snapshots import load
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.raft.loopback import Loopback, add, until
+from tests.ringrift_cluster.raft.loopback import Loopback, add
 from tests.ringrift_cluster.raft.test_membership_change import Growing
 from tests.support.messages import mentions, naming
+from tests.support.waiting import wait_until_async
 
 B = VoterInfo("b", "x:1")
 
@@ -37,7 +38,9 @@ async def three_with_work(root: Path) -> tuple[Loopback, int]:
         leader = await cluster.leader()
         for n in range(20):
             proposed = await leader.propose([add(f"w{n}")])
-        await until(lambda: all(r.status().applied >= proposed.index for r in cluster.running.values()), "all have it")
+        await wait_until_async(
+            lambda: all(r.status().applied >= proposed.index for r in cluster.running.values()), "all have it"
+        )
     return cluster, proposed.index
 
 
@@ -111,7 +114,7 @@ class TestRecover:
             mixed.voters = cluster.voters
             await mixed.start("a", "c")
             old = mixed.running["a"]
-            await until(lambda: old.status().leader_id in ("a", "c"), "the others still are the old cluster")
+            await wait_until_async(lambda: old.status().leader_id in ("a", "c"), "the others still are the old cluster")
             assert old.status().cluster_id == begun.old_cluster_id
             assert leader.status().cluster_id == begun.cluster_id
             assert leader.status().voters == ("b",)

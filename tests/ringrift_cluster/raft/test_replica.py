@@ -26,8 +26,9 @@ from statemachine.errors import Done
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.replica import Consistency, Halted, NoLeader, ReplicaError, Stale
 from statemachine.types import PeerFacts
-from tests.ringrift_cluster.raft.loopback import Loopback, add, free_ports, until
+from tests.ringrift_cluster.raft.loopback import Loopback, add, free_ports
 from tests.support.messages import mentions, naming
+from tests.support.waiting import wait_until_async
 
 
 async def test_commands_are_committed_at_any_voter_and_seen_at_all(tmp_path):
@@ -89,7 +90,7 @@ async def test_everything_acknowledged_survives_a_restart_of_all(tmp_path):
         for i in range(60):
             await leader.propose([add(f"w{i}")])
         before = await leader.read(lambda s: sorted(s.work))
-        await until(lambda: leader.counters.snapshots_written > 0, "a snapshot")
+        await wait_until_async(lambda: leader.counters.snapshots_written > 0, "a snapshot")
         for name in list(cluster.running):
             await cluster.stop(name)
         assert all(not verify_data_dir(tmp_path / n).damages for n in "abc")
@@ -113,7 +114,7 @@ async def test_stopped_leader_is_replaced_and_rejoins(tmp_path):
         await survivor.propose([add("w3")])
         await cluster.start(gone)
         back = cluster.running[gone]
-        await until(lambda: back.status().ready, "the voter is back")
+        await wait_until_async(lambda: back.status().ready, "the voter is back")
         assert sorted((await back.read(lambda s: list(s.work))).value) == ["w1", "w3"]
 
 
@@ -132,10 +133,10 @@ async def test_leadership_moves_under_load_and_no_command_fails(tmp_path):
             return count
 
         workers = [asyncio.create_task(load(i)) for i in range(8)]
-        await until(lambda: leader.status().commit > 20, "some load")
+        await wait_until_async(lambda: leader.status().commit > 20, "some load")
         assert await others[1].transfer_leadership(target) == target
         at = leader.status().commit
-        await until(lambda: leader.status().commit > at + 20, "load after the change")
+        await wait_until_async(lambda: leader.status().commit > at + 20, "load after the change")
         done = True
         total = sum(await asyncio.gather(*workers))
         seen = await leader.read(lambda s: len(s.work), consistency=Consistency.LINEARIZABLE)
@@ -182,7 +183,7 @@ async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path):
         await cluster.stop(away)
         for i in range(80):
             await leader.propose([add(f"w{i}")])
-        await until(lambda: leader.counters.snapshots_written > 1, "compaction")
+        await wait_until_async(lambda: leader.counters.snapshots_written > 1, "compaction")
         await cluster.start(away)
         back = cluster.running[away]
         seen = await back.read(lambda s: len(s.work), at_least=leader.status().commit, wait_s=10)
@@ -208,7 +209,7 @@ async def test_minority_reports_unavailable_operations(tmp_path):
         for name in ("a", "b"):
             await cluster.stop(name)
         alone = cluster.running["c"]
-        await until(lambda: alone.status().leader_id is None, "it noticed")
+        await wait_until_async(lambda: alone.status().leader_id is None, "it noticed")
         write, read = await asyncio.gather(
             alone.propose([add("w")]),
             alone.read(lambda s: 1, consistency=Consistency.LINEARIZABLE),
@@ -272,14 +273,14 @@ async def test_a_wiped_voter_is_told_and_stops(tmp_path):
         await cluster.stop(wiped)
         shutil.rmtree(tmp_path / wiped)
         await cluster.start(wiped)
-        await until(lambda: wiped in cluster.halted, "the wiped voter stops")
+        await wait_until_async(lambda: wiped in cluster.halted, "the wiped voter stops")
         assert f"ringrift-node voters remove {wiped}" in cluster.halted[wiped]
         halted = cluster.running[wiped]
         assert halted.status().halted == cluster.halted[wiped]
         with pytest.raises(Halted):
             await halted.propose([add("x")])
         rest = [r for r in cluster.running.values() if r is not halted]
-        await until(lambda: any(wiped in r.status().refused for r in rest), "the status to say so")
+        await wait_until_async(lambda: any(wiped in r.status().refused for r in rest), "the status to say so")
         await leader.propose([add("y")])
 
 
@@ -302,7 +303,7 @@ async def test_disk_failure_during_shutdown_does_not_block_waiters(tmp_path, ord
             thread.call(lambda: None)
         assert await asyncio.to_thread(thread.ended.wait, 10)
         said = {} if orderly else {"a": "the disk is gone"}
-        await until(lambda: cluster.halted == said, "whoever must end the process is told")
+        await wait_until_async(lambda: cluster.halted == said, "whoever must end the process is told")
 
 
 async def test_a_voter_put_back_from_an_older_copy_is_excluded_and_the_status_says_so(tmp_path):
@@ -311,19 +312,19 @@ async def test_a_voter_put_back_from_an_older_copy_is_excluded_and_the_status_sa
         leader, others = await cluster.leader(), await cluster.others()
         old = others[0].status().node_id
         first = await leader.propose([add("w1")])
-        await until(lambda: others[0].status().applied >= first.index, "it has the first one")
+        await wait_until_async(lambda: others[0].status().applied >= first.index, "it has the first one")
         await cluster.stop(old)
         # The mark file is as old as the journal, so the voter cannot detect the rollback itself.
         shutil.copytree(tmp_path / old, tmp_path / "copy")
         await cluster.start(old)
         for n in range(5):
             last = await leader.propose([add(f"x{n}")])
-        await until(lambda: cluster.running[old].status().applied >= last.index, "it acknowledged them all")
+        await wait_until_async(lambda: cluster.running[old].status().applied >= last.index, "it acknowledged them all")
         await cluster.stop(old)
         shutil.rmtree(tmp_path / old)
         shutil.copytree(tmp_path / "copy", tmp_path / old)
         await cluster.start(old)
-        await until(lambda: old in leader.status().refused, "it is excluded")
+        await wait_until_async(lambda: old in leader.status().refused, "it is excluded")
         assert f"voters remove {old}" in leader.status().refused[old]
         await leader.propose([add("y")])
         assert "y" not in (await cluster.running[old].read(lambda state: set(state.work))).value
@@ -336,7 +337,7 @@ async def test_a_voter_without_the_secret_is_not_let_in(tmp_path):
         config = cluster.config("c", secret=b"another")
         cluster.running["c"] = await asyncio.to_thread(RaftReplica.start, config)
         stranger = cluster.running["c"]
-        await until(lambda: stranger.counters.refusals["wrong_secret"] > 1, "the refusals")
+        await wait_until_async(lambda: stranger.counters.refusals["wrong_secret"] > 1, "the refusals")
         assert stranger.status().leader_id is None
         assert stranger.counters.connections == 0
 

@@ -9,8 +9,9 @@ import pytest
 
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.security.tls import NodeTlsContexts
-from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, add, until
+from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, add
 from tests.support.pki import Authority
+from tests.support.waiting import wait_until_async
 
 
 class Certified(Loopback):
@@ -66,8 +67,8 @@ async def test_voter_with_the_wrong_certificate_is_rejected(kind: str, tmp_path:
         # The voter with the lower ID dials, so a and b dial c.
         refusals = cluster.running["a"].counters.refusals
         if kind in ("a node's", "another voter's"):
-            await until(lambda: refusals["wrong_certificate"] > 2, "c to be refused for its certificate")
-        await until(lambda: leader.status().voters_heard.count("c") == 0, "nobody to hear c")
+            await wait_until_async(lambda: refusals["wrong_certificate"] > 2, "c to be refused for its certificate")
+        await wait_until_async(lambda: leader.status().voters_heard.count("c") == 0, "nobody to hear c")
         assert cluster.running["c"].status().leader_id is None
         assert not cluster.running["c"].status().ready
 
@@ -84,7 +85,7 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
         assert {name: voter.counters.connections for name, voter in cluster.running.items()} == connections
         await cluster.stop("b")
         await cluster.start("b")
-        await until(lambda: cluster.running["b"].status().ready, "b to be back under a's new certificate")
+        await wait_until_async(lambda: cluster.running["b"].status().ready, "b to be back under a's new certificate")
         # The voter ignores a certificate that its peers would reject, and keeps its current certificate.
         assert not cluster.tls["a"].warning_message
         refused = cluster.authority.files("a", cluster.authority.make("a", voter=False))
@@ -92,7 +93,9 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
         assert str(refused.cert) in cluster.tls["a"].warning_message
         await cluster.stop("b")
         await cluster.start("b")
-        await until(lambda: cluster.running["b"].status().ready, "b to be back under the certificate that a kept")
+        await wait_until_async(
+            lambda: cluster.running["b"].status().ready, "b to be back under the certificate that a kept"
+        )
         assert cluster.running["b"].counters.refusals["wrong_certificate"] == 0
 
 
@@ -105,14 +108,16 @@ async def test_the_links_of_a_voter_whose_certificate_is_revoked_end_until_it_ha
         for name in "ab":
             cluster.tls[name].refresh()
         links = {name: voter._thread._transport._links for name, voter in cluster.running.items()}
-        await until(lambda: not links["c"], "c to stand alone")
-        await until(lambda: cluster.running["a"].counters.refusals["tls"] > 2, "c to be refused, and counted")
+        await wait_until_async(lambda: not links["c"], "c to stand alone")
+        await wait_until_async(
+            lambda: cluster.running["a"].counters.refusals["tls"] > 2, "c to be refused, and counted"
+        )
         assert not links["c"]
         assert (await (await cluster.leader()).propose([add("w1")])).index > 0
         cluster.authority.issue("c")
         cluster.tls["c"].refresh()
-        await until(lambda: len(links["c"]) == 2, "c to be back under its new certificate")
-        await until(lambda: cluster.running["c"].status().ready, "c to have caught up")
+        await wait_until_async(lambda: len(links["c"]) == 2, "c to be back under its new certificate")
+        await wait_until_async(lambda: cluster.running["c"].status().ready, "c to have caught up")
         assert cluster.halted == {}
 
 
@@ -149,7 +154,7 @@ async def test_a_voter_without_tls_is_dialled_without_it_at_once(
     async with Moving(tmp_path) as cluster:
         cluster.stage["a"] = "both"
         await cluster.start("b", "a")
-        await until(lambda: cluster.sealed() == {"a": {False}, "b": {False}}, "a link without TLS")
+        await wait_until_async(lambda: cluster.sealed() == {"a": {False}, "b": {False}}, "a link without TLS")
 
 
 async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(tmp_path: Path) -> None:
@@ -164,12 +169,12 @@ async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(t
                 assert (await (await cluster.leader()).propose([add(f"w{count}")])).index > 0
                 count += 1
                 await cluster.start(name)
-                await until(lambda name=name: cluster.running[name].status().ready, f"{name} to be back")
+                await wait_until_async(lambda name=name: cluster.running[name].status().ready, f"{name} to be back")
                 if (stage, name) == ("both", "c"):
                     assert cluster.sealed() == {"a": {False}, "b": {False}, "c": {False}}
             if stage == "both":
                 # A connection uses TLS whenever both ends support it.
-                await until(lambda: cluster.sealed()["b"] == {True}, "the links of b to be under TLS")
+                await wait_until_async(lambda: cluster.sealed()["b"] == {True}, "the links of b to be under TLS")
         await cluster.others()
         assert cluster.sealed() == {"a": {True}, "b": {True}, "c": {True}}
         refusals = cluster.running["c"].counters.refusals
@@ -177,5 +182,5 @@ async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(t
         cluster.stage["a"] = "plain"
         await cluster.stop("a")
         await cluster.start("a")
-        await until(lambda: refusals["tls"] > before, "a voter without TLS to be refused from now on")
+        await wait_until_async(lambda: refusals["tls"] > before, "a voter without TLS to be refused from now on")
         assert cluster.halted == {}

@@ -24,7 +24,8 @@ from ringrift_cluster.raft.messages import (
 )
 from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.raft.transport import Transport
-from tests.ringrift_cluster.raft.loopback import free_ports, until
+from tests.ringrift_cluster.raft.loopback import free_ports
+from tests.support.waiting import wait_until_async
 
 
 class House:
@@ -87,7 +88,9 @@ class Pair:
             assert transport.failure is None
 
     async def up(self) -> None:
-        await until(lambda: all(("a" if h.name == "b" else "b", "up") in h.seen for h in self.houses), "a link")
+        await wait_until_async(
+            lambda: all(("a" if h.name == "b" else "b", "up") in h.seen for h in self.houses), "a link"
+        )
 
 
 def run(story) -> None:
@@ -104,23 +107,23 @@ async def test_messages_arrive_in_order(tmp_path):
         for term in range(100):
             pair.transports[0].send("b", RequestVote(term, 1, 1))
         pair.transports[1].send("a", AppendEntries(1, 2, 3, 4, [(b"\x00x", 5, 6)]))
-        await until(lambda: len(pair.houses[1].seen) >= 102, "the messages")
+        await wait_until_async(lambda: len(pair.houses[1].seen) >= 102, "the messages")
         terms = [m.term for _, m in pair.houses[1].seen if isinstance(m, RequestVote)]
         assert terms == list(range(100))
-        await until(lambda: isinstance(pair.houses[0].seen[-1][1], AppendEntries), "the append")
+        await wait_until_async(lambda: isinstance(pair.houses[0].seen[-1][1], AppendEntries), "the append")
         assert pair.houses[0].seen[-1] == ("b", AppendEntries(1, 2, 3, 4, [(b"\x00x", 5, 6)]))
 
 
 @pytest.mark.parametrize("secrets", [(b"s", b"t"), (None, b"s"), (b"s", None)], ids=["other", "none", "only one"])
 async def test_another_secret_is_refused(secrets):
     async with Pair(secrets=secrets) as pair:
-        await until(lambda: sum(c.refusals["wrong_secret"] for c in pair.counters) > 0, "a refusal")
+        await wait_until_async(lambda: sum(c.refusals["wrong_secret"] for c in pair.counters) > 0, "a refusal")
         assert not any(s[1] == "up" for h in pair.houses for s in h.seen)
 
 
 async def test_a_refused_voter_learns_why_and_is_not_connected():
     async with Pair(refuse="other_log") as pair:
-        await until(lambda: ("b", "other_log") in pair.houses[0].seen, "the reason")
+        await wait_until_async(lambda: ("b", "other_log") in pair.houses[0].seen, "the reason")
         assert not any(s[1] == "up" for h in pair.houses for s in h.seen)
 
 
@@ -145,7 +148,7 @@ async def test_a_frame_above_the_limit_ends_the_connection():
         await pair.up()
         link = pair.transports[0]._links["b"]
         link.writer.write((MAX_FRAME_BYTES + 1).to_bytes(4, "big"))
-        await until(lambda: ("a", "down") in pair.houses[1].seen, "the end")
+        await wait_until_async(lambda: ("a", "down") in pair.houses[1].seen, "the end")
         assert pair.counters[1].refusals["frame_too_large"] == 1
 
 
@@ -164,7 +167,7 @@ async def test_lost_connection_is_reestablished():
     async with Pair() as pair:
         await pair.up()
         pair.transports[1]._links["a"].writer.transport.abort()
-        await until(lambda: pair.houses[0].seen.count(("b", "up")) == 2, "a second link")
+        await wait_until_async(lambda: pair.houses[0].seen.count(("b", "up")) == 2, "a second link")
 
 
 @pytest.mark.parametrize("address", ["", "host", "host:", ":1", "host:x", "host:70000"])

@@ -19,7 +19,7 @@ from statemachine.replica import Consistency, Halted, ReadOnly, Stale
 from statemachine.snapshot_format import build_header, freeze_state, read_header, write
 from statemachine.types import Beat
 from tests.support.feeding import Cluster
-from tests.support.following import DEADLINE_S, caught_up, config, eventually, following, item
+from tests.support.following import DEADLINE_S, caught_up, config, following, item, wait_within_deadline
 from tests.support.messages import mentions, naming
 
 
@@ -78,7 +78,7 @@ async def test_chain_mismatch_fetches_a_snapshot_from_another_voter(tmp_path: Pa
         bad = replica.voters.current
         _tamper(cluster, bad)
         cluster.leader.commit([item("w2")])
-        await eventually(lambda: replica.snapshots_taken == 2 and replica.status().ready)
+        await wait_within_deadline(lambda: replica.snapshots_taken == 2 and replica.status().ready)
         assert replica.voters.current != bad
         good = next(v for n, v in cluster.voters.items() if n != bad)
         assert replica.status().chain == good.machine.chain.hex()
@@ -93,10 +93,12 @@ async def test_second_chain_mismatch_halts_the_follower_with_an_error(tmp_path: 
             _tamper(cluster, replica.voters.current)
             taken = replica.snapshots_taken
             cluster.leader.commit([item(f"w{number}")])
-            await eventually(lambda taken=taken: replica.snapshots_taken > taken or bool(replica.status().halted))
+            await wait_within_deadline(
+                lambda taken=taken: replica.snapshots_taken > taken or bool(replica.status().halted)
+            )
             if number == 2:
-                await eventually(lambda: replica.status().ready)
-        await eventually(lambda: replica.status().halted is not None)
+                await wait_within_deadline(lambda: replica.status().ready)
+        await wait_within_deadline(lambda: replica.status().halted is not None)
         assert mentions(replica.status().halted, "f1", cluster.leader.machine.index)
         with pytest.raises(Halted, match=naming(replica.status().halted)):
             await replica.read(lambda state: None)
@@ -150,7 +152,7 @@ async def test_unreadable_newer_entry_stalls_the_follower_but_allows_reads(
         await caught_up(replica, cluster)
         while_applying = replica.status().read_only
         _feed_unreadable(cluster)
-        await eventually(lambda: replica.status().read_only != while_applying)
+        await wait_within_deadline(lambda: replica.status().read_only != while_applying)
         assert replica.status().halted is None
         assert (await replica.read(lambda s: list(s.work))).value == ["w1"]
         await no_heartbeat_is_acknowledged(cluster, replica, replica.status().read_only)
@@ -162,7 +164,7 @@ async def test_an_entry_that_cannot_be_read_at_its_own_level_halts_the_follower(
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
         _feed_unreadable(cluster)
-        await eventually(lambda: replica.status().halted is not None)
+        await wait_within_deadline(lambda: replica.status().halted is not None)
         assert mentions(replica.status().halted, "f1", cluster.leader.machine.index + 1)
         await no_heartbeat_is_acknowledged(cluster, replica, replica.status().halted)
 
@@ -187,7 +189,7 @@ async def test_local_snapshot_is_written_periodically(tmp_path: Path) -> None:
         for n in range(25):
             cluster.leader.commit([item(f"w{n}")])
         await caught_up(replica, cluster)
-        await eventually(lambda: _index_in(tmp_path / "f" / "feed" / "follower.snap") >= 10)
+        await wait_within_deadline(lambda: _index_in(tmp_path / "f" / "feed" / "follower.snap") >= 10)
 
 
 def _index_in(file: Path) -> int:
@@ -218,7 +220,7 @@ async def test_fresh_read_is_refused_when_the_last_contact_is_too_old(tmp_path: 
             await caught_up(replica, cluster)
             assert (await replica.read(lambda s: 1, consistency=Consistency.FRESH)).value == 1
             cluster.net.take_down(*cluster.urls)
-            await eventually(lambda: replica.status().voters_heard == ())
+            await wait_within_deadline(lambda: replica.status().voters_heard == ())
             now = 10.0
             assert replica.status().contact_age_ms >= 6_000
             with pytest.raises(Stale, match="f1"):

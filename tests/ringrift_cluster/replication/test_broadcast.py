@@ -11,7 +11,7 @@ import pytest
 from ringrift_cluster.replication import broadcast as module
 from ringrift_cluster.replication import protocol
 from tests.support.desk import Desk, Words
-from tests.support.following import eventually
+from tests.support.following import wait_within_deadline
 
 BEAT_S = 0.02
 #: A heartbeat interval long enough that no heartbeat is sent during a test.
@@ -23,7 +23,7 @@ async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> list[Words]:
     made = [await stack.enter_async_context(desk.listening()) for _ in range(count)]
     for words in made:
         await words.next()
-    await eventually(lambda: len(desk.router._broadcast._broadcast_group) == count)
+    await wait_within_deadline(lambda: len(desk.router._broadcast._broadcast_group) == count)
     return made
 
 
@@ -73,17 +73,17 @@ async def test_updates_are_batched_only_for_many_followers(tmp_path: Path) -> No
         for _ in range(count):
             await stack.enter_async_context(desk.listening(*_newest(desk)))
         at_least = desk.router.streams
-        await eventually(lambda: len(desk.router._broadcast._broadcast_group) == at_least)
+        await wait_within_deadline(lambda: len(desk.router._broadcast._broadcast_group) == at_least)
 
     desk = Desk(tmp_path, beat_s=NEVER_S, each_s=0.001, moment_s=0.03)
     async with AsyncExitStack() as stack:
         await crowd(stack, desk, 3)
         desk.commit("w1")
-        await eventually(lambda: desk.router._broadcast._index == 1)
+        await wait_within_deadline(lambda: desk.router._broadcast._index == 1)
         assert desk.router._broadcast._pause_s < 0.03
         await crowd(stack, desk, 60)
         desk.commit("w2")
-        await eventually(lambda: desk.router._broadcast._index == 2)
+        await wait_within_deadline(lambda: desk.router._broadcast._index == 2)
         assert desk.router._broadcast._pause_s >= 0.03
 
 
@@ -159,7 +159,7 @@ async def test_slow_reader_receives_all_entries_without_buffering(tmp_path: Path
         assert slow.pipe._unread <= held + 2 * protocol.TARGET_BATCH_BYTES
         assert await slow.entries(count + 1000) == list(range(1, count + 1001))
         # Once it has caught up, the slow reader rejoins the shared broadcast.
-        await eventually(lambda: len(desk.router._broadcast._broadcast_group) == 2)
+        await wait_within_deadline(lambda: len(desk.router._broadcast._broadcast_group) == 2)
 
 
 async def test_a_slow_reader_that_fell_out_of_the_window_is_ended(tmp_path: Path) -> None:
@@ -199,7 +199,7 @@ async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, wh
                 # Simulate a snapshot that replaces the log.
                 desk.voter.window.restart(500)
         assert all(not batch.frames for batch in await words.rest())
-        await eventually(lambda: desk.router.streams == 0)
+        await wait_within_deadline(lambda: desk.router.streams == 0)
         assert not desk.router._broadcast._broadcast_group
 
 
@@ -214,10 +214,10 @@ async def test_disconnected_follower_is_removed(tmp_path: Path) -> None:
         await words.next()
         async with desk.listening() as other:
             await other.next()
-        await eventually(lambda: desk.router.streams == 1)
+        await wait_within_deadline(lambda: desk.router.streams == 1)
         desk.commit("w1")
         assert await words.entries(1) == [1]
-    await eventually(lambda: desk.router.streams == 0 and not desk.router._broadcast._broadcast_group)
+    await wait_within_deadline(lambda: desk.router.streams == 0 and not desk.router._broadcast._broadcast_group)
 
 
 async def test_a_crowd_is_written_to_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

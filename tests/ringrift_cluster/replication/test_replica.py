@@ -13,7 +13,7 @@ from statemachine.errors import Done
 from statemachine.replica import Consistency, NoLeader, OutcomeUnknown, ReadOnly, Stale, caller_authorization
 from statemachine.types import Beat
 from tests.support.feeding import Cluster
-from tests.support.following import DEADLINE_S, caught_up, config, eventually, following, item
+from tests.support.following import DEADLINE_S, caught_up, config, following, item, wait_within_deadline
 from tests.support.messages import mentions, naming
 
 
@@ -59,7 +59,7 @@ async def test_no_leader_is_waited_for_within_the_timeout(tmp_path: Path) -> Non
         await caught_up(replica, cluster)
         cluster.leader.refusing = NoLeader("an election is on")
         task = asyncio.create_task(replica.propose([item("w1")]))
-        await eventually(lambda: sum(r.url.path == "/propose" for r in cluster.net.requests) >= 3)
+        await wait_within_deadline(lambda: sum(r.url.path == "/propose" for r in cluster.net.requests) >= 3)
         cluster.leader.refusing = None
         assert (await task).index > 0
         cluster.leader.refusing = NoLeader("an election is on")
@@ -70,7 +70,7 @@ async def test_no_leader_is_waited_for_within_the_timeout(tmp_path: Path) -> Non
 async def test_follower_needs_an_authorized_token_to_follow_or_propose(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, token="right")
     async with following(cluster, tmp_path / "f1", token="wrong") as replica:
-        await eventually(lambda: mentions(replica.last_error, 401))
+        await wait_within_deadline(lambda: mentions(replica.last_error, 401))
         with pytest.raises(ReadOnly, match=naming(401)):
             await replica.propose([item("w1")])
         assert replica.status().halted is None
@@ -171,5 +171,5 @@ async def test_its_methods_may_be_awaited_on_another_loop(tmp_path: Path) -> Non
 
         thread = threading.Thread(target=elsewhere)
         thread.start()
-        await eventually(lambda: not thread.is_alive())
+        await wait_within_deadline(lambda: not thread.is_alive())
         assert seen == [cluster.leader.machine.index, True]

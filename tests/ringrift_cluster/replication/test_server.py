@@ -10,7 +10,7 @@ from ringrift_cluster.replication import protocol
 from statemachine.replica import Halted
 from statemachine.snapshot_format import read
 from tests.support.desk import Desk
-from tests.support.following import eventually
+from tests.support.following import wait_within_deadline
 
 
 async def test_entries_after_a_position_come_in_order_with_their_chains(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ async def test_followers_beyond_the_bound_are_sent_elsewhere(tmp_path: Path) -> 
         assert refused.json()["code"] == "busy"
         # A request for a single message does not count as a stream.
         assert len((await desk.message()).frames) == 1
-    await eventually(lambda: desk.router.streams == 0)
+    await wait_within_deadline(lambda: desk.router.streams == 0)
     async with desk.listening() as words:
         assert (await words.next()).source.commit == 1
 

@@ -19,7 +19,7 @@ from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.types import Scope
 from tests.support.feeding import Voter, services_of
-from tests.support.following import eventually, item
+from tests.support.following import item, wait_within_deadline
 
 ZERO = "00" * 32
 
@@ -32,7 +32,7 @@ async def served(services: Services, limits: ConnectionLimits = ConnectionLimits
     listener.bind(("127.0.0.1", 0))
     server = create_http_server(services, ConnectionTracker(limits), None)
     task = asyncio.create_task(server.serve(sockets=[listener]))
-    await eventually(lambda: server.started)
+    await wait_within_deadline(lambda: server.started)
     try:
         yield listener.getsockname()[1]
     finally:
@@ -77,7 +77,7 @@ async def test_stalled_reader_is_disconnected_and_uses_bounded_memory(tmp_path: 
             f"GET {protocol.ENTRIES}?after=0&chain={ZERO}&seconds=60 HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n".encode()
         )
         router = services.links.feed
-        await eventually(lambda: router.streams == 1)  # type: ignore[union-attr]
+        await wait_within_deadline(lambda: router.streams == 1)  # type: ignore[union-attr]
         async with http.stream("GET", f"http://127.0.0.1:{port}{protocol.ENTRIES}", params=query()) as response:
             messages, count = protocol.MessageDecoder(), 0
             for n in range(4_000):

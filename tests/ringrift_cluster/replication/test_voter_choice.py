@@ -18,7 +18,7 @@ from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.replica import NoLeader, Proposed
 from statemachine.types import Scope, VoterInfo
 from tests.support.feeding import Cluster
-from tests.support.following import caught_up, eventually, following, item
+from tests.support.following import caught_up, following, item, wait_within_deadline
 from tests.support.messages import mentions
 
 
@@ -83,7 +83,7 @@ async def test_a_follower_of_another_cluster_drops_its_state(tmp_path: Path) -> 
     for voter in cluster.voters.values():
         voter.pretend(cluster_id="newer")
     async with following(cluster, tmp_path / "f") as replica:
-        await eventually(lambda: replica.status().cluster_id == "newer" and replica.status().ready)
+        await wait_within_deadline(lambda: replica.status().cluster_id == "newer" and replica.status().ready)
         assert replica.snapshots_taken == 1
 
 
@@ -98,8 +98,8 @@ async def test_a_dead_voter_is_left_for_another_one(tmp_path: Path) -> None:
         await caught_up(replica, cluster)
         assert replica.voters.current != dead
         cluster.net.take_down(*cluster.urls)
-        await eventually(lambda: replica.status().voters_heard == ())
-        await eventually(lambda: replica.status().leader_id is None)
+        await wait_within_deadline(lambda: replica.status().voters_heard == ())
+        await wait_within_deadline(lambda: replica.status().leader_id is None)
         cluster.net.down = set()
         cluster.leader.commit([item("w3")])
         await caught_up(replica, cluster)
@@ -148,7 +148,7 @@ async def test_a_voter_that_lost_its_leader_is_left_for_another_one(tmp_path: Pa
         await caught_up(replica, cluster)
         alone = replica.voters.current
         cluster.voters[alone].pretend(contact_age_ms=60_000)
-        await eventually(lambda: replica.voters.current != alone and replica.status().contact_age_ms < 1_000)
+        await wait_within_deadline(lambda: replica.voters.current != alone and replica.status().contact_age_ms < 1_000)
 
 
 async def test_follower_logs_quorum_loss_and_recovery_once_each(
@@ -164,14 +164,14 @@ async def test_follower_logs_quorum_loss_and_recovery_once_each(
         await caught_up(replica, cluster)
         for voter in cluster.voters.values():
             voter.pretend(contact_age_ms=60_000, leader_id=None)
-        await eventually(lambda: replica.failures > 2 * WARN_AFTER_FAILURES)
+        await wait_within_deadline(lambda: replica.failures > 2 * WARN_AFTER_FAILURES)
         (warning,) = warnings()
         assert warning.startswith(f"event=feed_waits failures={WARN_AFTER_FAILURES} reason=")
         assert mentions(warning, 60)
         assert replica.status().voters_heard != ()
         for voter in cluster.voters.values():
             voter.pretend(contact_age_ms=0, leader_id="a")
-        await eventually(lambda: len(warnings()) == 2)
+        await wait_within_deadline(lambda: len(warnings()) == 2)
         assert warnings()[1].startswith("event=feed_resumed voter=")
     left = [record.getMessage() for record in caplog.records if "event=source_left" in record.getMessage()]
     assert len(left) == WARN_AFTER_FAILURES - 1
@@ -187,7 +187,7 @@ async def test_a_voter_that_votes_no_longer_has_left(tmp_path: Path, caplog: pyt
         for voter in cluster.voters.values():
             voter.pretend(voters=("a", "b"))
         cluster.leader.commit([item("w1")])
-        await eventually(lambda: replica.status().voters == ("a", "b"))
+        await wait_within_deadline(lambda: replica.status().voters == ("a", "b"))
     left = [record.getMessage() for record in caplog.records if "event=voter_left" in record.getMessage()]
     assert [line.partition(" reason=")[0] for line in left] == ["event=voter_left voter=c"]
 
@@ -210,7 +210,7 @@ async def test_follower_with_a_revoked_token_is_rejected_with_an_error(tmp_path:
     async with following(cluster, tmp_path / "f", token="own") as replica:
         await caught_up(replica, cluster)
         await cluster.leader.propose([encode_command(RevokeToken("node:f", "sold"))])
-        await eventually(lambda: replica.status().halted is not None)
+        await wait_within_deadline(lambda: replica.status().halted is not None)
         assert mentions(replica.status().halted, "f1", "node:f", "sold")
 
 
@@ -224,7 +224,7 @@ async def test_out_of_order_entries_switch_voters_without_halting(tmp_path: Path
         old = AppliedEntry(bad.machine.index, 1, b"", bytes(32))
         bad.feed_since = lambda index, limit=1000: [old]  # type: ignore[method-assign]
         bad.window.wake()
-        await eventually(lambda: replica.voters.current != bad.says.node_id)
+        await wait_within_deadline(lambda: replica.voters.current != bad.says.node_id)
         cluster.leader.commit([item("w9")])
         await caught_up(replica, cluster)
 

@@ -31,7 +31,8 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 from tests.system.chaos.checks import lives, miscounted, overlaps
 from tests.system.chaos.ephemeral import EphemeralNodes
 
@@ -251,15 +252,15 @@ class Chaos:
     def _verdict(self) -> list[str]:
         cluster, problems = self.cluster, []
         for node in cluster.nodes.values():
-            eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+            wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
         leader = cluster.leader()
-        eventually(lambda: leader.get("/jobs")["active_total"] == 0, "all jobs to end", 60.0)
+        wait_until(lambda: leader.get("/jobs")["active_total"] == 0, "all jobs to end", 60.0)
         try:
-            eventually(lambda: not self.shims() and not self.programs(), "all processes to end", 30.0)
+            wait_until(lambda: not self.shims() and not self.programs(), "all processes to end", 30.0)
         except AssertionError:
             problems += [f"still runs: {p.pid} {' '.join(p.cmdline())}" for p in (*self.shims(), *self.programs())]
         try:
-            eventually(lambda: not self._unsettled(), "all ledgers to be settled", 30.0)
+            wait_until(lambda: not self._unsettled(), "all ledgers to be settled", 30.0)
         except AssertionError:
             problems += [f"a ledger still holds {entry}" for entry in self._unsettled()]
         cluster.same_digest()
@@ -268,7 +269,7 @@ class Chaos:
             return self.ephemeral.lost_results(leader.get("/state/dump")["tables"]["artifacts"])
 
         try:
-            eventually(lambda: not lost_results(), "all outputs to be on permanent nodes", 30.0)
+            wait_until(lambda: not lost_results(), "all outputs to be on permanent nodes", 30.0)
         except AssertionError:
             problems += lost_results()
         tables: dict[str, dict[str, Any]] = leader.get("/state/dump")["tables"]

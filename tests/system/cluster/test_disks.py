@@ -14,8 +14,9 @@ from click.testing import CliRunner
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.cli.app import app
-from tests.support.cluster import NodeProcess, TestCluster, eventually, free_ports
+from tests.support.cluster import NodeProcess, TestCluster, free_ports
 from tests.support.disks import fill, make_read_only, small_disk
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -60,7 +61,7 @@ def why_not(node: NodeProcess, part: str) -> str:
         said = httpx.get(f"{node.url}/ready").json()["reason"]
         return said if part in said else ""
 
-    reason = eventually(look, f"{part!r} from /ready")
+    reason = wait_until(look, f"{part!r} from /ready")
     assert not any(word in reason for word in THROW_AWAY), reason
     assert httpx.get(f"{node.url}/health").is_success
     assert reason in node.log
@@ -80,7 +81,7 @@ def test_voter_started_on_a_full_disk_waits_and_recovers(voter: NodeProcess) -> 
     voter.start()
     why_not(voter, trouble(errno.ENOSPC))
     (voter.folder / "filler").unlink()
-    eventually(lambda: is_ready(voter), "the first start to go on")
+    wait_until(lambda: is_ready(voter), "the first start to go on")
     assert add(voter, "kept")
     voter.terminate()
 
@@ -91,29 +92,29 @@ def test_voter_started_on_a_full_disk_waits_and_recovers(voter: NodeProcess) -> 
     assert "kept" in json.loads(cli("state", "dump", "--data-dir", str(voter.folder)))["tables"]["work"]
     assert trouble(errno.ENOSPC) in cli("status", "--api", voter.url, code=3)
     (voter.folder / "filler").unlink()
-    eventually(lambda: is_ready(voter), "the voter to go on")
+    wait_until(lambda: is_ready(voter), "the voter to go on")
     assert has(voter, "kept")
     assert voter.terminate() == 0
 
 
 def test_a_voter_whose_disk_fills_up_while_it_writes_keeps_what_it_acknowledged(voter: NodeProcess) -> None:
     voter.start()
-    eventually(lambda: is_ready(voter), "the voter")
+    wait_until(lambda: is_ready(voter), "the voter")
     # A leader below its disk reserve rejects commands, but other voters write what the leader sends. This voter is the
     # only one.
     assert add(voter, "kept")
     fill(voter.folder / "filler")
-    eventually(lambda: trouble(errno.ENOSPC) in voter.log or "event=disk_full" in voter.log, "the voter to notice")
+    wait_until(lambda: trouble(errno.ENOSPC) in voter.log or "event=disk_full" in voter.log, "the voter to notice")
     assert str(voter.folder) in CliRunner().invoke(app, ["status", "--api", voter.url]).output
     (voter.folder / "filler").unlink()
-    eventually(lambda: is_ready(voter) and add(voter, "later"), "the voter to take commands again")
+    wait_until(lambda: is_ready(voter) and add(voter, "later"), "the voter to take commands again")
     assert has(voter, "kept", "later")
 
 
 @pytest.mark.long("test-voters")
 def test_a_voter_on_a_read_only_disk_waits_until_it_can_write(voter: NodeProcess) -> None:
     voter.start()
-    eventually(lambda: is_ready(voter), "the voter")
+    wait_until(lambda: is_ready(voter), "the voter")
     assert add(voter, "kept")
     voter.terminate()
     make_read_only(voter.folder)
@@ -121,7 +122,7 @@ def test_a_voter_on_a_read_only_disk_waits_until_it_can_write(voter: NodeProcess
     voter.start()
     why_not(voter, trouble(errno.EROFS))
     make_read_only(voter.folder, read_only=False)
-    eventually(lambda: is_ready(voter) and has(voter, "kept"), "the voter to go on")
+    wait_until(lambda: is_ready(voter) and has(voter, "kept"), "the voter to go on")
 
 
 def test_voter_with_unwritable_journal_recovers_without_disrupting_others(tmp_path: Path) -> None:
@@ -133,19 +134,19 @@ def test_voter_with_unwritable_journal_recovers_without_disrupting_others(tmp_pa
             first.log_file = tmp_path / "v1.log"
             for node in cluster.nodes.values():
                 node.start()
-            eventually(lambda: all(map(is_ready, cluster.nodes.values())), "the voters")
+            wait_until(lambda: all(map(is_ready, cluster.nodes.values())), "the voters")
             fill(disk / "filler")
             # This exceeds the space left in the write-ahead log.
             long = {"value": {"argv": ["x" * 4_000] * 12}}
             for n in range(120):
                 url = f"{second.url}/settings/template/{n}"
-                eventually(lambda url=url: httpx.put(url, json=long).is_success, "a write")
+                wait_until(lambda url=url: httpx.put(url, json=long).is_success, "a write")
                 # The history recorder can log the same error before the journal fails.
                 if any(trouble(errno.ENOSPC) in line and "journal.db" in line for line in first.log.splitlines()):
                     break
             assert "journal.db" in why_not(first, trouble(errno.ENOSPC))
             (disk / "filler").unlink()
-            eventually(lambda: is_ready(first), "the voter to return")
+            wait_until(lambda: is_ready(first), "the voter to return")
             assert cluster.same_digest()
         finally:
             cluster.stop()
@@ -157,7 +158,7 @@ def test_voter_waits_for_permission_to_access_its_journal(tmp_path: Path) -> Non
     voter = NodeProcess("v1", f"v1=127.0.0.1:{http}/{raft}", http, tmp_path, "voter", 1)
     try:
         voter.start()
-        eventually(lambda: is_ready(voter), "the voter")
+        wait_until(lambda: is_ready(voter), "the voter")
         voter.terminate()
         journal = tmp_path / "raft" / "journal.db"
         journal.chmod(0)
@@ -167,6 +168,6 @@ def test_voter_waits_for_permission_to_access_its_journal(tmp_path: Path) -> Non
         voter.start()
         why_not(voter, trouble(errno.EACCES, journal))
         journal.chmod(0o600)
-        eventually(lambda: is_ready(voter), "the voter to go on")
+        wait_until(lambda: is_ready(voter), "the voter to go on")
     finally:
         voter.kill()

@@ -14,7 +14,8 @@ from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE
 from ringrift_cluster.protocol.doctor import DoctorCheck
 from statemachine.types import Gpu, PeerFacts
-from tests.support.cluster import TestCluster, eventually, free_ports
+from tests.support.cluster import TestCluster, free_ports
+from tests.support.waiting import wait_until
 
 
 def doctor(*arguments: str) -> tuple[int, dict[str, str]]:
@@ -42,12 +43,12 @@ def test_a_broken_follower_raises_an_alert_and_doctor_finds_the_cause_through_it
         for node in cluster.nodes.values():
             node.flags += ("--disk-floor-gib", "0")
             node.start()
-        assert "encodings" in str(eventually(alerts, "an alert", 60))
+        assert "encodings" in str(wait_until(alerts, "an alert", 60))
         code, checks = doctor("f1", *api)
         assert (code, checks["job"], checks["voters"], checks["clock"]) == (EXIT_CHECK_FAILED, "failed", "ok", "ok")
         variables.write_text("")
         assert doctor("f1", *api)[1]["job"] == "ok"
-        eventually(lambda: not alerts(), "the alert to end")
+        wait_until(lambda: not alerts(), "the alert to end")
         checks = doctor("v2", *api)[1]
         assert (checks["job"], checks["voters"]) == ("skipped", "ok")
         assert not voter.get("/status")["refused"]

@@ -12,9 +12,10 @@ import pytest
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.security.tls import client_context
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.load import Load
 from tests.support.pki import Authority
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 TOKEN = "operators-own-secret"
@@ -42,7 +43,7 @@ def restart(cluster: TestCluster, name: str, **changes: object) -> NodeProcess:
     assert node.terminate(60.0) == 0
     node = cluster.nodes[name] = replace(node, **changes)  # type: ignore[arg-type]
     node.start()
-    eventually(lambda: node.get("/ready")["ready"], f"{name} to be ready", 60.0)
+    wait_until(lambda: node.get("/ready")["ready"], f"{name} to be ready", 60.0)
     return node
 
 
@@ -82,11 +83,11 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
                 return False
         return True
 
-    eventually(everyone_is_https, "every address of the log to be under https", 60.0)
+    wait_until(everyone_is_https, "every address of the log to be under https", 60.0)
     # The follower again forwards writes to the voters with their tokens.
     follower = plain.nodes["f1"]
     with Client(follower.url, token=TOKEN, ca=authority.ca, retry_s=30.0) as client:
         client.work_add(NewWork(work_id="through-the-follower", work_type="load"))
     for work in ("through-the-follower", *load.added[::20]):
-        eventually(lambda work=work: plain.nodes["v1"].get(f"/work/{work}"), f"{work} to be known")
+        wait_until(lambda work=work: plain.nodes["v1"].get(f"/work/{work}"), f"{work} to be known")
     plain.same_digest()

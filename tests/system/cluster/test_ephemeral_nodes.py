@@ -22,8 +22,9 @@ from statemachine import settings as st
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster, eventually
+from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster
 from tests.support.state_machine import setting
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long("test-chaos")
 
@@ -79,7 +80,7 @@ class Site:
         return [int(line.split()[1]) for line in lines if line.startswith(word)]
 
     def wait_for_start(self, count: int) -> None:
-        eventually(lambda: len(self.steps("resumed")) == count, f"start {count} of the job", 60.0)
+        wait_until(lambda: len(self.steps("resumed")) == count, f"start {count} of the job", 60.0)
 
     def table(self, name: str) -> dict[str, Any]:
         return dict(self.voter.get("/state/dump")["tables"][name])
@@ -132,7 +133,7 @@ def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_ch
     site.voter.propose(setting("timing", replace(TIMING, checkpoint_ms=500)))
     site.submit()
     site.start()
-    eventually(
+    wait_until(
         lambda: any(
             row["job"].startswith(site.name) and "v1" in row["holders"] for row in site.table("artifacts").values()
         ),
@@ -149,10 +150,10 @@ def test_a_counted_result_survives_a_kill_without_notice(site: Site):
     argv = ("{python}", str(WORKLOAD), "--name", "{work}", "--seconds", "0")
     site.submit_template(Template(argv=argv))
     site.start()
-    eventually(lambda: site.table("work")[site.name]["status"] == "completed", "the result", 60.0)
+    wait_until(lambda: site.table("work")[site.name]["status"] == "completed", "the result", 60.0)
     site.kill_all()
     ((digest, _),) = (item for item in site.table("artifacts").items() if item[1]["job"].startswith(site.name))
-    eventually(lambda: "v1" in site.table("artifacts")[digest]["holders"], "the voter to register its copy")
+    wait_until(lambda: "v1" in site.table("artifacts")[digest]["holders"], "the voter to register its copy")
     assert httpx.get(f"{site.voter.url}/artifacts/{digest}", headers=site.voter.headers).text == f"{site.name} 10\n"
 
 
@@ -161,7 +162,7 @@ def test_a_node_with_its_old_disk_keeps_a_valid_token_and_replaces_an_ended_one(
     assert site.start(*disk, "--exit-when-idle", "4s").wait(60) == 0
     first = site.table("tokens")[f"node:{site.name}"]["created_at_ms"]
     node = site.start(*disk)
-    eventually(lambda: site.table("peers")[site.name]["status"] == "alive", "the node to return", 60.0)
+    wait_until(lambda: site.table("peers")[site.name]["status"] == "alive", "the node to return", 60.0)
     second = site.table("tokens")[f"node:{site.name}"]["created_at_ms"]
     node.kill()
     assert site.start(*disk, "--exit-when-idle", "4s").wait(60) == 0
@@ -194,9 +195,9 @@ def test_without_a_cluster_the_node_exits_by_the_deadline_and_keeps_its_files(si
 
 def test_a_duplicate_waits_for_the_id_and_stops_promptly(site: Site):
     site.start()
-    eventually(lambda: site.name in site.table("peers"), "the node to join", 60.0)
+    wait_until(lambda: site.name in site.table("peers"), "the node to join", 60.0)
     duplicate = site.start()
-    eventually(lambda: "event=join_waits" in (site.folder / "log").read_text(), "the duplicate to wait", 60.0)
+    wait_until(lambda: "event=join_waits" in (site.folder / "log").read_text(), "the duplicate to wait", 60.0)
     duplicate.terminate()
     assert duplicate.wait(10) == 0
     assert not site.table("tokens")[f"node:{site.name}"]["ended"]
@@ -229,7 +230,7 @@ def test_as_pid_1_with_a_read_only_root_the_node_reaps_orphans_and_hands_over(si
     (shim,) = node.children()
     orphans = shim.children()
     shim.kill()
-    eventually(lambda: not any(orphan.is_running() for orphan in orphans), "the orphans to be reaped")
+    wait_until(lambda: not any(orphan.is_running() for orphan in orphans), "the orphans to be reaped")
     site.wait_for_start(2)
     init.terminate()
     assert container.wait(25) == 0

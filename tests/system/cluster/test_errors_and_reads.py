@@ -10,8 +10,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.cluster import NodeProcess, TestCluster, eventually, free_ports
+from tests.support.cluster import NodeProcess, TestCluster, free_ports
 from tests.support.preloaded import run_cli
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -41,13 +42,13 @@ def test_a_cluster_list_that_differs_from_the_log_is_a_warning(cluster: TestClus
     fewer = replace(voter, cluster=voter.cluster.rsplit(",", 1)[0], process=None)
     fewer.start()
     try:
-        eventually(lambda: fewer.get("/status")["ready"], "the voter to come back", 60.0)
+        wait_until(lambda: fewer.get("/status")["ready"], "the voter to come back", 60.0)
         assert sorted(fewer.get("/status")["voters"]) == ["v1", "v2", "v3"]
         assert "event=cluster_list_differs voters=v1,v2,v3 flags=v1,v2" in fewer.log
     finally:
         fewer.kill()
         voter.start()
-        eventually(lambda: voter.get("/status")["ready"], "the voter to come back", 60.0)
+        wait_until(lambda: voter.get("/status")["ready"], "the voter to come back", 60.0)
 
 
 def test_two_nodes_at_one_index_print_the_same_digest(cluster: TestCluster) -> None:
@@ -64,7 +65,7 @@ def test_the_dump_is_the_same_live_and_offline(cluster: TestCluster) -> None:
     shown = json.loads(live.stdout)
     assert "dumped" in shown["tables"]["work"]
     # An entry's commit is persisted with a later entry, so after a kill the newest entry is not known to be committed.
-    eventually(lambda: voter.get("/raft/state")["applied"] > shown["index"] + 1, "entries after the dump")
+    wait_until(lambda: voter.get("/raft/state")["applied"] > shown["index"] + 1, "entries after the dump")
     voter.kill()
     try:
         offline = run_cli("state", "dump", "--data-dir", str(voter.folder), "--index", str(shown["index"]), "--json")
@@ -75,7 +76,7 @@ def test_the_dump_is_the_same_live_and_offline(cluster: TestCluster) -> None:
         assert replayed["tables"]["work"] == shown["tables"]["work"]
     finally:
         voter.start()
-        eventually(lambda: voter.get("/status")["ready"], "the voter to come back", 60.0)
+        wait_until(lambda: voter.get("/status")["ready"], "the voter to come back", 60.0)
 
 
 def test_follower_accepts_writes_and_reads_them_back_immediately(cluster: TestCluster) -> None:

@@ -22,11 +22,12 @@ from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.fleet.update import UpdateOutcome
 from statemachine.settings.templates import Template
-from tests.support.cluster import WORKLOAD, eventually, free_ports
+from tests.support.cluster import WORKLOAD, free_ports
 from tests.support.libraries import lend_libraries
 from tests.support.preloaded import run_cli
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import KINDS, Sshd, missing
+from tests.support.waiting import wait_until
 
 pytestmark = [
     pytest.mark.cluster,
@@ -157,7 +158,7 @@ def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
     assert (created["missing"], created["down"]) == ([], [])
     assert operator.processes().items() >= {name: before[name] for name in "ab"}.items(), "they were left alone"
     with operator.client() as client:
-        eventually(lambda: len(client.status().voters_heard) == 3, "the leader to hear of c")
+        wait_until(lambda: len(client.status().voters_heard) == 3, "the leader to hear of c")
 
     # The recommended command adds a machine.
     assert created["next"].startswith("ringrift-node fleet install gpu-1=")
@@ -166,7 +167,7 @@ def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
     def machines_up() -> set[str]:
         return {row["name"] for row in operator.run_json("fleet", "list")[-1]["machines"] if row["state"] == "up"}
 
-    eventually(lambda: machines_up() == {"a", "b", "c", "gpu-1"}, "all machines to be up")
+    wait_until(lambda: machines_up() == {"a", "b", "c", "gpu-1"}, "all machines to be up")
 
     # The cluster state stores the login details, including the host key.
     operator.run("fleet", "install", "a")
@@ -216,7 +217,7 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
 
         for _ in range(2):
             add()
-        eventually(lambda: client.status().jobs, "a job to run")
+        wait_until(lambda: client.status().jobs, "a job to run")
         ends = client.events(follow=True, kinds=("WorkCompleted",))
         only = [word for name in names for word in ("--only", name)]
         with ThreadPoolExecutor(1) as pool:
@@ -230,7 +231,7 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
         def over() -> bool:
             return client.status().work_queue.by_status.get("completed") == len(added)
 
-        eventually(over, f"all {len(added)} items to be completed", 120)
+        wait_until(over, f"all {len(added)} items to be completed", 120)
         events = [event for event in client.events() if event.kind in ("JobLost", "JobFailed", "WorkReturned")]
         assert not events
         assert all(client.work(name).work.attempts == 1 for name in added)

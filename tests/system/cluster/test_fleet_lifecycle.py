@@ -23,10 +23,11 @@ from ringrift_cluster.cli.commands.certs import read_key_pair
 from ringrift_cluster.client import NewWork
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.security.certs import hosts_not_permitted, issue
-from tests.support.cluster import eventually, free_ports
+from tests.support.cluster import free_ports
 from tests.support.libraries import lend_libraries
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until
 from tests.system.cluster.test_fleet import Operator
 
 pytestmark = [
@@ -74,9 +75,9 @@ class Lifecycle(Operator):
         """Wait until exactly these voters are up to date, and the followers have sent a new heartbeat."""
         with self.client() as client:
             expected = dict.fromkeys(voters, "voter")
-            eventually(lambda: {row.node_id: row.state for row in client.voters().voters} == expected, "the voters")
+            wait_until(lambda: {row.node_id: row.state for row in client.voters().voters} == expected, "the voters")
             now_ms = client.raft_state().clock_ms
-            eventually(
+            wait_until(
                 lambda: {*followers} <= {peer.peer for peer in client.peers().peers if peer.heard_at_ms > now_ms},
                 "the followers",
                 60,
@@ -115,7 +116,7 @@ def test_install_keeps_the_release_and_replaces_a_revoked_token(operator: Lifecy
     assert operator.pid("gpu-1") == pid
 
     operator.run("token", "revoke", "node:gpu-1")
-    eventually(lambda: "shut_out" in (operator.node("gpu-1") / "node.log").read_text(), "the node to exit", 60)
+    wait_until(lambda: "shut_out" in (operator.node("gpu-1") / "node.log").read_text(), "the node to exit", 60)
     operator.run("fleet", "install", "gpu-1")
     operator.wait_for("abc", "gpu-1")
     command = [operator.node("gpu-1") / "current/bin/ringrift-node", "--version"]

@@ -21,8 +21,9 @@ from statemachine.settings import Timing
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors.workloads import programs
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.state_machine import setting
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-gangs")]
 
@@ -94,7 +95,7 @@ def wait_for_completion(cluster: TestCluster, work: str) -> dict[str, Any]:
         is_over = view["work"]["finished_at_ms"] and all(member["finished_at_ms"] for member in view["members"])
         return view if is_over else None
 
-    view = eventually(finished, f"{work} to finish", PATIENCE_S)
+    view = wait_until(finished, f"{work} to finish", PATIENCE_S)
     assert view["work"]["status"] == "completed", view["work"]["reason"]
     return view
 
@@ -119,7 +120,7 @@ def hold_training(cluster: TestCluster, folder: Path, work: str) -> tuple[Path, 
 
     def process_id(rank: int) -> str:
         path = Path(f"{hold}{rank}")
-        return eventually(lambda: path.exists() and path.read_text(), f"rank {rank} to reach step 30", PATIENCE_S) or ""
+        return wait_until(lambda: path.exists() and path.read_text(), f"rank {rank} to reach step 30", PATIENCE_S) or ""
 
     return hold, [psutil.Process(int(process_id(rank))) for rank in (0, 1)]
 
@@ -162,7 +163,7 @@ def test_the_ringrift_template_starts_its_trainer_on_both_nodes(cluster: TestClu
 def test_a_killed_member_stops_the_gang_which_resumes_from_its_checkpoint(cluster: TestCluster, folder: Path) -> None:
     hold, (first, second) = hold_training(cluster, folder, "killed")
     second.kill()
-    eventually(lambda: is_gone(first), "rank 0 to be stopped", 60.0)
+    wait_until(lambda: is_gone(first), "rank 0 to be stopped", 60.0)
     hold.unlink()
     view = wait_for_completion(cluster, "killed")
     assert (view["work"]["grants"], view["work"]["attempts"]) == (2, 2)
@@ -192,8 +193,8 @@ def test_a_frozen_member_stops_the_gang_at_no_cost_of_an_attempt(cluster: TestCl
     leader = cluster.leader()
     with frozen(cluster.nodes[leader.get("/work/frozen")["members"][1]["peer"]]):
         hold.unlink()  # Rank 0 now blocks in a collective operation.
-        eventually(lambda: is_gone(first), "rank 0 to be stopped", 60.0)
-        eventually(lambda: leader.get("/work/frozen")["work"]["status"] == "pending", "the lease to expire", 60.0)
+        wait_until(lambda: is_gone(first), "rank 0 to be stopped", 60.0)
+        wait_until(lambda: leader.get("/work/frozen")["work"]["status"] == "pending", "the lease to expire", 60.0)
     view = wait_for_completion(cluster, "frozen")
     assert is_gone(second)
     # The thawed node may release its first new job, because its last contact with the leader is not recent.
@@ -211,7 +212,7 @@ def test_a_failover_at_the_barrier_does_not_disturb_the_gang(cluster: TestCluste
             setting("template/port", Template(argv=("{python}", "-c", program))),
             AddWork("barrier", "task", template="port", needs=Needs(nodes=2)),
         )
-        eventually(
+        wait_until(
             lambda: any(job["gang"]["ready"] for job in leader.get("/work/barrier")["members"]), "f1 to be ready"
         )
         assert not any(member["started_at_ms"] for member in leader.get("/work/barrier")["members"])
@@ -219,7 +220,7 @@ def test_a_failover_at_the_barrier_does_not_disturb_the_gang(cluster: TestCluste
     view = wait_for_completion(cluster, "barrier")
     assert (view["work"]["grants"], view["work"]["metrics"]["port"]) == (1, str(view["members"][1]["gang"]["port"]))
     leader.start()
-    eventually(lambda: leader.get("/status")["ready"], "the voter to return", 60.0)
+    wait_until(lambda: leader.get("/status")["ready"], "the voter to return", 60.0)
 
 
 def test_two_ranks_reach_the_weights_of_one_process_despite_a_failover(cluster: TestCluster, folder: Path) -> None:

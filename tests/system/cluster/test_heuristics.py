@@ -9,8 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.state_machine import setting
+from tests.support.waiting import wait_until
 
 KEY = "square8_2p"
 
@@ -40,11 +41,11 @@ def test_tuned_weights_pass_evaluation_and_are_used_in_selfplay(tmp_path: Path) 
         game = {"board_type": "square8", "num_players": 2, "search_id": "tune"}
         started = node.post("/cmaes/start", {**game, "generations": 1, "population_size": 4, "games_per_eval": 4})
         assert started.status_code == 200, started.text
-        found = eventually(lambda: ended(node, "tune"), "the search to end", 120)
+        found = wait_until(lambda: ended(node, "tune"), "the search to end", 120)
         assert (found["status"], found["evaluations"]) == ("completed", 4), found
-        test = eventually(lambda: over(node, found["test_id"]), "the test of the weights", 120)
+        test = wait_until(lambda: over(node, found["test_id"]), "the test of the weights", 120)
         assert test["winner"] == test["a"], test
-        weights = eventually(lambda: played_with(node), "selfplay with the new weights", 60)
+        weights = wait_until(lambda: played_with(node), "selfplay with the new weights", 60)
         assert test["a"] == f"{weights}@heuristic"
     finally:
         cluster.stop()

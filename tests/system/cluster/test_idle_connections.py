@@ -16,8 +16,9 @@ import pytest
 
 from ringrift_cluster.connections.limits import ConnectionLimits
 from ringrift_cluster.security.tls import client_context
-from tests.support.cluster import PATIENCE, NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.pki import Authority
+from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
 pytestmark = [
     pytest.mark.cluster,
@@ -40,7 +41,7 @@ def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess
         one = cluster.nodes["v1"] = replace(one, flags=(*one.flags, *flags), trust=client_context(authority.ca))
     try:
         one.start()
-        eventually(lambda: one.get("/ready")["ready"], "the voter to be ready", 60.0)
+        wait_until(lambda: one.get("/ready")["ready"], "the voter to be ready", 60.0)
         yield one
     finally:
         cluster.stop()
@@ -56,7 +57,7 @@ def many_files() -> Iterator[int]:
 
 def asked_once(node: NodeProcess) -> socket.socket:
     """Return a connection that has completed one request. Drop the client's TLS state to save memory."""
-    raw = socket.create_connection((node.host, node.port), timeout=30 * PATIENCE)
+    raw = socket.create_connection((node.host, node.port), timeout=30 * TIMEOUT_SCALE)
     inbound, outbound = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = node.trust.wrap_bio(inbound, outbound, server_hostname=node.host) if node.trust else None
 
@@ -90,7 +91,7 @@ def number(node: NodeProcess, name: str) -> float:
     """Return the value of one of the node's metrics."""
     import httpx
 
-    text = httpx.get(f"{node.url}/metrics", verify=node.trust or True, timeout=30 * PATIENCE).text
+    text = httpx.get(f"{node.url}/metrics", verify=node.trust or True, timeout=30 * TIMEOUT_SCALE).text
     return sum(float(line.split()[-1]) for line in text.splitlines() if line.split("{")[0].split(" ")[0] == name)
 
 

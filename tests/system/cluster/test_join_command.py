@@ -16,9 +16,10 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.security.join_value import decode_join_value
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.pki import Authority
 from tests.support.preloaded import run_cli
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long("test-chaos")
 
@@ -64,7 +65,7 @@ def test_the_line_installs_the_release_and_starts_a_follower_that_can_be_revoked
         return next((peer for peer in voter.get("/peers")["peers"] if peer["peer"] != "v1"), None)
 
     try:
-        peer = eventually(follower, "the follower to join", 600.0)
+        peer = wait_until(follower, "the follower to join", 600.0)
         assert (peer["ephemeral"], peer["facts"]["labels"]) == (True, ["rented", "a100"])
         (node,) = psutil.Process(script.pid).children()
         assert node.cmdline()[0].startswith(str(tmp_path / "installed"))

@@ -15,8 +15,9 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
-from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster, eventually
+from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster
 from tests.support.load import acknowledged
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -55,13 +56,13 @@ def test_acknowledged_work_survives_the_death_of_the_leader_and_counts_once(clus
     follower = cluster.nodes["f1"]
     before = all_games(follower)
     with acknowledged(follower, "k", "selfplay") as taken:
-        eventually(lambda: len(taken) > 20, "some acknowledged items")
+        wait_until(lambda: len(taken) > 20, "some acknowledged items")
         leader = cluster.leader()
         leader.kill()
         at_kill = len(taken)
-        eventually(lambda: len(taken) > at_kill + 20, "work to be taken again after the leader died")
+        wait_until(lambda: len(taken) > at_kill + 20, "work to be taken again after the leader died")
     leader.start()
-    eventually(lambda: leader.get("/status")["ready"], "the killed voter to come back", 60.0)
+    wait_until(lambda: leader.get("/status")["ready"], "the killed voter to come back", 60.0)
     cluster.same_digest()
     known = {w["spec"]["work"] for w in _all_work(leader)}
     assert set(taken) <= known
@@ -92,15 +93,15 @@ def test_a_tournament_goes_on_when_the_leader_is_killed_in_the_middle_of_a_round
     leader.propose(*settings)
     follower = cluster.nodes["f1"]
     body = {"tournament_id": "cup", "config": "go9_2p", "players": "f,e,d,c,b,a", "format": "double-elimination"}
-    eventually(lambda: follower.post("/tournament/start", body).is_success, "the follower to know the config", 30.0)
-    eventually(lambda: follower.get("/tournament/bracket")["matches_done"] > 2, "a match to be over", 60.0)
+    wait_until(lambda: follower.post("/tournament/start", body).is_success, "the follower to know the config", 30.0)
+    wait_until(lambda: follower.get("/tournament/bracket")["matches_done"] > 2, "a match to be over", 60.0)
     leader.kill()
-    seen = eventually(lambda: _ended(follower), "the tournament to end", 120.0)
+    seen = wait_until(lambda: _ended(follower), "the tournament to end", 120.0)
     assert (seen["status"], seen["reason"]) == ("completed", "")
     assert [place["player"] for place in seen["standings"][:2]] == ["a", "b"]
     assert {place["games"] % 20 for place in seen["standings"]} == {0}, "a match was played twice"
     leader.start()
-    eventually(lambda: leader.get("/status")["ready"], "the killed voter to come back", 60.0)
+    wait_until(lambda: leader.get("/status")["ready"], "the killed voter to come back", 60.0)
 
 
 def _ended(node: NodeProcess) -> dict[str, Any] | None:
@@ -111,14 +112,14 @@ def _ended(node: NodeProcess) -> dict[str, Any] | None:
 def test_a_job_outlives_its_node_process_and_is_adopted(cluster: TestCluster, tmp_path: Path) -> None:
     node = cluster.nodes["f1"]
     add(node, "adopted", games=30, release=tmp_path / "release")
-    running = eventually(lambda: workload_of("adopted"), "the workload to run")
-    eventually(lambda: work_of(node, "adopted")["status"] == "running", "the item to be running")
+    running = wait_until(lambda: workload_of("adopted"), "the workload to run")
+    wait_until(lambda: work_of(node, "adopted")["status"] == "running", "the item to be running")
     node.kill()
     assert running.is_running()
     node.start()
-    eventually(lambda: "event=adopted jobs=1" in node.log, "the job to be adopted", 60.0)
+    wait_until(lambda: "event=adopted jobs=1" in node.log, "the job to be adopted", 60.0)
     (tmp_path / "release").touch()
-    eventually(lambda: work_of(node, "adopted")["status"] == "completed", "the adopted job to be counted", 60.0)
+    wait_until(lambda: work_of(node, "adopted")["status"] == "completed", "the adopted job to be counted", 60.0)
     row = work_of(node, "adopted")
     assert row["grants"] == 1, "it was the same attempt, not a second one"
     assert row["counts"]["games"] == 30
@@ -129,11 +130,11 @@ def test_a_killed_workload_is_tried_again_and_its_games_count_once(cluster: Test
     node = cluster.nodes["f1"]
     before = all_games(node)
     add(node, "murdered", games=20, release=tmp_path / "release")
-    victim = eventually(lambda: workload_of("murdered"), "the workload to run")
-    eventually(lambda: work_of(node, "murdered")["status"] == "running", "the item to be running")
+    victim = wait_until(lambda: workload_of("murdered"), "the workload to run")
+    wait_until(lambda: work_of(node, "murdered")["status"] == "running", "the item to be running")
     os.kill(victim.pid, signal.SIGKILL)
     (tmp_path / "release").touch()
-    eventually(lambda: work_of(node, "murdered")["status"] == "completed", "the second attempt to be counted", 60.0)
+    wait_until(lambda: work_of(node, "murdered")["status"] == "completed", "the second attempt to be counted", 60.0)
     assert work_of(node, "murdered")["grants"] == 2
     assert all_games(node) - before == 20
 
@@ -146,7 +147,7 @@ def test_stopped_leader_transfers_leadership_and_exits_within_10_seconds(cluster
     assert heir.get("/status")["term"] > term
     assert "leadership_handed_over" in leader.log
     leader.start()
-    eventually(lambda: leader.get("/status")["ready"], "the voter to come back", 60.0)
+    wait_until(lambda: leader.get("/status")["ready"], "the voter to come back", 60.0)
     cluster.same_digest()
 
 
@@ -161,7 +162,7 @@ def test_all_voters_killed_at_once_lose_nothing_acknowledged(cluster: TestCluste
         voter.start()
     cluster.leader()
     for voter in voters:
-        eventually(lambda voter=voter: voter.get("/status")["ready"], f"{voter.name} to be ready", 60.0)
+        wait_until(lambda voter=voter: voter.get("/status")["ready"], f"{voter.name} to be ready", 60.0)
     known = {w["spec"]["work"] for w in _all_work(voters[0])}
     assert {f"all{n}" for n in range(20)} <= known
     cluster.same_digest()
@@ -169,10 +170,10 @@ def test_all_voters_killed_at_once_lose_nothing_acknowledged(cluster: TestCluste
 
 def test_idle_cluster_leaves_no_job_processes(cluster: TestCluster) -> None:
     node = cluster.nodes["f1"]
-    eventually(lambda: node.get("/jobs")["active_total"] == 0, "all jobs to end")
+    wait_until(lambda: node.get("/jobs")["active_total"] == 0, "all jobs to end")
 
     def leftovers() -> list[list[str]]:
         lines = (process.info["cmdline"] or [] for process in psutil.process_iter(["cmdline"]))
         return [line for line in lines if f"{cluster.folder}/" in " ".join(line) and "serve" not in line]
 
-    eventually(lambda: not leftovers(), "the shims to exit")
+    wait_until(lambda: not leftovers(), "the shims to exit")

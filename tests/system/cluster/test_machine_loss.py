@@ -17,7 +17,8 @@ from statemachine.commands.work import AddWork
 from statemachine.settings import Artifacts, Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -83,7 +84,7 @@ def test_a_job_whose_machine_is_killed_resumes_elsewhere_from_its_last_uploaded_
         uploaded.update(row["digest"] for row in rows if "v1" in row["holders"])
         return len(uploaded) >= 3
 
-    eventually(three_uploads, "three checkpoints to reach the voter", 60.0)
+    wait_until(three_uploads, "three checkpoints to reach the voter", 60.0)
     (job,) = voter.get("/jobs?work_type=task")["active_jobs"]
     worker = cluster.nodes[job["peer"]]
     vanish(worker)
@@ -94,7 +95,7 @@ def test_a_job_whose_machine_is_killed_resumes_elsewhere_from_its_last_uploaded_
         row: dict[str, Any] = voter.get("/work/w")["work"]
         return row if row["status"] == "completed" else None
 
-    done = eventually(completed, "the item to complete elsewhere", 90.0)
+    done = wait_until(completed, "the item to complete elsewhere", 90.0)
     assert 3 <= int(done["metrics"]["step"]) <= last_step
     assert voter.get(f"/jobs/{done['job']}")["job"]["peer"] != worker.name
     assert not voter.get("/state/dump?table=artifacts")["tables"]["artifacts"]

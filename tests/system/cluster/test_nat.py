@@ -20,8 +20,9 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import PATIENCE, NodeProcess, TestCluster, eventually, free_ports
+from tests.support.cluster import NodeProcess, TestCluster, free_ports
 from tests.support.preloaded import run_cli
+from tests.support.waiting import TIMEOUT_SCALE, wait_until
 from tests.system.nemesis.cluster import NemesisCluster
 from tests.system.nemesis.credentials import Credentials
 from tests.system.nemesis.links import SHUT, towards
@@ -120,7 +121,7 @@ class HiddenCluster(NemesisCluster):
             assert result.returncode == 0, result.stdout + result.stderr
             return result.stdout
         with self.command(place, *arguments) as process:
-            said, _ = process.communicate(timeout=60 * PATIENCE)
+            said, _ = process.communicate(timeout=60 * TIMEOUT_SCALE)
         assert process.returncode == 0, said
         return said
 
@@ -201,28 +202,28 @@ def test_follower_behind_nat_is_reached_through_its_tunnel(tmp_path: Path) -> No
 
 def _use_the_channel(cluster: HiddenCluster) -> None:
     f1 = cluster.nodes["f1"]
-    eventually(lambda: {"f1", "f2"} <= cluster.channels().keys(), "the followers' channels", 60.0)
+    wait_until(lambda: {"f1", "f2"} <= cluster.channels().keys(), "the followers' channels", 60.0)
     _its_log_is_followed_while_its_voter_dies(cluster)
     _it_is_looked_at(cluster)
     _a_template_is_tried_on_it(cluster)
     _it_begins_anew_and_keeps_its_job(cluster, f1)
     cluster.run(CLIENTS, "shutdown", "f1", "--api", cluster.voters_api)
     assert f1.process is not None
-    assert f1.process.wait(20 * PATIENCE) == 0
+    assert f1.process.wait(20 * TIMEOUT_SCALE) == 0
 
 
 def _its_log_is_followed_while_its_voter_dies(cluster: HiddenCluster) -> None:
     """Stream a job log through another follower behind NAT, then check that the job's artifact reaches a voter."""
     enough = cluster.folder / "enough-one"
     job = cluster.add("one", enough)
-    eventually(lambda: cluster.job(job)["actual"] == "running", "the job to run")
+    wait_until(lambda: cluster.job(job)["actual"] == "running", "the job to run")
     assert cluster.job(job)["peer"] == "f1"
     with cluster.command("f2", "logs", job, "-f", "--api", cluster.nodes["f2"].url) as following:
         assert following.stdout is not None
         assert following.stdout.readline() == "line 0\n"
-        before = eventually(lambda: cluster.channels().get("f1", ""), "f1 to have its channel, which may just move")
+        before = wait_until(lambda: cluster.channels().get("f1", ""), "f1 to have its channel, which may just move")
         cluster.nodes[before].kill()
-        eventually(lambda: cluster.channels().get("f1", before) != before, "a new channel", 60.0)
+        wait_until(lambda: cluster.channels().get("f1", before) != before, "a new channel", 60.0)
         enough.touch()
         said = following.stdout.read()
     assert following.returncode == 0, said
@@ -232,9 +233,9 @@ def _its_log_is_followed_while_its_voter_dies(cluster: HiddenCluster) -> None:
     assert lines[-1:] == whole.read_text().splitlines()[-1:], "the end was not shown"
     cluster.nodes[before].start()
     voters = set(cluster.voting)
-    (file,) = eventually(lambda: cluster.leader().get("/artifacts?kind=games")["artifacts"], "the file's row")
+    (file,) = wait_until(lambda: cluster.leader().get("/artifacts?kind=games")["artifacts"], "the file's row")
     digest = file["digest"]
-    eventually(
+    wait_until(
         lambda: voters & set(cluster.leader().get(f"/artifacts/{digest}/info")["artifact"]["holders"]),
         "the file to reach a voter",
     )
@@ -268,11 +269,11 @@ def _a_template_is_tried_on_it(cluster: HiddenCluster) -> None:
 def _it_begins_anew_and_keeps_its_job(cluster: HiddenCluster, f1: NodeProcess) -> None:
     enough = cluster.folder / "enough-two"
     job = cluster.add("two", enough)
-    eventually(lambda: cluster.job(job)["actual"] == "running", "the second job to run")
+    wait_until(lambda: cluster.job(job)["actual"] == "running", "the second job to run")
     assert f1.process is not None
     cluster.run(CLIENTS, "restart", "f1", "--api", cluster.voters_api)
-    eventually(lambda: f1.log.count("event=node_started") == 2, "the node to begin anew", 60.0)
+    wait_until(lambda: f1.log.count("event=node_started") == 2, "the node to begin anew", 60.0)
     assert f1.process.poll() is None, "it is another process"
-    eventually(lambda: "event=adopted jobs=1" in f1.log, "its job to be adopted")
+    wait_until(lambda: "event=adopted jobs=1" in f1.log, "its job to be adopted")
     enough.touch()
-    eventually(lambda: cluster.job(job)["actual"] == "succeeded", "the job to end")
+    wait_until(lambda: cluster.job(job)["actual"] == "succeeded", "the job to end")

@@ -9,7 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.cluster
@@ -31,7 +32,7 @@ def test_a_created_game_is_promoted_rated_replayed_and_played(tmp_path: Path) ->
             champions = node.get("/elo/history?champions=true")["configs"].get("hex4", ())
             return any(row["generation"] and row["games"] for row in champions) or None
 
-        eventually(has_rated_promotion, "a trained and rated champion", 900)
+        wait_until(has_rated_promotion, "a trained and rated champion", 900)
         assert run("games", "show", "hex4")["result"]
         assert run("games", "play", "hex4", keys="b2\nquit\n")["moves"][0] == "b2"
     finally:

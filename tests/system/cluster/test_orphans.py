@@ -12,7 +12,8 @@ from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.models import PromoteModel
 from statemachine.types import Evidence
-from tests.support.cluster import PATIENCE, TestCluster, eventually
+from tests.support.cluster import TestCluster
+from tests.support.waiting import TIMEOUT_SCALE, wait_until
 from tests.system.cluster.test_recovery import cli
 
 pytestmark = pytest.mark.cluster
@@ -39,29 +40,29 @@ def test_a_champion_that_is_newer_than_the_backup_survives_the_restore(tmp_path:
 
         first = promote("first", "")
         # The restored cluster accepts only the node tokens that are in the backup.
-        eventually(lambda: "node:f1" in str(voter.get("/tokens")), "the storage node's token")
+        wait_until(lambda: "node:f1" in str(voter.get("/tokens")), "the storage node's token")
         cli("backup", str(tmp_path / "backup"), *api)
         second = promote("second", first)
         metadata = storage.folder / "artifacts" / second[:2] / f"{second}.json"
-        eventually(lambda: metadata.exists() and '"champion"' in metadata.read_text(), "the champion's metadata")
+        wait_until(lambda: metadata.exists() and '"champion"' in metadata.read_text(), "the champion's metadata")
 
         voter.kill()
         shutil.rmtree(voter.folder)
         cli("restore", str(tmp_path / "backup"), "--data-dir", str(voter.folder), "--cluster", voter.cluster)
         voter.start()
         assert storage.process is not None
-        assert storage.process.wait(30 * PATIENCE) == 75
+        assert storage.process.wait(30 * TIMEOUT_SCALE) == 75
         storage.start()
-        eventually(lambda: alerts() == [1], "the alert", 60.0)
+        wait_until(lambda: alerts() == [1], "the alert", 60.0)
 
         def orphans() -> list[tuple[str, list[str]]]:
             files = json.loads(cli("artifacts", "orphans", "--json", *api))["files"]
             return [(file["digest"], file["holders"]) for file in files]
 
-        eventually(lambda: orphans() == [(second, ["f1"])], "the listing through the relay")
+        wait_until(lambda: orphans() == [(second, ["f1"])], "the listing through the relay")
         cli("artifacts", "register", *api)
         cli("models", "promote", CONFIG, second[:12], "--reason", "recovered", *api)
-        eventually(lambda: not alerts(), "the end of the alert")
+        wait_until(lambda: not alerts(), "the end of the alert")
         with Client(voter.url, token=cluster.token) as client:
             assert client.status().champions == {CONFIG: second}
             client.download(second, tmp_path / "recovered")

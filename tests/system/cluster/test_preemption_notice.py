@@ -13,7 +13,8 @@ from statemachine.commands.cluster import ChangeSetting, PauseCluster
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -61,7 +62,7 @@ def running_on(cluster: TestCluster) -> NodeProcess:
         (job,) = voter.get("/jobs?work_type=task")["active_jobs"] or (None,)
         return cluster.nodes[job["peer"]] if job and job["counts"] else None
 
-    first = eventually(running, "the program to have begun", 60.0)
+    first = wait_until(running, "the program to have begun", 60.0)
     voter.propose(PauseCluster(True, "a test"))
     return first
 
@@ -79,7 +80,7 @@ def goes_on_elsewhere(cluster: TestCluster, first: NodeProcess) -> None:
         return row if row["status"] == "completed" else None
 
     voter.propose(PauseCluster(False))
-    done = eventually(completed, "the item to be completed elsewhere", 90.0)
+    done = wait_until(completed, "the item to be completed elsewhere", 90.0)
     assert done["metrics"] == {"went on at": "a million"}
     assert voter.get(f"/jobs/{done['job']}")["job"]["peer"] != first.name
 
@@ -93,8 +94,8 @@ def test_preempted_job_resumes_on_another_machine_from_its_checkpoint(cluster: T
         peers = {row["peer"]: row for row in cluster.nodes["v1"].get("/peers")["peers"]}
         return "in two minutes" in peers[first.name]["facts"].get("not_ready", "")
 
-    eventually(lambda: checkpoint_sent_away(cluster), "the checkpoint to be on the storage node", 60.0)
-    eventually(told, "the cluster to know of the notice", 60.0)
+    wait_until(lambda: checkpoint_sent_away(cluster), "the checkpoint to be on the storage node", 60.0)
+    wait_until(told, "the cluster to know of the notice", 60.0)
     first.kill()
     goes_on_elsewhere(cluster, first)
 
@@ -113,6 +114,6 @@ def test_node_stopped_with_a_preemption_notice_saves_its_jobs_first(cluster: Tes
 def test_a_node_that_is_shut_down_with_its_jobs_uploads_their_checkpoints_first(cluster: TestCluster) -> None:
     first = running_on(cluster)
     first.post("/admin/shutdown", {"stop_jobs": True}).raise_for_status()
-    eventually(lambda: not first.alive, "the node to end", 60.0)
+    wait_until(lambda: not first.alive, "the node to end", 60.0)
     assert checkpoint_sent_away(cluster)
     goes_on_elsewhere(cluster, first)

@@ -11,8 +11,9 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from tests.support.cluster import PATIENCE, NodeProcess, TestCluster, eventually, free_ports
+from tests.support.cluster import NodeProcess, TestCluster, free_ports
 from tests.support.load import acknowledged
+from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -45,7 +46,7 @@ def started(node: NodeProcess, **changes: Any) -> NodeProcess:
 def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluster, tmp_path: Path) -> None:
     node, file = cluster.nodes["f1"], tmp_path / "state.backup"
     with acknowledged(cluster.nodes["v2"], "before", "validation") as added:
-        eventually(lambda: len(added) > 20, "some acknowledged items")
+        wait_until(lambda: len(added) > 20, "some acknowledged items")
         certain = set(added)
         taken = json.loads(cli("backup", str(file), "--json", "--api", node.url))
     index = str(taken["index"])
@@ -56,7 +57,7 @@ def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluste
             cli("state", "dump", "--json", "--data-dir", str(cluster.nodes["v3"].folder), "--index", index)
         )
 
-    eventually(lambda: cluster.nodes["v3"].get("/raft/state")["applied"] > taken["index"] + 2, "the voter to be there")
+    wait_until(lambda: cluster.nodes["v3"].get("/raft/state")["applied"] > taken["index"] + 2, "the voter to be there")
     then = live()
     assert then["digest"] == taken["digest"]
     assert certain <= set(then["tables"]["work"])
@@ -73,7 +74,7 @@ def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluste
     new = NodeProcess("n1", where, port, folder, "voter", 0)
     new.start()
     try:
-        eventually(lambda: new.get("/status")["ready"], "the new cluster to be ready", 60.0)
+        wait_until(lambda: new.get("/status")["ready"], "the new cluster to be ready", 60.0)
         assert add(new, "after")
         assert work_of(new) == {*then["tables"]["work"], "after"}
         assert new.get("/raft/state")["applied"] > taken["index"]
@@ -100,22 +101,22 @@ def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster) ->
     assert old_files.name in output
 
     again = cluster.nodes["v2"] = started(keep, cluster=member)
-    eventually(lambda: again.get("/status")["ready"], "the recovered cluster to be ready", 60.0)
+    wait_until(lambda: again.get("/status")["ready"], "the recovered cluster to be ready", 60.0)
     assert again.get("/status")["cluster_id"] != old
     assert kept <= work_of(again)
     assert add(again, "new")
 
     # A follower detects the recovery, exits, and reinitializes in the new cluster.
     assert follower.process is not None
-    assert follower.process.wait(30 * PATIENCE) == 75
+    assert follower.process.wait(30 * TIMEOUT_SCALE) == 75
     assert "cluster_changed" in follower.log
     follower.start()
-    eventually(lambda: "new" in work_of(follower), "the follower to follow the new cluster", 60.0)
+    wait_until(lambda: "new" in work_of(follower), "the follower to follow the new cluster", 60.0)
 
     # A lost voter that returns with its old files is rejected and changes nothing.
     lost = cluster.nodes["v1"]
     lost.start()
-    eventually(lambda: any(old in s for s in lost.get("/status")["refused"].values()), "a refusal", 30.0)
+    wait_until(lambda: any(old in s for s in lost.get("/status")["refused"].values()), "a refusal", 30.0)
     assert not lost.get("/status")["ready"]
     lost.kill()
     assert again.get("/status")["voters"] == ["v2"]
@@ -123,9 +124,9 @@ def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster) ->
     # Without its old files, the node joins as a follower and is promoted to voter again.
     (lost.folder / "raft").rename(lost.folder / "raft.old")
     lost.start()
-    eventually(lambda: lost.get("/status")["ready"], "the replaced voter to follow", 60.0)
-    eventually(lambda: status_of(again, "v1") == "alive", "the replaced voter to be heard", 60.0)
+    wait_until(lambda: lost.get("/status")["ready"], "the replaced voter to follow", 60.0)
+    wait_until(lambda: status_of(again, "v1") == "alive", "the replaced voter to be heard", 60.0)
     cli("voters", "add", "v1", "--api", again.url)
-    eventually(lambda: lost.get("/status")["voters"] == ["v1", "v2"], "the voter to know that it counts", 60.0)
+    wait_until(lambda: lost.get("/status")["voters"] == ["v1", "v2"], "the voter to know that it counts", 60.0)
     # The node restarts as a voter.
-    eventually(lambda: "new" in work_of(lost), "the voter to answer with the work", 30.0)
+    wait_until(lambda: "new" in work_of(lost), "the voter to answer with the work", 30.0)

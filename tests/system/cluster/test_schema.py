@@ -16,7 +16,8 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     import requests
@@ -52,7 +53,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
         made.start()
         # Each node creates its own token after startup.
         voter = made.nodes["v1"]
-        eventually(lambda: voter.get("/tokens")["total"] == 2, "the tokens of both nodes")
+        wait_until(lambda: voter.get("/tokens")["total"] == 2, "the tokens of both nodes")
         yield made
     finally:
         made.stop()

@@ -18,8 +18,9 @@ from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import WORKLOAD, NodeProcess, eventually, free_ports
+from tests.support.cluster import WORKLOAD, NodeProcess, free_ports
 from tests.support.pki import Authority
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -73,7 +74,7 @@ class Guarded:
         return answer
 
     def wait_for(self, node: NodeProcess) -> None:
-        eventually(lambda: self.ask(node, "GET", "/ready").status_code == 200, f"{node.name} to be ready", 60.0)
+        wait_until(lambda: self.ask(node, "GET", "/ready").status_code == 200, f"{node.name} to be ready", 60.0)
 
     def make(self, name: str, scope: str) -> None:
         body = {"name": name, "scope": scope, "sha256": hash_secret(self.secrets[name])}
@@ -116,13 +117,13 @@ def work_on(guarded: Guarded) -> None:
     def children() -> list[dict[str, str]]:
         return [environ for path in guarded.voter.folder.glob("jobs/*/") for environ in _environments(path)]
 
-    eventually(lambda: any("RINGRIFT_JOB_DIR" in environ for environ in children()), "the job's program", 60.0)
+    wait_until(lambda: any("RINGRIFT_JOB_DIR" in environ for environ in children()), "the job's program", 60.0)
     seen = children()
     release.touch()
     for environ in seen:
         assert not set(environ.values()) & set(guarded.secrets.values())
         assert not any("TOKEN" in name or "SECRET" in name for name in environ)
-    eventually(
+    wait_until(
         lambda: guarded.ask(guarded.voter, "GET", "/work/w1").json()["work"]["status"] == "completed",
         "the item to be completed",
         60.0,
@@ -143,11 +144,11 @@ def test_no_secret_is_anywhere_but_in_its_own_file(guarded: Guarded) -> None:
     guarded.make("join", "join")
     guarded.follower.start()
     own = guarded.follower.folder / "node-token"
-    eventually(own.exists, "the follower to have bought its token", 60.0)
+    wait_until(own.exists, "the follower to have bought its token", 60.0)
     guarded.secrets["own"] = own.read_text().strip()
     assert own.stat().st_mode & 0o777 == 0o600
     guarded.wait_for(guarded.follower)
-    eventually(
+    wait_until(
         lambda: guarded.ask(guarded.follower, "GET", "/status", "ops").status_code == 200,
         "the follower to know the token of the log",
     )

@@ -15,8 +15,9 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -82,10 +83,10 @@ def test_tournament_on_ssh_hosts_retries_failed_jobs_on_another_host(
 ) -> None:
     cluster, _ = site
     body = {"run_id": "t1", "board": "square8", "tiers": "D1,D2,D3", "games_per_matchup": 10, "retries": 2}
-    eventually(lambda: {"h1", "h2"} <= {p["peer"] for p in cluster.nodes["v1"].get("/peers")["peers"]}, "hosts to join")
+    wait_until(lambda: {"h1", "h2"} <= {p["peer"] for p in cluster.nodes["v1"].get("/peers")["peers"]}, "hosts to join")
     answer = cluster.nodes["f1"].post("/ssh_tournament/run", body)
     assert answer.is_success, answer.text
-    eventually(lambda: status(cluster, "t1")["status"] == "completed", "the tournament to end", 60)
+    wait_until(lambda: status(cluster, "t1")["status"] == "completed", "the tournament to end", 60)
     assert cluster.nodes["f1"].post("/ssh_tournament/run", body).json()["status"] == "repeated"
     now = status(cluster, "t1")
     assert (now["items_done"], now["games_done"]) == (3, 30)
@@ -105,11 +106,11 @@ def test_killed_gateway_reattaches_to_host_jobs_and_counts_them_once(
     gateway = cluster.nodes["f1"]
     body = {"run_id": "t2", "board": "square8", "tiers": "D5,D9", "games_per_matchup": 8}
     assert gateway.post("/ssh_tournament/run", body).is_success
-    eventually(lambda: status(cluster, "t2")["by_status"].get("running"), "the pair to be played")
+    wait_until(lambda: status(cluster, "t2")["by_status"].get("running"), "the pair to be played")
     gateway.kill()
     gateway.start()
-    eventually(lambda: gateway.get("/status")["ready"], "the gateway to be back")
+    wait_until(lambda: gateway.get("/status")["ready"], "the gateway to be back")
     (folder / "hold").touch()
-    eventually(lambda: status(cluster, "t2")["status"] == "completed", "the pair to be counted", 60)
+    wait_until(lambda: status(cluster, "t2")["status"] == "completed", "the pair to be counted", 60)
     (item,) = status(cluster, "t2")["items"]
     assert (item["attempts"], status(cluster, "t2")["games_done"]) == (1, 8)

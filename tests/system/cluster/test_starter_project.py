@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
+from tests.support.waiting import wait_until
 from tests.system.cluster.test_recovery import cli
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-learning")]
@@ -26,7 +27,7 @@ def test_the_starter_project_promotes_a_stronger_model(tmp_path: Path) -> None:
             models = voter.get("/state/dump?table=models")["tables"]["models"].values()
             return any(model["status"] == "former" for model in models)
 
-        eventually(has_promoted, "a promotion", 300.0)
+        wait_until(has_promoted, "a promotion", 300.0)
         cli("models", "get", "connect-four", "--out", str(tmp_path / "champion.json"), "--api", voter.url)
     finally:
         cluster.stop()

@@ -12,7 +12,8 @@ import pytest
 
 from ringrift_cluster.projects import manifest
 from tests.ringrift_cluster.projects.test_checkout_files import write
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 from tests.system.cluster.test_recovery import cli, status_of
 
 pytestmark = pytest.mark.cluster
@@ -89,7 +90,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     voter = old.nodes["v1"]
     api = ("--api", voter.url)
     cli("workload", "adopt", str(checkout), "--no-gpus", "--no-try", "--json", *api)
-    eventually(lambda: any(row["status"] == "former" for row in table(voter, "models")), "a promotion", 90.0)
+    wait_until(lambda: any(row["status"] == "former" for row in table(voter, "models")), "a promotion", 90.0)
 
     # The hardest state to recover from: self-play is waiting for a training job whose games are about to be lost.
     def is_training() -> bool:
@@ -97,7 +98,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
         return any(spec["work_type"] == "training" and spec["needs"].get("cpu_slots") == 3 for spec in specs)
 
     cli("settings", "change", "config/hex8_2p", "training.stage.needs.cpu_slots=3", *api)
-    eventually(is_training, "a training that no node is large enough for", 120.0)
+    wait_until(is_training, "a training that no node is large enough for", 120.0)
     taken = json.loads(cli("backup", str(file), "--with-files", "--json", *api))
     (saved,) = (entry["digest"] for entry in taken["files"] if entry["role"] == "champion of hex8_2p")
     weights = (voter.folder / "artifacts" / saved[:2] / saved).read_text()
@@ -111,8 +112,8 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     worker.name, worker.cpu_slots = "f2", 3
     voter.start()
     worker.start()
-    eventually(lambda: status_of(voter, "f1") == "dead", "the lost worker to be declared dead", 90.0)
+    wait_until(lambda: status_of(voter, "f1") == "dead", "the lost worker to be declared dead", 90.0)
     known = {row["digest"] for row in table(voter, "models")}
     cli("retire", "f1", *api)
-    successor = eventually(lambda: {champion(voter)} - known, "a new champion", 120.0).pop()
+    successor = wait_until(lambda: {champion(voter)} - known, "a new champion", 120.0).pop()
     assert (worker.folder / "artifacts" / successor[:2] / successor).read_text().startswith(f"{weights} ")

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.client import Client
-from tests.support.cluster import NodeProcess, TestCluster, eventually, free_ports
+from tests.support.cluster import NodeProcess, TestCluster, free_ports
 from tests.support.load import Load
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster
 #: The operator's token, which only the voters see.
@@ -46,7 +47,7 @@ def everyone_counts(cluster: TestCluster, *names: str) -> None:
                 return False
         return True
 
-    eventually(agreed, f"everyone to count {names}", 60.0)
+    wait_until(agreed, f"everyone to count {names}", 60.0)
 
 
 def alive_in_the_log(cluster: TestCluster, *names: str) -> None:
@@ -54,13 +55,13 @@ def alive_in_the_log(cluster: TestCluster, *names: str) -> None:
         peers = {p["peer"]: p["status"] for p in cluster.leader().get("/peers")["peers"]}
         return all(peers.get(name) == "alive" for name in names)
 
-    eventually(joined, f"{names} to be alive", 60.0)
+    wait_until(joined, f"{names} to be alive", 60.0)
 
 
 def restart(node: NodeProcess) -> None:
     assert node.terminate(60.0) == 0
     node.start()
-    eventually(lambda: node.get("/ready")["ready"], f"{node.name} to be ready", 60.0)
+    wait_until(lambda: node.get("/ready")["ready"], f"{node.name} to be ready", 60.0)
 
 
 def test_a_follower_becomes_a_voter_and_the_leader_a_follower_under_load(grown: TestCluster) -> None:
@@ -108,7 +109,7 @@ def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(g
         before = next(v.log_id for v in client.voters().voters if v.node_id == "f2")
         client.remove_voter("f2")
         lost.start()
-        eventually(lambda: lost.get("/status")["ready"], "the replaced node to follow", 60.0)
+        wait_until(lambda: lost.get("/status")["ready"], "the replaced node to follow", 60.0)
         alive_in_the_log(grown, "f2")
         assert client.add_voter("f2").voters == ["f1", "f2", "v1"]
         everyone_counts(grown, "f1", "f2", "v1")

@@ -11,7 +11,7 @@ from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-from tests.support.cluster import eventually
+from tests.support.waiting import wait_until
 
 T = TypeVar("T")
 DIALOG = "dialog[open]"
@@ -45,7 +45,7 @@ class Page:
     def until(self, condition: Callable[[], T | None], description: str) -> T:
         """Wait for a truthy result; a failure includes the text of the page."""
         try:
-            return eventually(condition, description, 60.0)
+            return wait_until(condition, description, 60.0)
         except AssertionError as error:
             raise AssertionError(f"{error}; the page shows:\n{self.text()}") from None
 

@@ -16,10 +16,10 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input, Output
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
-from tests.support.cluster import eventually
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
 from tests.support.state_machine import pairs
+from tests.support.waiting import wait_until
 from tests.system.dashboard.page import DIALOG, Page
 
 pytestmark = pytest.mark.usefixtures("newest")
@@ -112,8 +112,8 @@ def test_ab_test_and_gating_match_can_be_started_from_the_model_view(
     assert {"g2", "g1"} <= set(page.wait_for('#trials a[href^="#abtest/"]').split())
     page.follow("#test/")
     page.submit("after the fix", "form:has([name=mode])")
-    eventually(lambda: page.run("return document.querySelector('dialog[open]')") is None, "the dialog to close")
-    eventually(
+    wait_until(lambda: page.run("return document.querySelector('dialog[open]')") is None, "the dialog to close")
+    wait_until(
         lambda: any("after the fix" in detail for detail in event_details(replica, "OperatorActed")), "the event"
     )
 

@@ -22,10 +22,10 @@ from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Evidence, Scope
 from tests.ringrift_cluster.api.conftest import CONFIG, train
-from tests.support.cluster import eventually
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
 from tests.support.state_machine import pairs
+from tests.support.waiting import wait_until
 from tests.system.dashboard.page import DIALOG, Page
 
 MARKUP = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
@@ -240,7 +240,7 @@ def test_config_view_lists_generations_and_downloads_the_champion(
         "URL.createObjectURL = (blob) => { blob.text().then((text) => { window.downloaded = text }); return '#config' }"
     )
     page.click("#config .actions > button")
-    eventually(lambda: page.run("return window.downloaded") == weights.decode(), "the model file to be downloaded")
+    wait_until(lambda: page.run("return window.downloaded") == weights.decode(), "the model file to be downloaded")
 
 
 def test_token_is_requested_and_forbidden_actions_are_hidden(

@@ -14,8 +14,8 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401 - a fixture
-from tests.support.cluster import eventually
 from tests.support.served import served
+from tests.support.waiting import wait_until
 from tests.system.dashboard.page import Page
 
 #: A two-player game. A move places a piece or moves one to a free cell, and the player who fills the last cell wins.
@@ -82,7 +82,7 @@ def test_game_can_be_played_with_only_the_keyboard(page: Page, url: str) -> None
     for piece_count in (0, 2, 4):
         wait_for_turn(page, piece_count)
         page.press("ENTER")
-    eventually(lambda: count_pieces(page) == 6, "the end of the game")
+    wait_until(lambda: count_pieces(page) == 6, "the end of the game")
     assert "g1" in page.text("h1"), "the winner"
     assert page.console_messages() == []
 

@@ -15,7 +15,8 @@ from pathlib import Path
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.waiting import wait_until
 from tests.system.nemesis.credentials import Credentials
 from tests.system.nemesis.network import Network, mounted, unmount
 
@@ -108,7 +109,7 @@ class NemesisCluster(TestCluster):
             if not node.alive:
                 node.start()
             node.token = self.credentials.token if self.credentials else ""
-            eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+            wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
 
     def _clock(self, name: str) -> Mapping[str, str]:
         if not self.hosts.own_clocks:

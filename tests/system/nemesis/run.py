@@ -15,7 +15,7 @@ from typing import Any
 
 import httpx
 
-from tests.support.cluster import eventually
+from tests.support.waiting import wait_until
 from tests.system.nemesis import checks
 from tests.system.nemesis.clients import Clients, final_reads
 from tests.system.nemesis.cluster import LEASE_S, NemesisCluster
@@ -117,8 +117,8 @@ def _settled(cluster: NemesisCluster) -> dict[str, dict[str, Any]]:
     """Wait until all nodes are running, ready and report the same digest, and return the state tables."""
     for node in cluster.nodes.values():
         cluster.signal(node, signal.SIGCONT)
-        eventually(lambda node=node: node.alive, f"{node.name} to run (it ended: see its log)", 5.0)
-        eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", READY_S)
+        wait_until(lambda node=node: node.alive, f"{node.name} to run (it ended: see its log)", 5.0)
+        wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", READY_S)
     cluster.same_digest(READY_S)
     dumped = cluster.leader().get("/state/dump")["tables"]
     return {name: dict(rows) for name, rows in dumped.items()}

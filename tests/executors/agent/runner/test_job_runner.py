@@ -17,13 +17,13 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, node, program, strays_of
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 
 async def test_a_job_completes_and_its_output_is_in_the_store_under_its_digest(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = one.granted(program(GAMES, require_outputs=("games",), require_counts=("games",)), work_type="selfplay")
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work = one.cluster.work("w")
         assert work.counts == {"games": 5, "positions": 50}
         assert work.metrics == {"speed": "1.5"}
@@ -35,7 +35,7 @@ async def test_a_job_completes_and_its_output_is_in_the_store_under_its_digest(t
         assert path is not None
         assert path.read_bytes() == made
         assert one.cluster.state.artifacts[output.digest].holders == ("n1",)
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not one.agent.runners)
         assert not one.agent.context.state_db.entries()
         assert not (one.folder("w.1") / "out").exists()
 
@@ -53,7 +53,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"told": json.dumps(told, 
 
     async with node(tmp_path) as one:
         job = one.granted(program(code), params={"games": "50"})
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert json.loads(one.cluster.work("w").metrics["told"]) == {
             "job": "w.1", "fence": job.fence, "params": {"games": "50"}, "gpus": [], "id": "w", "seed": True,
             "RINGRIFT_FENCE": str(job.fence), "CUDA_VISIBLE_DEVICES": "", "OMP_NUM_THREADS": "1",
@@ -75,7 +75,7 @@ async def test_failure_is_reported_with_its_class_and_final_output(
 ) -> None:
     async with node(tmp_path) as one:
         job = one.granted(program(code))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == error_class
         assert words in row.error
@@ -92,7 +92,7 @@ async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, w
         one.cluster.setting("template/absent", Template(argv=("/no/such/program",)))
         one.cluster.add("w", template)
         job = one.cluster.place("w", "n1")
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert words in row.error
         assert row.error_class == "user"
@@ -101,9 +101,9 @@ async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, w
 async def test_stopped_job_without_partial_results_is_requeued(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(WAIT)
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         one.cluster.must(StopJob(job.job, job.fence, "make room"))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[job.job].error_class == "stopped"
         assert one.cluster.work("w").status is WorkStatus.PENDING
         assert one.cluster.work("w").attempts == 0
@@ -113,7 +113,7 @@ async def test_stopped_job_with_partial_results_completes_as_stopped(tmp_path: P
     async with node(tmp_path) as one:
         job = await one.runs(KEEPS_A_PART)
         one.cluster.must(StopJob(job.job, job.fence, "make room"))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[job.job].counts == {"games": 2}
 
 
@@ -121,15 +121,15 @@ async def test_a_cancelled_item_ends_its_process_and_publishes_nothing(tmp_path:
     async with node(tmp_path) as one:
         await one.runs(STUBBORN, grace_ms=100)
         one.cluster.must(CancelWork("w", "not needed"))
-        await eventually(lambda: not one.agent.runners)
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not strays_of(tmp_path))
         assert one.cluster.work("w").status is WorkStatus.CANCELLED
 
 
 async def test_a_job_over_its_limit_is_stopped_and_fails_as_timeout(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = one.granted(program(WAIT), timeout_ms=300)
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "timeout"
 
 
@@ -137,8 +137,8 @@ async def test_a_job_that_was_taken_away_is_killed_and_forgotten(tmp_path: Path)
     async with node(tmp_path) as one:
         job = await one.runs(STUBBORN)
         one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
-        await eventually(lambda: not one.agent.runners)
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not strays_of(tmp_path))
 
 
 async def test_a_shim_that_is_killed_takes_its_program_with_it_and_is_reported(tmp_path: Path) -> None:
@@ -147,9 +147,9 @@ async def test_a_shim_that_is_killed_takes_its_program_with_it_and_is_reported(t
         process = process_control.find_shim(one.folder(job.job), host.boot_id())
         assert process is not None
         os.kill(process.pid, signal.SIGKILL)
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "infrastructure"
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not strays_of(tmp_path))
 
 
 async def test_a_report_whose_answer_was_lost_counts_once(tmp_path: Path) -> None:
@@ -158,7 +158,7 @@ async def test_a_report_whose_answer_was_lost_counts_once(tmp_path: Path) -> Non
         one.cluster.add("w", "t", work_type="selfplay")
         one.cluster.lose_answers = 2
         one.cluster.place("w", "n1")
-        await eventually(lambda: not one.agent.runners and one.cluster.work("w").finished_at_ms)
+        await wait_until_async(lambda: not one.agent.runners and one.cluster.work("w").finished_at_ms)
         assert one.cluster.state.totals[""].games == 5
 
 
@@ -181,8 +181,8 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
             told.extend(c for c in one.cluster.commands if isinstance(c, FailJob))
             return bool(told)
 
-        await eventually(failed)
-        await eventually(lambda: not strays_of(tmp_path))
+        await wait_until_async(failed)
+        await wait_until_async(lambda: not strays_of(tmp_path))
         assert not process_control.is_process_alive(started[0], host.boot_id())
         assert told[0].error_class == "infrastructure"
         assert "disk-marker" in told[0].error
@@ -198,7 +198,7 @@ async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
 
     async with node(tmp_path) as one:
         job = one.granted(program(WAIT))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"
         assert "disk-marker" in failed.error
@@ -207,7 +207,7 @@ async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
 async def test_a_shim_that_cannot_write_how_the_program_ended_says_why(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = one.granted(program("import os; os.mkdir('exit.json')"))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"
         assert "IsADirectoryError" in failed.error

@@ -16,8 +16,8 @@ from tests.executors import hosts
 from tests.executors.agent.runner.steps.test_checkpoint_replication import RESUMES, enable, events, kept, save
 from tests.executors.agents import program
 from tests.executors.hosts import site
-from tests.executors.memory import eventually
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until_async
 
 
 async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_is_the_fallback(
@@ -34,10 +34,12 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
         await gateway.crash()
         gateway.begin()
         digests = [await save(cluster, directory, step) for step in "23"]
-        await eventually(lambda: {cluster.state.artifacts[digest].holders for digest in kept(cluster)} == {("gate",)})
+        await wait_until_async(
+            lambda: {cluster.state.artifacts[digest].holders for digest in kept(cluster)} == {("gate",)}
+        )
         assert kept(cluster) == digests[::-1]
         cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
-        await eventually(lambda: not gateway.runners)
+        await wait_until_async(lambda: not gateway.runners)
         shutil.rmtree(directory)  # as on another host
         gateway.blobs.path_for_digest(digests[1]).unlink()
         cluster.must(DropHolder(digests[1], "gate"))

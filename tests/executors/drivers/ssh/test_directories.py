@@ -14,8 +14,9 @@ from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Input, Output
 from tests.executors.agents import node
 from tests.executors.hosts import site
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until_async
 
 #: Appends to the state, and writes a directory with the state and with the files of the input `net`, if there is one.
 SCRIPT = 'echo step >> "$1/steps"; mkdir -p out/net/empty; cp "$1/steps" out/net; cp inputs/net/steps out/net/before; :'
@@ -51,10 +52,10 @@ async def test_on_a_node(tmp_path: Path) -> None:
         cluster = local.cluster
         use_level_4(cluster)
         first = local.granted(TEMPLATE)
-        await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
         cluster.add("w2", "t", inputs=as_inputs(cluster.state.jobs[first.job].outputs))
         second = cluster.place("w2", "n1")
-        await eventually(lambda: cluster.work("w2").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: cluster.work("w2").status is WorkStatus.COMPLETED)
         check_second_job(
             cluster.state.jobs[second.job].outputs, BlobStore(tmp_path / "artifacts"), tmp_path / "unpacked"
         )

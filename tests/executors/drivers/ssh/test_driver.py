@@ -19,8 +19,9 @@ from statemachine.settings.templates import OutputRule, Restart, Template
 from statemachine.types import Input
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, program
 from tests.executors.hosts import site
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
 from tests.support.sshd import Sshd, latin_1
+from tests.support.waiting import wait_until_async
 
 
 async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gateways_name(
@@ -37,20 +38,20 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
         assert "800000" in JobLogReader(one.data_dir).tail(job.job)
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert one.blobs.path(output.digest).read_bytes() == b"five games of " + job.job.encode()
-        await eventually(lambda: one.cluster.state.artifacts[output.digest].holders == ("gate",))
-        await eventually(lambda: one.over_there() == [])
+        await wait_until_async(lambda: one.cluster.state.artifacts[output.digest].holders == ("gate",))
+        await wait_until_async(lambda: one.over_there() == [])
         assert (one.root / "c1/h1/files" / digest).is_file()
 
 
 async def test_remote_failure_has_its_class_and_final_output(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.place("w1", program("import sys; sys.exit('board-marker')"))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.exit_code) == ("user", 1)
         assert "board-marker" in row.error
         two = one.place("w2", replace_tree(program(WAIT), "/nowhere/at/all"))
-        await eventually(lambda: one.cluster.state.jobs[two.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[two.job].actual is Actual.FAILED)
         assert "/nowhere/at/all" in one.cluster.state.jobs[two.job].error
 
 
@@ -58,7 +59,7 @@ async def test_nobody_else_on_the_host_may_read_what_a_program_was_started_with(
     async with site(server, tmp_path) as one:
         one.place("w1", program(WAIT))
         jobs = one.root / "c1/h1/jobs"
-        await eventually(lambda: list(jobs.glob("*/exit.json")) or list(jobs.glob("*/pids.json")))
+        await wait_until_async(lambda: list(jobs.glob("*/exit.json")) or list(jobs.glob("*/pids.json")))
         (order,) = jobs.glob("*/order.json")
         assert [path.stat().st_mode & 0o777 for path in (jobs, order.parent, order)] == [0o700, 0o700, 0o600]
 
@@ -72,12 +73,12 @@ async def test_stopped_job_keeps_partial_results_or_is_killed_if_it_hangs(server
         kind = one.place("w1", program(KEEPS_A_PART))
         await one.says(kind.job, "up")
         one.cluster.must(StopJob(kind.job, kind.fence, "by hand"))
-        await eventually(lambda: one.cluster.state.jobs[kind.job].actual is Actual.STOPPED)
+        await wait_until_async(lambda: one.cluster.state.jobs[kind.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[kind.job].counts == {"games": 2}
         stubborn = one.place("w2", program(STUBBORN, grace_ms=100))
         await one.says(stubborn.job, "up")
         one.cluster.must(StopJob(stubborn.job, stubborn.fence, "by hand"))
-        await eventually(lambda: one.cluster.state.jobs[stubborn.job].actual is Actual.STOPPED)
+        await wait_until_async(lambda: one.cluster.state.jobs[stubborn.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[stubborn.job].counts == {}
 
 
@@ -109,14 +110,14 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}}))
 
     async with site(server, tmp_path) as one:
         one.place("w1", program(code))
-        await eventually(lambda: one.cluster.state.work["w1"].status is WorkStatus.PENDING)
+        await wait_until_async(lambda: one.cluster.state.work["w1"].status is WorkStatus.PENDING)
         (row,) = [row for row in one.cluster.state.artifacts.values() if row.kind == "checkpoint"]
-        await eventually(lambda: one.cluster.state.artifacts[row.digest].holders == ("gate",))
+        await wait_until_async(lambda: one.cluster.state.artifacts[row.digest].holders == ("gate",))
         shutil.rmtree(one.root / "c1/h1/checkpoints/w1")  # as if it had been another host
-        await eventually(lambda: ready(one.cluster, "w1"))
+        await wait_until_async(lambda: ready(one.cluster, "w1"))
         one.cluster.place("w1", "h1")
         await one.ended("w1")
-        await eventually(lambda: list((one.root / "c1/h1/checkpoints").iterdir()) == [])
+        await wait_until_async(lambda: list((one.root / "c1/h1/checkpoints").iterdir()) == [])
         assert not list(one.data_dir.glob("hosts/h1/jobs/*/*.tar")), "it is in the store"
 
 
@@ -138,7 +139,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": number}, "outputs
     async with site(server, tmp_path, keys=SshOptions(jobs=1)) as one:
         restart = Restart(attempts=2, delay_ms=300, cap_ms=300)
         job = one.place("w1", program(code, restart=restart))
-        await eventually(lambda: one.cluster.state.jobs[job.job].times_restarted)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].times_restarted)
         await one.crash()
         one.begin()
         await one.joined()
@@ -147,7 +148,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": number}, "outputs
         assert (row.counts, row.times_restarted, len(one.cluster.jobs_of("w1"))) == ({"games": 3}, 2, 1)
         (output,) = row.outputs
         assert one.blobs.path(output.digest).read_bytes() == b"of start 3"
-        await eventually(lambda: one.over_there() == [])
+        await wait_until_async(lambda: one.over_there() == [])
 
 
 def ready(cluster: MemoryCluster, work: str) -> bool:
@@ -189,6 +190,6 @@ async def test_what_can_never_work_on_a_host_fails_with_the_reason(
 
     async with site(server, tmp_path) as one:
         job = one.place("w1", program(GAMES))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.error) == ("user", "embedded null byte")

@@ -13,8 +13,8 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.types import Input
 from tests.executors.agents import GAMES, STUBBORN, program
 from tests.executors.hosts import pulse, site
-from tests.executors.memory import eventually
 from tests.support.sshd import Sshd
+from tests.support.waiting import wait_until_async
 
 
 async def test_dropped_connection_is_restored_without_affecting_the_job(server: Sshd, tmp_path: Path) -> None:
@@ -25,12 +25,12 @@ async def test_dropped_connection_is_restored_without_affecting_the_job(server: 
         one.proxy.closed = True
         one.proxy.cut()
         driver = one.gateway.hosts["h1"].driver
-        await eventually(lambda: not driver.is_reachable())
+        await wait_until_async(lambda: not driver.is_reachable())
         beats = len(one.cluster.beats)
-        await eventually(lambda: one.proxy.refused)
+        await wait_until_async(lambda: one.proxy.refused)
         assert [b.peer for b in one.cluster.beats[beats + 1 :]] == []
         one.proxy.closed = False
-        await eventually(driver.is_reachable)
+        await wait_until_async(driver.is_reachable)
         assert [job.process for job in driver._jobs.values()] == [process]
         (tmp_path / "go").touch()
         await one.ended("w1")
@@ -79,7 +79,7 @@ async def test_a_gateway_that_is_killed_adopts_the_job_by_its_identity(server: S
         await one.crash()
         one.begin()
         await one.joined()
-        await eventually(lambda: one.runners)
+        await wait_until_async(lambda: one.runners)
         (after,) = one.runners
         assert after.process == before.process
         (tmp_path / "go").touch()
@@ -95,9 +95,9 @@ async def test_an_ssh_server_that_is_killed_and_started_again_finds_the_job_runn
         await one.says(job.job, "beat")
         await asyncio.to_thread(server.kill)
         driver = one.gateway.hosts["h1"].driver
-        await eventually(lambda: not driver.is_reachable())
+        await wait_until_async(lambda: not driver.is_reachable())
         await asyncio.to_thread(server.start)
-        await eventually(driver.is_reachable)
+        await wait_until_async(driver.is_reachable)
         (tmp_path / "go").touch()
         await one.ended("w1")
         assert one.cluster.state.work["w1"].attempts == 1
@@ -121,4 +121,4 @@ async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_ar
             shim.write_lease(folder, shim.seconds_since_boot())
             return not one.living()
 
-        await eventually(has_ended_by_lease)
+        await wait_until_async(has_ended_by_lease)

@@ -32,9 +32,9 @@ from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.types import Beat, Gpu, JobProgress, Needs, PeerFacts
 from tests.executors.agents import node as agent
 from tests.executors.agents import program
-from tests.executors.memory import eventually
 from tests.executors.nvml import Driver
 from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, started, template
+from tests.support.waiting import wait_until_async
 
 
 def test_xid_marks_a_gpu_suspect_until_the_cluster_knows() -> None:
@@ -194,15 +194,15 @@ async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp
         for n in range(MIN_FAILED_ITEMS):
             cluster.add(f"w{n}", "broken", needs=Needs(gpus=1))
             job = cluster.place(f"w{n}", "n1", ("GPU-0",))
-            await eventually(lambda job=job: cluster.state.jobs[job.job].actual is Actual.FAILED)
+            await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.FAILED)
             assert cluster.state.jobs[job.job].error_class == "user"
-        await eventually(suspects.failures_to_check)
+        await wait_until_async(suspects.failures_to_check)
         assert not cluster.state.peers["n1"].gpu_drains
         cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts(gpus=(Gpu("GPU-9", "x", 1),))))
         cluster.add("well", "broken", needs=Needs(gpus=1))
         job = cluster.place("well", "n2", ("GPU-9",))
         cluster.must(CompleteJob(job.job, job.fence, {"games": 1}))
-        await eventually(lambda: cluster.state.peers["n1"].gpu_drains)
+        await wait_until_async(lambda: cluster.state.peers["n1"].gpu_drains)
         (drain,) = cluster.state.peers["n1"].gpu_drains
         assert (drain.gpu, "w0, w1, w2" in drain.reason) == ("GPU-0", True)
 

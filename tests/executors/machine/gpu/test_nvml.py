@@ -26,7 +26,7 @@ from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import Gpu, PeerFacts
 from tests.executors.nvml import Driver
-from tests.support.cluster import eventually
+from tests.support.waiting import wait_until
 
 GIB = 1 << 30
 
@@ -335,7 +335,7 @@ class Hanging(ScriptedGpus):
 def test_a_driver_that_hangs_is_a_fault_of_its_devices_until_it_answers() -> None:
     hanging = Hanging()
     patient = TimeLimitedScanner(hanging, 0.0)
-    eventually(lambda: faults(patient.scan()) == {"GPU-0": ""}, "the first answer", 10)
+    wait_until(lambda: faults(patient.scan()) == {"GPU-0": ""}, "the first answer", 10)
     hanging.may_answer.clear()
     for _ in range(2):
         scan = patient.scan()
@@ -343,7 +343,7 @@ def test_a_driver_that_hangs_is_a_fault_of_its_devices_until_it_answers() -> Non
     patient.close()
     assert not hanging.closed
     hanging.may_answer.set()
-    eventually(lambda: faults(patient.scan()) == {"GPU-0": ""}, "its answer", 10)
+    wait_until(lambda: faults(patient.scan()) == {"GPU-0": ""}, "its answer", 10)
     patient.close()
     assert hanging.closed
 

@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import json
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -51,6 +52,9 @@ from statemachine.types import Gpu, PeerFacts, Scope
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbeats, populate
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
+from tests.support.waiting import wait_until_async
+
+wait_for_tunnel = partial(wait_until_async, timeout_s=30.0)
 
 ROOT = "the-configured-one"
 PROGRAM = """
@@ -100,13 +104,8 @@ class Pair:
     channel: TunnelClient
     task: asyncio.Task[None]
 
-    async def until(self, holds: object, seconds: float = 30.0) -> None:
-        async with asyncio.timeout(seconds):
-            while not holds():  # type: ignore[operator]
-                await asyncio.sleep(0.01)
-
     async def held(self) -> None:
-        await self.until(lambda: self.channel.voter)
+        await wait_for_tunnel(lambda: self.channel.voter)
 
     def log(self, text: str, ended: bool) -> Path:
         folder = self.follower.files.trials.parent / "jobs" / f"{id_to_file_name('far.1')}-1"  # type: ignore[union-attr]
@@ -157,7 +156,7 @@ async def test_a_log_comes_through_the_channel_from_its_offset_while_it_is_writt
                 pair.log("three\n", ended=True)
             got += chunk
     assert got == b"two\nthree\n"
-    await pair.until(lambda: not pair.channel.answering)
+    await wait_for_tunnel(lambda: not pair.channel.answering)
 
 
 async def test_a_game_is_read_on_the_node_that_has_its_file(pair: Pair) -> None:
@@ -233,9 +232,9 @@ async def test_log_client_disconnect_closes_the_relayed_request(pair: Pair) -> N
         chunks = answer.aiter_bytes()
         assert await anext(chunks) == b"one\n"
         assert pair.channel.answering == 1
-    await pair.until(lambda: not pair.channel.answering)
+    await wait_for_tunnel(lambda: not pair.channel.answering)
     assert pair.voter.links.tunnel_server is not None
-    await pair.until(lambda: not pair.voter.links.tunnel_server.open_requests)  # type: ignore[union-attr]
+    await wait_for_tunnel(lambda: not pair.voter.links.tunnel_server.open_requests)  # type: ignore[union-attr]
 
 
 async def test_interrupted_log_does_not_appear_complete(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -312,10 +311,10 @@ async def test_a_channel_ends_with_the_token_of_its_node(pair: Pair, monkeypatch
     monkeypatch.setattr("ringrift_cluster.api.routing.TOKEN_CHECK_INTERVAL_S", 0.0)
     assert isinstance(pair.voter.replica, MemoryReplica)
     pair.voter.replica.run(RevokeToken("node", "leaked"))
-    await pair.until(lambda: not pair.channel.voter)
-    await pair.until(lambda: "leaked" in pair.channel.last_error)
+    await wait_for_tunnel(lambda: not pair.channel.voter)
+    await wait_for_tunnel(lambda: "leaked" in pair.channel.last_error)
     assert pair.voter.links.tunnel_server is not None
-    await pair.until(lambda: not pair.voter.links.tunnel_server.channels)  # type: ignore[union-attr]
+    await wait_for_tunnel(lambda: not pair.voter.links.tunnel_server.channels)  # type: ignore[union-attr]
 
 
 async def test_the_command_line_reaches_a_node_by_its_name(pair: Pair) -> None:
@@ -413,7 +412,7 @@ async def test_unreadable_error_leaves_the_outcome_unknown(pair: Pair) -> None:
     lying(pair, ResponseHead(500, "text/plain"), b"x" * 200_000)
     answer = await pair.client.post("/admin/restart", json={"node_id": "f1"}, headers=bearer("admin"))
     assert (answer.status_code, answer.json()["code"]) == (504, "outcome_unknown")
-    await pair.until(lambda: not pair.channel.answering)
+    await wait_for_tunnel(lambda: not pair.channel.answering)
 
 
 async def test_relayed_response_that_never_ends_times_out(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -425,7 +424,7 @@ async def test_relayed_response_that_never_ends_times_out(pair: Pair, monkeypatc
     lying(pair, ResponseHead(200, "application/json"), b"{", ends=False)
     with pytest.raises(httpx.RemoteProtocolError):
         await pair.client.get("/relay/f1/health", headers=bearer("read"))
-    await pair.until(lambda: not pair.channel.answering)
+    await wait_for_tunnel(lambda: not pair.channel.answering)
 
 
 async def test_a_read_of_another_node_waits_for_its_index_a_short_while_only(pair: Pair) -> None:

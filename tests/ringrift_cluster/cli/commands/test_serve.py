@@ -16,9 +16,9 @@ import pytest
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.main import PACKAGES, external_package_path
 from tests.ringrift_cluster.cli.calls import runner
-from tests.support.cluster import eventually
 from tests.support.messages import mentions
 from tests.support.preloaded import Preloaded
+from tests.support.waiting import wait_until
 
 
 def test_conflicting_settings_make_serve_exit_with_an_error(tmp_path: Path) -> None:
@@ -95,5 +95,5 @@ def _answer(port: int, node: Preloaded) -> dict[str, Any]:
         return status.role == "leader" and status.ready
 
     with Client(f"127.0.0.1:{port}", contact_s=60.0, retry_s=60.0) as client:
-        eventually(leads, "the node to lead", 60)
+        wait_until(leads, "the node to lead", 60)
     return found

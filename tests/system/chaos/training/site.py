@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ringrift_cluster.client import Client
-from tests.support.cluster import TestCluster, eventually
+from tests.support.cluster import TestCluster
 from tests.support.preloaded import run_cli
+from tests.support.waiting import wait_until
 from tests.system.chaos.training import project
 from tests.system.chaos.training.fast_node import FastNode
 from tests.system.chaos.training.oracle import DiskOracle, Start, find_setbacks
@@ -125,7 +126,7 @@ class Site:
             self._observe()
             return condition()
 
-        return eventually(observe_and_test, description, WAIT_S)
+        return wait_until(observe_and_test, description, WAIT_S)
 
     def _observe(self) -> None:
         for node in self.nodes.values():

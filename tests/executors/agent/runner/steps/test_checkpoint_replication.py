@@ -20,7 +20,8 @@ from statemachine.types import PeerFacts
 from statemachine.work import checkpoints
 from tests.executors.agent.runner.steps.test_checkpoints import ready, two_nodes
 from tests.executors.agents import OPTIONS, WAIT, Node, node
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 NEWEST = dataclasses.replace(OPTIONS, feature_level=4)
 OFTEN = replace(QUICK, checkpoint_ms=20)
@@ -52,7 +53,7 @@ async def save(cluster: MemoryCluster, directory: Path, step: str) -> str:
     before = kept(cluster)[:1]
     (directory.parent / "draft").write_text(step)
     (directory.parent / "draft").replace(directory / "step")
-    await eventually(lambda: kept(cluster)[:1] != before)
+    await wait_until_async(lambda: kept(cluster)[:1] != before)
     return kept(cluster)[0]
 
 
@@ -75,12 +76,12 @@ async def test_each_save_is_registered_once_also_by_a_restarted_agent(tmp_path: 
         await worker.runs(WAIT)
         first = await save(cluster, directory, "1")
         snapshots = record_snapshots(worker)
-        await eventually(lambda: len(snapshots) >= 3)
+        await wait_until_async(lambda: len(snapshots) >= 3)
         assert sum(isinstance(command, SaveCheckpoint) for command in cluster.commands) == 1
         await worker.crash()
         await worker.again()
         snapshots = record_snapshots(worker)
-        await eventually(lambda: len(snapshots) >= 2)
+        await wait_until_async(lambda: len(snapshots) >= 2)
         assert kept(cluster) == [first]
         second, third = await save(cluster, directory, "2"), await save(cluster, directory, "3")
         assert kept(cluster) == [third, second]
@@ -102,7 +103,7 @@ async def test_replication_is_off_until_the_level_and_the_setting_allow_it(
         task = asyncio.create_task(replicator.run())
         await asyncio.sleep(0)
         runner.started_at_s, beats = started_at_s, len(worker.cluster.beats)
-        await eventually(lambda: len(worker.cluster.beats) > beats + 3)
+        await wait_until_async(lambda: len(worker.cluster.beats) > beats + 3)
         task.cancel()
         assert not snapshots
         enable(worker.cluster)
@@ -122,7 +123,7 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
         else:
             digests.append(await save(cluster, first.data_dir / "checkpoints/w", "2"))
         cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
-        await eventually(lambda: not first.agent.runners)
+        await wait_until_async(lambda: not first.agent.runners)
         for digest in {"missing": digests[1:], "both": digests}.get(damage, ()):
             blobs.path_for_digest(digest).unlink()
         job = cluster.place("w", "n2")
@@ -130,7 +131,7 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
             await second.says(job.job, "up")
             assert all(digest[:12] in cluster.work("w").reason for digest in digests)
         else:
-            await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+            await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
             assert cluster.work("w").metrics == {"step": step}
             assert not cluster.state.artifacts
         assert [event["job"] for event in events(cluster, "CheckpointLost")] == [job.job] * (damage != "none")
@@ -147,11 +148,11 @@ async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_check
         (tmp_path / "draft").write_bytes(b"PK\x03\x04 and no end")
         (tmp_path / "draft").replace(directory / "step")
         cluster.must(StopJob(job.job, job.fence, "a test"))
-        await eventually(lambda: cluster.work("w").status is WorkStatus.PENDING and ready(cluster))
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING and ready(cluster))
         assert kept(cluster) == [digest]
         assert events(cluster, "CheckpointNotSaved")
         cluster.place("w", "n1")
-        await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
         assert cluster.work("w").metrics == {"step": "1"}
 
 
@@ -160,7 +161,7 @@ async def test_a_checkpoint_that_stays_half_written_is_reported_once(tmp_path: P
         enable(worker.cluster)
         snapshots = record_snapshots(worker)
         await worker.runs(f"file = open('checkpoint/net', 'w')\n{WAIT}")
-        await eventually(lambda: sum(bool(snapshot.problem) for snapshot in snapshots) >= 6)
+        await wait_until_async(lambda: sum(bool(snapshot.problem) for snapshot in snapshots) >= 6)
         assert len(events(worker.cluster, "CheckpointNotSaved")) == 1
         assert not kept(worker.cluster)
 
@@ -181,13 +182,13 @@ async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_pa
         cluster.must(JoinPeer("v1", 1, "boot", "voter", "http://v1:1", PeerFacts(feature_level=4)))
         await worker.runs(WAIT)
         digest = await save(cluster, directory, "1")
-        await eventually(lambda: events(cluster, "CheckpointNotSaved"))
+        await wait_until_async(lambda: events(cluster, "CheckpointNotSaved"))
         assert requested.count(digest) >= checkpoint_replication.FAILURES_BEFORE_REPORT
         (runner,) = worker.agent.runners.values()
         current = runner.job
         # The runner's reports now carry the wrong fencing token.
         runner.job = replace(current, fence=current.fence + 1)
         (directory / "step").write_text("2")
-        await eventually(lambda: runner.orders.disowned)
+        await wait_until_async(lambda: runner.orders.disowned)
         runner.job = current
         assert (kept(cluster), set(requested)) == ([digest], {digest})

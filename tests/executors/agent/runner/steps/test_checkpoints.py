@@ -25,7 +25,8 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import codec as settings_codec
 from tests.executors.agents import Node, node, program, run
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 #: Continues counting from its checkpoint, and saves a checkpoint when asked to stop.
 COUNTS = """
@@ -136,13 +137,13 @@ def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
         for peer, at in (("n1", one), ("n2", other)):
             job = cluster.place("w", peer)
             await at.says(job.job, "up")
-            await eventually(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
+            await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
             cluster.must(StopJob(job.job, job.fence, "a test"))
-            await eventually(lambda: cluster.work("w").status is WorkStatus.PENDING)
-            await eventually(lambda: ready(cluster))
+            await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
+            await wait_until_async(lambda: ready(cluster))
         # The first node's local checkpoint is older than the one that the second node saved.
         cluster.place("w", "n1")
-        await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
         assert cluster.work("w").metrics == {"count": "2"}
         assert not [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
 
@@ -156,7 +157,7 @@ def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> Non
         job = cluster.place("w", "n1")
         await one.says(job.job, "up")
         cluster.must(DrainPeer("n1", True, "a test", deadline_ms=1))
-        await eventually(lambda: ready(cluster) and cluster.work("w").status is WorkStatus.PENDING)
+        await wait_until_async(lambda: ready(cluster) and cluster.work("w").status is WorkStatus.PENDING)
         (file,) = [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
         assert (file.job, file.holders) == (job.job, ("n1",))
 
@@ -169,12 +170,12 @@ def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
         cluster.add("w", "t")
         job = cluster.place("w", "n1")
         await one.says(job.job, "up")
-        await eventually(lambda: cluster.state.jobs[job.job].actual is Actual.RUNNING)
+        await wait_until_async(lambda: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         cluster.must(StopJob(job.job, job.fence, "a test"))
-        await eventually(lambda: cluster.work("w").status is WorkStatus.PENDING)
+        await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         (digest,) = cluster.state.artifacts
         one.agent.context.blobs.path_for_digest(digest).unlink()
-        await eventually(lambda: ready(cluster))
+        await wait_until_async(lambda: ready(cluster))
         job = cluster.place("w", "n2")
         await other.says(job.job, "up")
 
@@ -194,17 +195,17 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
         one.cluster.setting("template/t", program(code))
         one.cluster.add("w", "t")
         first = one.cluster.place("w", "n1")
-        await eventually(lambda: one.cluster.state.jobs[first.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[first.job].actual is Actual.FAILED)
 
         def ready() -> bool:
             one.cluster.apply(ChangeSetting("timing", settings_codec.encode(QUICK)))  # moves the clock
             return one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms
 
-        await eventually(ready)
+        await wait_until_async(ready)
         one.cluster.place("w", "n1")
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics == {"found": "half"}
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not one.agent.runners)
         assert not list((tmp_path / "checkpoints").iterdir())
 
 
@@ -221,7 +222,7 @@ async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tm
 
         one.cluster.propose = late
         job = one.granted(program("open('checkpoint/half', 'w').write('half'); raise SystemExit(1)"))
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         (digest,) = one.cluster.state.artifacts
         assert not swept
         assert blobs.path(digest) is not None

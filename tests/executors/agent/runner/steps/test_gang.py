@@ -22,7 +22,8 @@ from statemachine.settings.templates import Restart, Template
 from statemachine.types import Needs
 from statemachine.work.gang_members import gang_network
 from tests.executors.agents import OPTIONS, Node, node, program, run
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.waiting import wait_until_async
 
 LOOPBACK = next(name for name in psutil.net_if_addrs() if interface_address(name) == "127.0.0.1")
 MEMBER: AgentOptions = replace(OPTIONS, feature_level=4, gang_network="test", gang_interface=LOOPBACK)
@@ -79,7 +80,7 @@ def place(cluster: MemoryCluster, *peers: str) -> None:
 
 
 async def rank_0_is_ready(cluster: MemoryCluster) -> None:
-    await eventually(lambda: (gang := cluster.state.jobs["w.1"].gang) and gang.ready)
+    await wait_until_async(lambda: (gang := cluster.state.jobs["w.1"].gang) and gang.ready)
 
 
 def test_members_wait_for_each_other_even_across_an_agent_restart(tmp_path: Path) -> None:
@@ -93,7 +94,7 @@ def test_members_wait_for_each_other_even_across_an_agent_restart(tmp_path: Path
             assert not list((first.data_dir / "jobs").iterdir())
             await first.again()
             await second.again()
-            await eventually(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
+            await wait_until_async(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
             work = cluster.work("w")
             assert (work.status, work.grants, work.metrics["peer"]) == ("completed", 1, f"{LOOPBACK} 1/2")
             assert json.loads((second.folder("w.1.r1") / "spec.json").read_text())["rank"] == 1
@@ -109,7 +110,7 @@ def test_a_member_at_the_barrier_is_released_when_the_item_is_cancelled(tmp_path
             await rank_0_is_ready(cluster)
             cluster.must(CancelWork("w"))
             await second.again()
-            await eventually(lambda: [job.actual for job in cluster.jobs_of("w")] == ["stopped", "stopped"])
+            await wait_until_async(lambda: [job.actual for job in cluster.jobs_of("w")] == ["stopped", "stopped"])
             assert first.agent.status().started == 0
 
     run(test)
@@ -126,11 +127,11 @@ def test_all_members_resume_from_the_checkpoint_of_rank_0_only(tmp_path: Path) -
             await first.says("w.1", "up")
             await second.says("w.1.r1", "up")
             (second.folder("w.1.r1") / "fail").touch()
-            await eventually(lambda: cluster.work("w").status == "pending")
+            await wait_until_async(lambda: cluster.work("w").status == "pending")
             assert (cluster.work("w").attempts, cluster.work("w").failed_on) == (1, ("b",))
-            await eventually(lambda: cluster.state.now_ms >= cluster.work("w").ready_at_ms)
+            await wait_until_async(lambda: cluster.state.now_ms >= cluster.work("w").ready_at_ms)
             place(cluster, "b", "a")
-            await eventually(lambda: cluster.work("w").status == "completed")
+            await wait_until_async(lambda: cluster.work("w").status == "completed")
             assert cluster.work("w").metrics["files"] == "of-rank-0"
             assert (first.data_dir / "checkpoints/another-item/stale").exists()
 
@@ -153,7 +154,7 @@ def test_only_rank_0_stores_its_training_state(tmp_path: Path) -> None:
         code = "import os; open('inputs/state/rank', 'w').write(os.environ['NODE_RANK'])" + MEETS
         async with pair(tmp_path, program(code, env={"PLACE": ""}, state=True)) as (cluster, _, _):
             place(cluster, "a", "b")
-            await eventually(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
+            await wait_until_async(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
             (state,) = cluster.state.jobs["w.1"].outputs
             assert BlobStore(tmp_path / "artifacts").digests() == {state.digest}
 

@@ -11,7 +11,8 @@ from statemachine.settings.templates import Template
 from statemachine.types import Input, PeerFacts
 from tests.executors.agents import GAMES, node, program, run
 from tests.executors.holders import Holder
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster
+from tests.support.waiting import wait_until_async
 
 
 def known(cluster: MemoryCluster, data: bytes, address: str) -> str:
@@ -43,10 +44,10 @@ def test_inputs_come_from_another_node_and_are_listed_for_the_program(tmp_path: 
             one.cluster.setting("template/t", template)
             one.cluster.add("w", "t", inputs=[Input("net", digest), Input("old/1", digest), Input("old/2", digest)])
             one.cluster.place("w", "n1")
-            await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+            await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
             assert one.cluster.work("w").metrics == {"read": "a model|a model|a model"}
             assert len(holder.ranges) == 1
-            await eventually(lambda: one.cluster.state.artifacts[digest].holders == ("n1", "n2"))
+            await wait_until_async(lambda: one.cluster.state.artifacts[digest].holders == ("n1", "n2"))
 
     try:
         run(go)
@@ -62,7 +63,7 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
         async with node(tmp_path) as one:
             digest = known(one.cluster, data, holder.address)
             job = one.granted(program(GAMES), inputs=[Input("net", digest)])
-            await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+            await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
             row = one.cluster.state.jobs[job.job]
             assert row.error_class == "infrastructure"
             assert digest in row.error
@@ -81,5 +82,5 @@ async def test_an_input_name_cannot_lead_out_of_its_folder(tmp_path: Path) -> No
         digest = one.agent.context.blobs.add(b"x")
         one.cluster.must(RegisterArtifact(digest, 1, "model", "hex8_2p", "n1"))
         job = one.granted(program(GAMES), inputs=[Input("a/../../../x", digest)])
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert "a/../../../x" in one.cluster.state.jobs[job.job].error

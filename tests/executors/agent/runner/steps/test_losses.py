@@ -8,7 +8,7 @@ import pytest
 
 from executors.tracking.reader import LossFileReader
 from tests.executors.agents import node, program, run
-from tests.executors.memory import eventually
+from tests.support.waiting import wait_until_async
 
 #: Each step waits for a file that the test creates, which synchronizes the separate process with the test.
 TRAINS = """
@@ -35,15 +35,15 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
             one.cluster.add("other", "t", work_type="task")
             job = one.cluster.place("w", "n1")
             one.cluster.place("other", "n1")
-            await eventually(lambda: steps() == [1])
+            await wait_until_async(lambda: steps() == [1])
             await one.crash()
             (tmp_path / "2").touch()
             await one.says(job.job, "step 2")
             await one.again()
-            await eventually(lambda: steps() == [1, 2])
+            await wait_until_async(lambda: steps() == [1, 2])
             monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 600.0)
             (tmp_path / "3").touch()
-            await eventually(lambda: steps() == [1, 2, 3])
+            await wait_until_async(lambda: steps() == [1, 2, 3])
             assert [path.name for path in (tmp_path / "n" / "losses" / "other").iterdir()] == ["w"]
 
     run(go)
@@ -60,7 +60,7 @@ def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: 
             trainer.cluster.setting("template/t", program(code, tree=str(tree)))
             trainer.cluster.add("w", "t", work_type="training")
             trainer.cluster.place("w", "n1")
-            await eventually(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)
+            await wait_until_async(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)
             assert [point.step for point in LossFileReader(tmp_path / "n").points("", "w")] == [2]
 
     run(go)

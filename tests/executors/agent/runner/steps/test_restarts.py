@@ -24,14 +24,14 @@ from statemachine.settings.templates import Restart
 from statemachine.types import Needs
 from tests.executors.agents import WAIT, Node, node, program
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.executors.memory import eventually
 from tests.executors.restarting import FLAKY, LATER, SOON, end_wait, place, restarting, starts
+from tests.support.waiting import wait_until_async
 
 
 async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 3, SOON)
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work, row = one.cluster.work("w"), one.cluster.state.jobs[job.job]
         assert (work.attempts, work.counts, work.failed_on) == (1, {"games": 5}, ())
         assert len(one.cluster.jobs_of("w")) == 1
@@ -47,12 +47,12 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert starts(tmp_path) == folders, "each in a folder of its own"
         assert work.metrics == {"steps": "123"}, "and from the checkpoint of the one before"
         # The output folders are deleted after the report is acknowledged.
-        await eventually(lambda: not any((tmp_path / "jobs" / name / "out").exists() for name in folders))
+        await wait_until_async(lambda: not any((tmp_path / "jobs" / name / "out").exists() for name in folders))
         assert one.cluster.state.peers["n1"].failures == 0
         status = one.agent.status()
         assert (status.started, status.restarted, status.completed, status.failed) == (1, 2, 1, 0)
         assert JobLogReader(tmp_path).tail("w.1") == "start 3\n"
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not one.agent.runners)
         assert not one.agent.context.state_db.entries()
 
 
@@ -61,7 +61,7 @@ async def test_persistent_failure_is_reported_once_with_the_last_error(
 ) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 99, SOON)
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
         assert with_restart_count(2, "") in row.error
@@ -92,7 +92,7 @@ async def test_deterministic_failure_is_reported_without_a_restart(
         one.cluster.setting("template/t", program(code, restart=restart, exit_codes=codes or {}))
         one.cluster.add("w", "t")
         job = one.cluster.place("w", "n1")
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == error_class
         assert not any(isinstance(command, RestartJob) for command in one.cluster.commands)
 
@@ -107,7 +107,7 @@ async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gon
         process = process_control.find_shim(first, host.boot_id())
         assert process is not None
         os.kill(process.pid, signal.SIGKILL)
-        await eventually(lambda: (tmp_path / "jobs" / f"w.1-{job.fence}.1" / "pids.json").exists())
+        await wait_until_async(lambda: (tmp_path / "jobs" / f"w.1-{job.fence}.1" / "pids.json").exists())
         assert not process_control.find_job_pids(first, "RINGRIFT_JOB_DIR")
         assert one.cluster.state.jobs[job.job].actual is Actual.RUNNING
 
@@ -120,13 +120,13 @@ async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_pat
         one.cluster.add("w", "t", needs=Needs(gpus=1))
         gpus.used = 70 << 30
         one.cluster.place("w", "n1", gpus=("GPU-0",))
-        await eventually(lambda: restarting(one))
-        await eventually(lambda: one.agent.node.unavailable_gpus)
+        await wait_until_async(lambda: restarting(one))
+        await wait_until_async(lambda: one.agent.node.unavailable_gpus)
         passes = one.agent.status().index
-        await eventually(lambda: one.agent.status().index > passes + 2)
+        await wait_until_async(lambda: one.agent.status().index > passes + 2)
         assert len(starts(tmp_path)) == 1
         gpus.used = 100 << 20
-        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
 async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) -> None:
@@ -135,9 +135,9 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
         one.cluster.setting("template/t", program(FLAKY, env=env, restart=LATER))
         one.cluster.add("w", "t", needs=Needs(gpus=1))
         one.cluster.place("w", "n1", gpus=("GPU-0",))
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         one.cluster.must(DrainGpu("n1", "GPU-0", True, "xid 79"))
-        await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert "GPU-0" in one.cluster.state.jobs["w.1"].error
 
 
@@ -166,17 +166,17 @@ ENDS = [
 async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path, end: Any, reason: str | None) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         end(one, job)
         reason = reason or read_agent_view(one.cluster.state, "n1").closed
-        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
         assert reason
         assert reason in row.error
         assert "start 1 was in vain" in row.error
         assert len(starts(tmp_path)) == 1
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not one.agent.runners)
         saved = [a.kind for a in one.cluster.state.artifacts.values()]
         assert saved == ([] if one.cluster.work("w").status is WorkStatus.CANCELLED else ["checkpoint"])
 
@@ -184,9 +184,9 @@ async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path
 async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not one.agent.runners)
         assert len(starts(tmp_path)) == 1
         assert not one.agent.context.state_db.entries()
 
@@ -194,15 +194,15 @@ async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) 
 async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         one.cluster.cut = True
-        await eventually(lambda: one.cluster.refused)
+        await wait_until_async(lambda: one.cluster.refused)
         assert one.agent.status().waiting == 1
         one.agent.context.last_heartbeat_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
-        await eventually(lambda: one.agent.status().waiting == 0)
+        await wait_until_async(lambda: one.agent.status().waiting == 0)
         assert one.agent.status().reporting == 1
         one.cluster.cut = False
-        await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
+        await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert one.cluster.state.jobs["w.1"].error_class == "cuda"
         assert len(starts(tmp_path)) == 1
 
@@ -210,7 +210,7 @@ async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) 
 async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
-        await eventually(lambda: restarting(one))
+        await wait_until_async(lambda: restarting(one))
         read, old = one.cluster.read, await one.cluster.read(lambda state: None)
         stale = {}
 
@@ -219,12 +219,12 @@ async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_p
             return stale.setdefault("view", answer) if isinstance(answer.value, AgentClusterView) else answer
 
         one.cluster.read = behind
-        await eventually(lambda: "view" in stale)
+        await wait_until_async(lambda: "view" in stale)
         assert old.index <= stale["view"].index
         one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         end_wait(one)
-        await eventually(lambda: one.agent.status().waiting == 0)
-        await eventually(lambda: one.agent.status().preparing == 0)
+        await wait_until_async(lambda: one.agent.status().waiting == 0)
+        await wait_until_async(lambda: one.agent.status().preparing == 0)
         one.cluster.read = read
-        await eventually(lambda: not one.agent.runners)
+        await wait_until_async(lambda: not one.agent.runners)
         assert len(starts(tmp_path)) == 1
