@@ -11,17 +11,16 @@ from statemachine.commands import Command, decode_command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.entries import encode_entry
 from statemachine.errors import Code, Done, Refused, Result
-from statemachine.machine import StateMachine
-from statemachine.replica import Configuration, NoLeader, OutcomeUnknown, Proposed, Read, ReplicaStatus, VoterState
+from statemachine.replica import NoLeader, OutcomeUnknown, Proposed, Read
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.state import State
-from statemachine.types import Beat, Input, Needs, VoterInfo
+from statemachine.types import Beat, Input, Needs
+from tests.support.memory_replica import MemoryReplica
 
 T = TypeVar("T")
 
@@ -35,14 +34,13 @@ QUICK = Timing(
 )
 
 
-class MemoryCluster:
-    """Applies proposals immediately. Can simulate a disconnection and lost responses."""
+class MemoryCluster(MemoryReplica):
+    """A replica for agents, with a real-time clock and heartbeats. Can simulate a disconnection and lost responses."""
 
     def __init__(self) -> None:
-        self.machine = StateMachine()
+        started_s = time.monotonic()
+        super().__init__("memory", ("memory",), clock_ms=lambda: int((time.monotonic() - started_s) * 1000))
         self.cut = False
-        #: The reason that the replica gives for assigning no new work to its node.
-        self.unfit_because = ""
         #: Number of upcoming proposals that take effect but raise OutcomeUnknown.
         self.lose_answers = 0
         self.commands: list[Command] = []
@@ -50,20 +48,13 @@ class MemoryCluster:
         #: Number of heartbeats and proposals received while disconnected.
         self.refused = 0
         self.refused_proposals = 0
-        self._began = time.monotonic()
-        self._changed = asyncio.Event()
 
     @property
     def state(self) -> State:
         return self.machine.state
 
     def apply(self, *commands: Command) -> list[Result]:
-        elapsed = int((time.monotonic() - self._began) * 1000)
-        entry = encode_entry(1, elapsed, [encode_command(c) for c in commands])
-        results = self.machine.apply(self.machine.index + 1, 1, entry)
-        self._changed.set()
-        self._changed = asyncio.Event()
-        return results
+        return list(self.commit([encode_command(command) for command in commands]).results)
 
     def must(self, *commands: Command) -> list[Result]:
         results = self.apply(*commands)
@@ -109,29 +100,20 @@ class MemoryCluster:
     # --- the protocol ---------------------------------------------------------------------------------
 
     async def read(self, query: Callable[[State], T], **_: Any) -> Read[T]:
+        """Read at any consistency level without an entry, so that simulated faults affect only proposals."""
         return Read(query(self.state), self.machine.index)
-
-    async def wait_for(self, index: int, timeout_s: float) -> int:
-        try:
-            async with asyncio.timeout(timeout_s):
-                while self.machine.index < index:
-                    await self._changed.wait()
-        except TimeoutError:
-            pass
-        return self.machine.index
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
         await asyncio.sleep(0)
         if self.cut:
             self.refused_proposals += 1
             raise NoLeader("the test has cut the cluster off")
-        decoded = [decode_command(command) for command in commands]
-        results = self.apply(*decoded)
-        self.commands += decoded
+        proposed = self.commit(commands)
+        self.commands += map(decode_command, commands)
         if self.lose_answers:
             self.lose_answers -= 1
             raise OutcomeUnknown("the test has lost the answer")
-        return Proposed(self.machine.index, 1, tuple(results))
+        return proposed
 
     async def heartbeat(self, beat: Beat) -> int:
         await asyncio.sleep(0)
@@ -144,48 +126,3 @@ class MemoryCluster:
         if result.value:
             raise Refused(Code(result.value[beat.peer]), str(result.value))
         return self.machine.index
-
-    def status(self) -> ReplicaStatus:
-        index = self.machine.index
-        return ReplicaStatus(
-            node_id="memory",
-            cluster_id="memory",
-            role="leader",
-            leader_id="memory",
-            term=1,
-            commit=index,
-            applied=index,
-            chain=self.machine.chain.hex(),
-            ready=True,
-            voters=("memory",),
-            voters_heard=("memory",),
-            contact_age_ms=0,
-            clock_ms=self.state.now_ms,
-            read_only=self.unfit_because or None,
-        )
-
-    def live_state(self) -> State:
-        return self.state
-
-    async def transfer_leadership(self, target: str | None = None) -> str:
-        raise NoLeader("nobody else could lead")
-
-    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> Configuration:
-        raise NoLeader("a replica in memory has no other voters")
-
-    async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
-        raise NoLeader("a replica in memory has no other voters")
-
-    async def voter_states(self) -> list[VoterState]:
-        return []
-
-    async def stop(self) -> None:
-        return
-
-
-async def eventually(what: Callable[[], object], timeout_s: float = 60.0) -> None:
-    """Wait until a predicate holds."""
-    deadline = time.monotonic() + timeout_s
-    while not what():
-        assert time.monotonic() < deadline, f"it did not come true within {timeout_s:g} s"
-        await asyncio.sleep(0.01)

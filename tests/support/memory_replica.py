@@ -1,4 +1,4 @@
-"""An in-memory replica with the real state machine and a manual clock, and without a log or network.
+"""An in-memory replica with the real state machine, and without a log or network.
 
 Every proposal is applied immediately as one entry. Tests can simulate failures, lag and the loss of the leader.
 """
@@ -32,9 +32,15 @@ T = TypeVar("T")
 
 
 class MemoryReplica:
-    """Implements the `Replica` protocol on one event loop."""
+    """Implements the `Replica` protocol on one event loop.
 
-    def __init__(self, node_id: str = "a", voters: tuple[str, ...] = ("a", "b", "c")) -> None:
+    The cluster time is the value of `clock_ms` plus the time that the test has added, so by default only the test
+    advances it.
+    """
+
+    def __init__(
+        self, node_id: str = "a", voters: tuple[str, ...] = ("a", "b", "c"), clock_ms: Callable[[], int] = lambda: 0
+    ) -> None:
         self.machine = StateMachine()
         self.proposed: list[bytes] = []
         #: The error that all subsequent proposals raise.
@@ -55,6 +61,7 @@ class MemoryReplica:
             contact_age_ms=0,
             clock_ms=0,
         )
+        self._clock_ms = clock_ms
         self._elapsed_ms = 0
         self._grown: asyncio.Event | None = None
 
@@ -69,7 +76,8 @@ class MemoryReplica:
         """Apply one entry, regardless of the simulated status."""
         self.proposed += commands
         index = self.machine.index + 1
-        results = self.machine.apply(index, self.says.term, encode_entry(1, self._elapsed_ms, commands))
+        entry = encode_entry(1, self._clock_ms() + self._elapsed_ms, commands)
+        results = self.machine.apply(index, self.says.term, entry)
         if self._grown is not None:
             self._grown.set()
             self._grown = None

@@ -53,8 +53,7 @@ class Failover(MemoryCluster):
             self.reads += 1
             if self.reads == 1:
                 raise NoLeader("an election is running")
-            self._began -= 1.0
-            self.apply()
+            self.tick(1_000)
         return await super().read(query)
 
 
