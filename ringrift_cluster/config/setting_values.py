@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import re
-import string
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, ByteSize
 
-from executors.text import numbers
+from executors.text import units
 
-_SECONDS_PER_UNIT = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+#: The number of decimal places of a size that are used.
+_SIZE_DECIMALS = 6
 
 
-def parse_duration(value: Any) -> Any:
+def parse_duration_setting(value: Any) -> Any:
     """Convert a string such as `90`, `90s`, `10m`, `2h` or `1d` to seconds. Raises ValueError."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         return value
-    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*([smhd]?)", str(value).strip().lower())
-    if match is None:
-        raise ValueError("expected a duration such as 90s, 10m or 2h")
-    return float(match[1]) * _SECONDS_PER_UNIT[match[2]]
+    return units.parse_duration_seconds(str(value))
 
 
 def parse_time(value: Any) -> datetime:
@@ -48,16 +45,12 @@ def absolute_path(path: Path) -> Path:
         raise ValueError(f"the current directory cannot be read ({error.strerror}); use an absolute path") from error
 
 
-def normalize_size(size: Any) -> Any:
-    """Normalize the number in a size string, because ByteSize would parse "1,5GB" as 1 byte. Raises ValueError."""
-    if not isinstance(size, str):
-        return size
-    text = size.strip()
-    number = text.removesuffix("/s").rstrip(string.ascii_letters)
-    try:
-        return f"{numbers.parse_finite_number(number):f}{text[len(number) :]}"
-    except ValueError as error:
-        raise ValueError(f"{size!r} {error}") from error
+def parse_size_setting(value: Any) -> Any:
+    """Convert a string such as `500GB` to bytes, rounding down. `8G` means `8GB`. Raises ValueError."""
+    if not isinstance(value, str):
+        return value
+    size = units.parse_size(value, base=1000)
+    return int(round(size.amount, _SIZE_DECIMALS) * size.bytes_per_unit)
 
 
 def require_path_text(path: Any) -> Any:
@@ -69,6 +62,6 @@ def require_path_text(path: Any) -> Any:
 
 AbsolutePath = Annotated[Path, BeforeValidator(require_path_text), AfterValidator(absolute_path)]
 #: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
-Bytes = Annotated[ByteSize, BeforeValidator(normalize_size), AfterValidator(int)]
-Seconds = Annotated[float, BeforeValidator(parse_duration)]
+Bytes = Annotated[ByteSize, BeforeValidator(parse_size_setting), AfterValidator(int)]
+Seconds = Annotated[float, BeforeValidator(parse_duration_setting)]
 Time = Annotated[datetime, BeforeValidator(parse_time)]

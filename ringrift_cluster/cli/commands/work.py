@@ -11,6 +11,7 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.text import files as text_files
+from executors.text import units
 from ringrift_cluster.cli.commands.downloads import format_outputs, get_outputs
 from ringrift_cluster.cli.commands.jobs import jobs_table
 from ringrift_cluster.cli.commands.why import format_explanation
@@ -123,12 +124,12 @@ def add(
 
 def parse_size(text: str) -> int:
     """Parse a size such as `8589934592`, `8GiB`, `8G` (the same) or `8GB` (decimal), or exit with a usage error."""
-    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *(?:([kmgt])(i?)(b?))?b?", text.strip().lower())
-    if match is None:
-        raise fail(f"invalid size {text!r} in --needs; expected a number of bytes or a size such as 8GiB.", EXIT_USAGE)
-    number, unit, binary, suffix = match.groups()
-    base = 1000.0 if suffix and not binary else 1024.0
-    return round(float(number) * base ** (" kmgt".index(unit) if unit else 0))
+    try:
+        size = units.parse_size(text, base=1024)
+    except ValueError:
+        message = f"invalid size {text!r} in --needs; expected a number of bytes or a size such as 8GiB."
+        raise fail(message, EXIT_USAGE) from None
+    return round(size.amount * size.bytes_per_unit)
 
 
 def _parse_resource_needs(text: str) -> Needs | None:

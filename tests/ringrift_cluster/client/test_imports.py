@@ -34,6 +34,7 @@ LIGHT = {
     "executors.text",
     "executors.text.suggestions",
     "executors.text.numbers",
+    "executors.text.units",
     "executors.engines.positions",
     "executors.text.decoder_errors",
     "executors.text.files",
