@@ -77,11 +77,9 @@ def node_job_assignments(state: State, peer: str) -> list[Assignment]:
         template = state.template(work.spec.template)
         inputs = tuple(_resolve_inputs(state, all_item_inputs(state.artifacts, work)))
         latest_checkpoint = checkpoints.latest_checkpoint(state, work)
-        checkpoint = (
-            resolve_input(state, latest_checkpoint.path, latest_checkpoint.digest)
-            if latest_checkpoint is not None
-            else None
-        )
+        checkpoint = None
+        if latest_checkpoint is not None:
+            checkpoint = resolve_input(state, latest_checkpoint.path, latest_checkpoint.digest)
         lease_end_ms = deadlines.lease_end_ms(job, state.peers)
         version = project_versions.job_version_record(state, template, job.version)
         archive = resolve_input(state, "project", version.digest) if version is not None else None
@@ -100,11 +98,12 @@ def _resolve_inputs(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedI
     by_holders: dict[object, ResolvedInput] = {}
     for file in inputs:
         row = state.artifacts.get(file.digest)
-        key = row and (row.holders, row.doubted)
-        resolved = by_holders.get(key) or by_holders.setdefault(key, resolve_input(state, file.name, file.digest))
-        yield ResolvedInput(
-            file.name, file.digest, row.size_bytes if row else 0, resolved.holders, resolved.store_nodes
-        )
+        key = (row.holders, row.doubted) if row else None
+        resolved = by_holders.get(key)
+        if resolved is None:
+            resolved = by_holders[key] = resolve_input(state, file.name, file.digest)
+        size_bytes = row.size_bytes if row else 0
+        yield ResolvedInput(file.name, file.digest, size_bytes, resolved.holders, resolved.store_nodes)
 
 
 class Overview(Struct, frozen=True):
@@ -165,7 +164,8 @@ def events_after(state: State, seq: int, limit: int = 1_000) -> list[Event]:
     """Return the events with a sequence number greater than `seq`, oldest first."""
     last = state.cluster.event_seq
     first = max(seq + 1, last - len(state.events) + 1)
-    events = (state.events.get(str(n)) for n in range(first, min(last, first + limit - 1) + 1))
+    end = min(last + 1, first + limit)
+    events = (state.events.get(str(n)) for n in range(first, end))
     return [_rename_election_event(event) for event in events if event is not None]
 
 
@@ -191,9 +191,8 @@ def champion_history(state: State, *configs: str) -> list[str]:
     """Return the digests of the current and former champions of these configs, newest first."""
     models = [state.models[digest] for config in configs for _, digest in state.index.models.get(config, ())]
     promoted = [model for model in models if model.status in (ModelStatus.CHAMPION, ModelStatus.FORMER)]
-    return [
-        model.digest for model in sorted(promoted, key=lambda model: (model.promoted_at_ms, model.seq), reverse=True)
-    ]
+    promoted.sort(key=lambda model: (model.promoted_at_ms, model.seq), reverse=True)
+    return [model.digest for model in promoted]
 
 
 def candidate_digests(state: State, config: str) -> list[str]:

@@ -33,8 +33,8 @@ _INTERNED_FIELDS = {
     "jobs": ("work", "work_type", "config", "peer"),
     "artifacts": ("kind", "config", "name", "job", "holders"),
 }
-_SPEC = ("work_type", "config", "template")
-_DICTS = {"work": ("counts", "metrics"), "jobs": ("total", "metrics")}
+_INTERNED_SPEC_FIELDS = ("work_type", "config", "template")
+_DICT_FIELDS = {"work": ("counts", "metrics"), "jobs": ("total", "metrics")}
 _EMPTY_DICT: dict[str, Any] = {}
 
 
@@ -54,11 +54,14 @@ class StringInterner:
             for row in rows:
                 spec = cast(Work, row).spec
                 self._seen[spec.work] = spec.work
-                self._intern_fields(spec, _SPEC)
-        texts, dicts = _INTERNED_FIELDS.get(table, ()), _DICTS.get(table, ())
-        for row in rows if texts or dicts else ():
-            self._intern_fields(row, texts)
-            for name in dicts:
+                self._intern_fields(spec, _INTERNED_SPEC_FIELDS)
+        interned_fields = _INTERNED_FIELDS.get(table, ())
+        dict_fields = _DICT_FIELDS.get(table, ())
+        if not interned_fields and not dict_fields:
+            return
+        for row in rows:
+            self._intern_fields(row, interned_fields)
+            for name in dict_fields:
                 if not getattr(row, name):
                     force_setattr(row, name, _EMPTY_DICT)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import zip_longest
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -76,8 +77,7 @@ def sum_tallies(old: tuple[Tally, ...], more: tuple[Tally, ...], sign: int) -> t
 
 def sum_histograms(old: tuple[int, ...], more: tuple[int, ...], sign: int) -> tuple[int, ...]:
     """Add histograms bin by bin (or subtract them if `sign` is -1). Missing bins count as zero."""
-    width = max(len(old), len(more))
-    return tuple((old[i] if i < len(old) else 0) + sign * (more[i] if i < len(more) else 0) for i in range(width))
+    return tuple(count + sign * change for count, change in zip_longest(old, more, fillvalue=0))
 
 
 def score_histogram(row: MatchResult | PairStanding) -> tuple[int, ...]:

@@ -32,7 +32,8 @@ def job_cost(state: State, job: Job, since_ms: int = 0, until_ms: int = MAX_TOTA
     """
     if job.actual is Actual.LOST:
         return Cost()
-    start_ms, end_ms = max(job.granted_at_ms, since_ms), min(job.finished_at_ms or state.now_ms, until_ms)
+    start_ms = max(job.granted_at_ms, since_ms)
+    end_ms = min(job.finished_at_ms or state.now_ms, until_ms)
     periods = prices.price_periods(state, job.peer) or _UNKNOWN_MACHINE
     if job.peer not in state.prices:
         # Each period is rounded separately. Below level 4, the stored cost must be exactly that of earlier releases.
@@ -44,8 +45,13 @@ def _period_cost(job: Job, period: PricePeriod, duration_ms: int) -> Cost:
     machine_ms = usage.job_machine_ms(job, job.granted_at_ms + duration_ms)
     if period.microcents is None:
         return Cost(machine_ms, unpriced_ms=machine_ms)
-    units = period.gpus or max(period.cpu_slots, 1)
-    used_units = int(bool(job.gpus)) if period.gpus else min(job.needs.cpu_slots, units)
+    if period.gpus:
+        units = period.gpus
+        # The machine time already counts each of the job's GPUs.
+        used_units = 1 if job.gpus else 0
+    else:
+        units = max(period.cpu_slots, 1)
+        used_units = min(job.needs.cpu_slots, units)
     return Cost(machine_ms, period.microcents * machine_ms * used_units // (units * prices.MICROCENTS_PER_CENT))
 
 

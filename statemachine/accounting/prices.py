@@ -36,14 +36,18 @@ def parse_microcents(price_per_hour: str) -> int:
 
 def machine_microcents(machine: Machine | None, rental: Rental | None) -> int | None:
     """Return a machine's hourly price in millionths of a cent, or None if the price is unknown."""
-    source = machine.rented or machine if machine is not None else None
+    rented = machine.rented if machine is not None else None
+    source = rented or machine
+    cents: int | None
     # The rental record has whole cents. It differs from the launch price if the provider has raised the price.
-    if rental is not None and not (machine and machine.rented and machine.rented.cents == rental.cents):
-        cents: int | None = rental.cents
-    elif source is not None and source.price_per_hour:
+    if rental is not None and (rented is None or rented.cents != rental.cents):
+        cents = rental.cents
+    elif source is None:
+        return None
+    elif source.price_per_hour:
         return parse_microcents(source.price_per_hour)
     else:
-        cents = source.cents if source is not None else None
+        cents = source.cents
     return None if cents is None else min(cents * MICROCENTS_PER_CENT, MAX_MICROCENTS)
 
 
@@ -99,7 +103,8 @@ def record_setting_change(txn: Txn, name: str, value: str) -> None:
     group, _, key = name.partition("/")
     if not txn.cluster.supports(PRICE_HISTORY) or group not in ("machine", "rentals"):
         return
-    state, decoded = txn.state, settings_codec.decode(name, value) if value else None
+    state = txn.state
+    decoded = settings_codec.decode(name, value) if value else None
     if isinstance(decoded, Rentals):
         for machine in sorted(decoded.machines.keys() | state.rentals.machines.keys()):
             _record_period(txn, machine, state.machines().get(machine), decoded.machines.get(machine))
@@ -119,7 +124,9 @@ def _record_period(txn: Txn, name: str, machine: Machine | None, rental: Rental 
     oldest_ms = txn.now_ms - txn.state.retention.work_ms
     if history is None:
         _delete_expired_histories(txn, oldest_ms)
-    first_retained = max(bisect_right(periods, oldest_ms, key=_START) - 1, len(periods) + 1 - MAX_PERIODS, 0)
+    first_unexpired = bisect_right(periods, oldest_ms, key=_START) - 1
+    first_within_limit = len(periods) + 1 - MAX_PERIODS
+    first_retained = max(first_unexpired, first_within_limit, 0)
     retained = (
         replace(earlier, microcents=period.microcents) if earlier.microcents is None else earlier
         for earlier in periods[first_retained:]
@@ -137,5 +144,6 @@ def _current_period(now_ms: int, peer: Peer | None, machine: Machine | None, ren
 def _delete_expired_histories(txn: Txn, oldest_ms: int) -> None:
     """Delete the histories of machines that have been down for longer than their jobs are retained."""
     last_periods = ((name, history.periods[-1]) for name, history in txn.prices.rows.items())
-    for name in sorted(name for name, last in last_periods if not last.billed and last.since_ms < oldest_ms):
+    expired_names = [name for name, last in last_periods if not last.billed and last.since_ms < oldest_ms]
+    for name in sorted(expired_names):
         txn.prices.delete(name)

@@ -64,7 +64,9 @@ def job_device(state: State, peer: str, gpus: tuple[str, ...], claim: str) -> st
     if claim:
         return f"worker {peer}"
     node = state.peers.get(peer)
-    return next((gpu.name for gpu in node.facts.gpus if gpu.uuid == gpus[0]), "gpu") if node and gpus else "cpu"
+    if node is None or not gpus:
+        return "cpu"
+    return next((gpu.name for gpu in node.facts.gpus if gpu.uuid == gpus[0]), "gpu")
 
 
 def median_games_per_hour(row: Speed | None) -> int:
@@ -82,15 +84,13 @@ def choose_game_count(txn: Txn, spec: AddWork, device: str, sharers: int) -> int
     selfplay = config.selfplay
     if not selfplay.job_ms:
         return selfplay.games_per_job
-    shared_speed, exclusive_speed = (
-        txn.speeds.get(speed_key(spec.work_type, spec.config, device, n)) for n in (sharers, 1)
-    )
+    shared_speed = txn.speeds.get(speed_key(spec.work_type, spec.config, device, sharers))
+    exclusive_speed = txn.speeds.get(speed_key(spec.work_type, spec.config, device, 1))
     speed = median_games_per_hour(shared_speed) or median_games_per_hour(exclusive_speed) // sharers
-    games = (
-        speed * _target_job_duration_ms(txn, spec, selfplay.job_ms) // HOUR_MS
-        if speed
-        else selfplay.games_per_job // FIRST_JOB_DIVISOR
-    )
+    if speed:
+        games = speed * _target_job_duration_ms(txn, spec, selfplay.job_ms) // HOUR_MS
+    else:
+        games = selfplay.games_per_job // FIRST_JOB_DIVISOR
     # Playing more games than the next training job needs would delay that job.
     return max(min(games, config.training.games_between), 1)
 
@@ -99,7 +99,8 @@ def _target_job_duration_ms(txn: Txn, spec: AddWork, full_duration_ms: int) -> i
     """Return the target job duration, shortened if there are more configs than jobs so that each config runs soon."""
     configs = txn.state.index.classes[spec.work_type]
     jobs = 1 + sum(group.live for group in configs.values())
-    return max(full_duration_ms * min(jobs, len(configs)) // len(configs), full_duration_ms // MIN_DURATION_DIVISOR)
+    shortened_ms = full_duration_ms * min(jobs, len(configs)) // len(configs)
+    return max(shortened_ms, full_duration_ms // MIN_DURATION_DIVISOR)
 
 
 def record_job_speed(txn: Txn, job: Job, games: int) -> None:

@@ -33,15 +33,16 @@ def of_job(state: State, job: Job) -> Spent:
         return Spent()
     cost = costs.job_cost(state, job)
     device = speeds.job_device(state, job.peer, job.gpus, job.claim)
-    return Spent(
-        cost.machine_ms * relative_speed(state, state.index.root_config(job.config), device) // FULL_SPEED, cost.cent_ms
-    )
+    speed = relative_speed(state, state.index.root_config(job.config), device)
+    return Spent(cost.machine_ms * speed // FULL_SPEED, cost.cent_ms)
 
 
 def current_spending(state: State, configs: Collection[str]) -> dict[str, Spent]:
     """Return the current spending of each config, including its running jobs."""
-    rows = ((key, state.totals.get(key)) for key in configs)
-    spending = {key: (row.spent if row is not None else None) or Spent() for key, row in rows}
+    spending = {}
+    for key in configs:
+        totals = state.totals.get(key)
+        spending[key] = totals.spent if totals is not None and totals.spent else Spent()
     for names in state.index.live_jobs.values():
         for name in names:
             job = state.jobs[name]
@@ -59,9 +60,8 @@ def relative_speed(state: State, game: str, device: str) -> int:
     speed_by_device: dict[str, int] = {}
     for row in state.index.speeds.get(game, {}).values():
         if row.work_type == "selfplay":
-            speed_by_device[row.device] = max(
-                speed_by_device.get(row.device, 0), speeds.median_games_per_hour(row) * row.sharers
-            )
+            device_speed = speeds.median_games_per_hour(row) * row.sharers
+            speed_by_device[row.device] = max(speed_by_device.get(row.device, 0), device_speed)
     fastest = max(speed_by_device.values(), default=0)
     return FULL_SPEED * speed_by_device.get(device, fastest) // fastest if fastest else FULL_SPEED
 
@@ -73,5 +73,6 @@ def record_job_spending(txn: Txn, job: Job) -> None:
         return
     if not txn.cluster.supports(SPENDING_ACCOUNTING):
         return
-    totals, job_spending = config_totals(txn, job.config), of_job(txn.state, job)
+    totals = config_totals(txn, job.config)
+    job_spending = of_job(txn.state, job)
     txn.totals.put(job.config, replace(totals, spent=add_spending(totals.spent or Spent(), job_spending)))

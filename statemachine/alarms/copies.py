@@ -25,7 +25,10 @@ def _last_copy_alarms(state: State) -> Iterator[Alarm]:
     for name in sorted(state.index.draining_or_dead):
         peer = state.peers[name]
         since_ms = _leaving_since_ms(state, peer)
-        if since_ms is None or not (rows := last_copies.last_copies_on_node(state, peer.peer)):
+        if since_ms is None:
+            continue
+        rows = last_copies.last_copies_on_node(state, peer.peer)
+        if not rows:
             continue
         copies = last_copies.summarize_last_copies(state, peer.peer, rows)
         waited_ms = state.now_ms - max(since_ms, min(row.created_at_ms for row in rows))
@@ -75,10 +78,8 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
     )
     under_replicated = [model for model in candidates if model.holders and model.created_at_ms <= settled_ms]
     if under_replicated:
-        model = next(
-            (model for model in under_replicated if state.index.champions.get(model.config) == model.digest),
-            under_replicated[0],
-        )
+        champions = (model for model in under_replicated if state.index.champions.get(model.config) == model.digest)
+        model = next(champions, under_replicated[0])
         digest = model.digest
         count = sum(holder in reachable and holder not in model.doubted for holder in model.holders)
         subject = "model is" if len(under_replicated) == 1 else "models are"

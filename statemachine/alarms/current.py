@@ -102,7 +102,9 @@ def _failed_gating_alarms(state: State) -> Iterator[Alarm]:
 def _stages_without_template(state: State) -> Iterator[tuple[str, str]]:
     """Yield (config, template) for each pipeline stage whose template does not exist."""
     for key, config in state.configs().items():
-        for name, stage in config.stages.items() if config.enabled else ():
+        if not config.enabled:
+            continue
+        for name, stage in config.stages.items():
             is_done = name == "initial" and champion_digest(state, key)
             if not is_done and state.template(stage.template) is None:
                 yield key, stage.template

@@ -36,9 +36,13 @@ def chi_square_tail(statistic: float, freedom: int) -> float:
     """Return the probability of a chi-square value of at least `statistic`."""
     half = statistic / 2
     if freedom % 2:
-        tail, term, step = math.erfc(math.sqrt(half)), math.exp(-half) * math.sqrt(half) / math.gamma(1.5), 0.5
+        tail = math.erfc(math.sqrt(half))
+        term = math.exp(-half) * math.sqrt(half) / math.gamma(1.5)
+        step = 0.5
     else:
-        tail, term, step = math.exp(-half), math.exp(-half) * half, 1.0
+        tail = math.exp(-half)
+        term = math.exp(-half) * half
+        step = 1.0
     for _ in range((freedom - 1) // 2):
         tail += term
         step += 1
@@ -118,9 +122,15 @@ def node_score_deviations(pairs: Iterable[Pair], below: float = math.inf, most: 
         for node, node_score, others_score, p_value in comparisons:
             # Flag only the most significant node, because an outlier also makes the other nodes appear to deviate.
             corrected = p_value * test_count if p_value == min_p_value else math.inf
-            verdict = "deviating" if corrected < DEVIATING_P_VALUE else "odd" if corrected < ODD_P_VALUE else "fits"
+            verdict = _classify_p_value(corrected)
             rows.append(Deviation(node, config, a, b, sum(groups[node]), node_score, others_score, p_value, verdict))
     return sorted(rows, key=lambda row: (row.verdict == "fits", row.chance, row.node_id))
+
+
+def _classify_p_value(corrected_p_value: float) -> str:
+    if corrected_p_value < DEVIATING_P_VALUE:
+        return "deviating"
+    return "odd" if corrected_p_value < ODD_P_VALUE else "fits"
 
 
 def repeated_evaluations(state: State) -> Iterator[Repeated]:

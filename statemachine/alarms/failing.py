@@ -77,12 +77,16 @@ def _changed_at_ms(state: State, key: str) -> int:
 
     A branch inherits the settings of its parent. Restarting a branch also counts as a change.
     """
-    games = next(iter(reversed(state.index.artifacts.get(("games", key), ()))), None)
-    config, branch = state.config(key), state.branches.get(key)
-    names = (f"config/{state.index.root_config(key)}", f"template/{config.selfplay.stage.template}") if config else ()
-    changes = [state.settings[name].at_ms for name in names if name in state.settings]
-    changes += [branch.started_at_ms] if branch is not None else []
-    return max([*changes, state.artifacts[games[1]].created_at_ms if games else 0])
+    change_times_ms = [0]
+    if game_files := state.index.artifacts.get(("games", key)):
+        _, newest_digest = next(reversed(game_files))
+        change_times_ms.append(state.artifacts[newest_digest].created_at_ms)
+    if config := state.config(key):
+        names = (f"config/{state.index.root_config(key)}", f"template/{config.selfplay.stage.template}")
+        change_times_ms += [state.settings[name].at_ms for name in names if name in state.settings]
+    if branch := state.branches.get(key):
+        change_times_ms.append(branch.started_at_ms)
+    return max(change_times_ms)
 
 
 def failing_selfplay_alarms(state: State) -> Iterator[Alarm]:

@@ -99,12 +99,16 @@ def _training_metrics(state: State, config: str) -> Iterator[dict[str, str]]:
 def _parse_loss(text: str) -> int | None:
     """Parse a loss in units of 0.0001, or return None if the text is not a decimal number."""
     match = _NUMBER.fullmatch(text)
-    return int(match[1]) * 10_000 + int((match[2] or "").ljust(4, "0")[:4]) if match else None
+    if match is None:
+        return None
+    whole, decimals = match.groups(default="")
+    return int(whole) * 10_000 + int(decimals.ljust(4, "0")[:4])
 
 
 def _loss_and_baseline(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
     """Return the validation loss of a network head and the loss of a constant prediction, or None if one is missing."""
-    loss, constant_loss = (_parse_loss(metrics.get(f"{kind}_{head}_loss", "")) for kind in ("validation", "constant"))
+    loss = _parse_loss(metrics.get(f"validation_{head}_loss", ""))
+    constant_loss = _parse_loss(metrics.get(f"constant_{head}_loss", ""))
     return None if loss is None or constant_loss is None else (loss, constant_loss)
 
 
@@ -138,9 +142,11 @@ def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
         )
         yield Reason("flat", FLAT_IN_A_ROW, text)
     dead_units = _DEAD.fullmatch(recent_runs[0].get("dead_units", "")) if recent_runs else None
-    if dead_units and 2 * int(dead_units[1]) > int(dead_units[2]) > 0:
-        text = f"{dead_units[0]} units of the score head are dead; lower `learning_rate`"
-        yield Reason("dead_units", int(dead_units[1]), text)
+    if dead_units:
+        dead_count, unit_count = map(int, dead_units.groups())
+        if unit_count and 2 * dead_count > unit_count:
+            text = f"{dead_units[0]} units of the score head are dead; lower `learning_rate`"
+            yield Reason("dead_units", dead_count, text)
     created_times_ms = [model.created_at_ms for model in islice(_models_newest_first(state, config), REJECTED_IN_A_ROW)]
     max_interval_ms = max((later - earlier for later, earlier in pairwise(created_times_ms)), default=0)
     idle_ms = state.now_ms - created_times_ms[0] if created_times_ms else 0

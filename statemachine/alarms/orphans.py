@@ -13,12 +13,11 @@ MAX_NAMED = 3
 
 def orphaned_file_alarms(state: State) -> Iterator[Alarm]:
     """Report the orphans on reachable nodes and in their buckets."""
-    files = {
-        holder: count
-        for peer in (state.peers[name] for name in sorted(state.index.with_orphans))
-        if peer.orphans and peer.status in REACHABLE
-        for holder, count in peer.orphans.items()
-    }
+    files: dict[str, int] = {}
+    for name in sorted(state.index.with_orphans):
+        peer = state.peers[name]
+        if peer.status in REACHABLE:
+            files.update(peer.orphans or {})
     if files:
         yield build_orphan_alarm(files)
 

@@ -25,6 +25,14 @@ UNUSED_TIMEOUT_MS = HOUR_MS
 
 
 def rented_machine_alarms(state: State) -> Iterator[Alarm]:
+    yield from _untracked_machine_alarms(state)
+    yield from _overdue_termination_alarms(state)
+    yield from _suspended_type_alarms(state.rentals)
+    yield from _unsuitable_type_alarms(state.rentals)
+    yield from _idle_machine_alarms(state)
+
+
+def _untracked_machine_alarms(state: State) -> Iterator[Alarm]:
     machines = state.machines() if state.rentals.machines else {}
     if names := untracked_machines(state.rentals, machines):
         subject = "machine is" if len(names) == 1 else "machines are"
@@ -38,17 +46,18 @@ def rented_machine_alarms(state: State) -> Iterator[Alarm]:
             f"terminate it with `ringrift-node fleet terminate {names[0]}`"
         )
         yield Alarm.of("unknown_machines", len(names), text, advice)
-    overdue = [
-        (state.now_ms - rental.ending_ms, name)
-        for name, rental in state.rentals.machines.items()
-        if rental.ending_ms and not rental.gone and name in machines and not state.index.live_jobs_of(name)
-    ]
-    # A machine that is kept for its files raises `last_copies` instead, and must not be terminated at the provider.
-    overdue = [
-        (waited_ms, name)
-        for waited_ms, name in overdue
-        if waited_ms >= TERMINATION_TIMEOUT_MS and not last_copies.last_copies_on_node(state, name)
-    ]
+
+
+def _overdue_termination_alarms(state: State) -> Iterator[Alarm]:
+    overdue = []
+    for name, rental in state.rentals.machines.items():
+        is_terminating = rental.ending_ms and not rental.gone and name in state.machines()
+        if not is_terminating or state.index.live_jobs_of(name):
+            continue
+        waited_ms = state.now_ms - rental.ending_ms
+        # A machine that is kept for its files raises `last_copies` instead, and must not be terminated at the provider.
+        if waited_ms >= TERMINATION_TIMEOUT_MS and not last_copies.last_copies_on_node(state, name):
+            overdue.append((waited_ms, name))
     if overdue:
         waited_ms, name = max(overdue)
         subject = "machine still exists" if len(overdue) == 1 else "machines still exist"
@@ -58,15 +67,16 @@ def rented_machine_alarms(state: State) -> Iterator[Alarm]:
         )
         advice = "; terminate such machines at the provider"
         yield Alarm.of("machines_not_ended", len(overdue), text, advice, waited_ms=waited_ms)
-    if machine_types := suspended_machine_types(state.rentals):
+
+
+def _suspended_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
+    if machine_types := suspended_machine_types(rentals):
         text = (
             f"the last machines of type {', '.join(machine_types)} never joined the cluster, so no more are rented: "
             "check the startup output of such a machine (it needs Python 3.11 and must be able to reach the voters), "
             f"then run `ringrift-node fleet scaling --retry {machine_types[0]}`"
         )
         yield Alarm.of("machines_without_node", len(machine_types), text)
-    yield from _unsuitable_type_alarms(state.rentals)
-    yield from _idle_machine_alarms(state)
 
 
 def _unsuitable_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
@@ -164,4 +174,5 @@ def _is_scaling_down(state: State, name: str, rental: Rental, waited_ms: int, la
     # Machines are terminated one at a time, so a machine may wait for all that have existed since its last job.
     machine_count = len(last_seen_ms) - bisect_right(last_seen_ms, since_ms)
     turn_ms = UNUSED_TIMEOUT_MS + policy.down_pause_ms * machine_count
-    return bool(rental.ending_ms) or (not policy.failed_checks and waited_ms < turn_ms)
+    is_awaiting_turn = not policy.failed_checks and waited_ms < turn_ms
+    return bool(rental.ending_ms) or is_awaiting_turn

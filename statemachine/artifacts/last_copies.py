@@ -63,7 +63,8 @@ def remaining_nodes(state: State) -> list[Peer]:
 
 def remaining_holders(state: State) -> set[str]:
     """Return the nodes and object stores that will stay in the cluster, so that their copies count as safe."""
-    return {peer.peer for peer in remaining_nodes(state)} | {h for h in state.index.held if h.startswith(STORE)}
+    object_stores = {holder for holder in state.index.held if holder.startswith(STORE)}
+    return {peer.peer for peer in remaining_nodes(state)} | object_stores
 
 
 def has_remaining_copy(row: Artifact, remaining: set[str]) -> bool:
@@ -116,18 +117,24 @@ def summarize_last_copies(state: State, node: str, rows: Sequence[Artifact]) -> 
     elif all(peer.peer == node or peer.facts.not_ready for peer in remaining_nodes(state)):
         obstacle = "no other live node is ready to store files"
     kinds = Counter(row.kind for row in rows)
-    listed = [row for kind in sorted(kinds, key=copy_priority) for row in rows if row.kind == kind][:MAX_LISTED]
+    ordered_kinds = sorted(kinds, key=copy_priority)
+    listed: list[Artifact] = []
+    for kind in ordered_kinds:
+        listed += [row for row in rows if row.kind == kind]
     return LastCopySummary(
         count=len(rows),
         size_bytes=sum(row.size_bytes for row in rows),
-        kinds={kind: kinds[kind] for kind in sorted(kinds, key=copy_priority)},
-        files=tuple(LastCopy(row.digest, row.kind, row.config, row.size_bytes) for row in listed),
+        kinds={kind: kinds[kind] for kind in ordered_kinds},
+        files=tuple(LastCopy(row.digest, row.kind, row.config, row.size_bytes) for row in listed[:MAX_LISTED]),
         obstacle=obstacle,
     )
 
 
 def describe_last_copies(copies: LastCopySummary, most: int = 3) -> str:
     """List up to `most` of the files for a message, as in `2 files (model 1f0c9a7be2d4 of hex8_2p, ...)`."""
-    names = [f"{f.kind} {f.digest[:12]}{f' of {f.config}' if f.config else ''}" for f in copies.files[:most]]
+    names = []
+    for file in copies.files[:most]:
+        of_config = f" of {file.config}" if file.config else ""
+        names.append(f"{file.kind} {file.digest[:12]}{of_config}")
     rest = f" and {copies.count - len(names)} more" if copies.count > len(names) else ""
     return f"{copies.count} {'file' if copies.count == 1 else 'files'} ({', '.join(names)}{rest})"

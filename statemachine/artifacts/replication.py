@@ -114,10 +114,11 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         examined += 1
         copies = required_copies(state, row.kind)
         holding_stores = object_stores_holding(row)
-        missing = copies - len(holding_stores) - sum(h in targets for h in row.holders if h not in row.doubted)
-        missing_stores = (
-            [store for store in stores if nodes_by_store[store] and store not in holding_stores] if copies else []
-        )
+        node_copies = sum(holder in targets for holder in row.holders if holder not in row.doubted)
+        missing = copies - len(holding_stores) - node_copies
+        missing_stores = []
+        if copies:
+            missing_stores = [store for store in stores if nodes_by_store[store] and store not in holding_stores]
         endangered = evacuation.is_endangered(row)
         if missing <= 0 and not missing_stores and not endangered:
             continue
@@ -136,9 +137,8 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         else:
             regular_copies += planned
     urgent = sorted(evacuation.copies, key=lambda copy: last_copies.copy_priority(copy.kind))
-    return CopyPlan(
-        (*urgent, *regular_copies), tuple(lost), skip + examined if examined == rows else 0, (*evacuation.fallbacks,)
-    )
+    next_offset = skip + examined if examined == rows else 0
+    return CopyPlan((*urgent, *regular_copies), tuple(lost), next_offset, tuple(evacuation.fallbacks))
 
 
 class _EvacuationPlanner:
@@ -167,16 +167,17 @@ class _EvacuationPlanner:
 
     def add(self, row: Artifact, planned: list[PlannedCopy], copy_to: Callable[[str, str], PlannedCopy]) -> None:
         """Add the regular copies of a file to the evacuation, plus one more if none of their targets has free space."""
+        self.copies += planned
         candidates = [peer for peer in self._targets if peer.peer not in row.holders]
+        if not candidates:
+            return
         with_space = [peer for peer in candidates if self._free_bytes[peer.peer] >= row.size_bytes]
         chosen = {copy.target for copy in planned}
-        self.copies += planned
-        # If every quota is exhausted, the least preferred node is the most likely to have cached files to evict.
-        target = next((peer for peer in with_space if peer.peer in chosen), None) or next(
-            iter(with_space or reversed(candidates)), None
-        )
-        if target is None:
-            return
+        if with_space:
+            target = next((peer for peer in with_space if peer.peer in chosen), with_space[0])
+        else:
+            # Every quota is exhausted, and the least preferred node is the most likely to have cached files to evict.
+            target = candidates[-1]
         self._free_bytes[target.peer] -= row.size_bytes
         if target.peer not in chosen and not any(copy.via for copy in planned):
             chosen.add(target.peer)
@@ -198,7 +199,8 @@ def _choose_uploader(row: Artifact, store_nodes: list[Peer]) -> str:
     """Choose the node that uploads a file to an object store, preferring a node that already has the file."""
 
     def order(peer: Peer) -> tuple[bool, bytes]:
-        return peer.peer not in row.holders or peer.peer in row.doubted, _rendezvous_hash(row.digest, peer.peer)
+        lacks_valid_copy = peer.peer not in row.holders or peer.peer in row.doubted
+        return lacks_valid_copy, _rendezvous_hash(row.digest, peer.peer)
 
     return min(store_nodes, key=order).peer
 

@@ -3,7 +3,7 @@
 Indexes are not replicated. Each depends only on the current rows and not on the order of the writes, so it is the same
 on a replica that loaded a snapshot and on one that replayed the log. Only the deadline queue may differ: it may list a
 row before the row is due, or after the row was deleted. Due rows are still handled at the same time and in the same
-order on every replica (see `deadlines` and `Machine`).
+order on every replica (see `deadlines` and `StateMachine`).
 """
 
 from __future__ import annotations

@@ -72,7 +72,10 @@ class ArtifactIndexes:
     def _update_holder(self, holder: str, artifact: Artifact, delta: int) -> None:
         """Record that a holder gained (1) or lost (-1) a copy of an artifact."""
         digests = self.digests_by_holder.setdefault(holder, set())
-        (digests.add if delta > 0 else digests.discard)(artifact.digest)
+        if delta > 0:
+            digests.add(artifact.digest)
+        else:
+            digests.discard(artifact.digest)
         groups = self.held.setdefault(holder, {})
         files, size_bytes = groups.get((artifact.kind, artifact.config), (0, 0))
         if files + delta:

@@ -72,14 +72,17 @@ def _job_deadline_ms(job: Job, renewed_at_ms: int, timing: Timing, level: int = 
         return min(due, job.started_at_ms + job.timeout_ms + job.lease_ms)
     # A job with a start lease is due after `start_within_ms`. Any other job may be running under its full lease.
     window_ms = max(timing.start_within_ms, job.lease_ms)
-    stop_requested = level >= STOP_BEFORE_REQUEUE and job.desired is Desired.STOP
-    return min(due, job.granted_at_ms + window_ms * (2 if stop_requested else 1))
+    if level >= STOP_BEFORE_REQUEUE and job.desired is Desired.STOP:
+        window_ms *= 2
+    return min(due, job.granted_at_ms + window_ms)
 
 
 def _work_deadline_ms(item: Work, timing: Timing, retention: Retention) -> int:
     if item.status is _PENDING:
         return item.expires_at_ms
-    return 0 if item.status in LIVE_WORK or item.kept else item.finished_at_ms + retention.work_ms
+    if item.status in LIVE_WORK or item.kept:
+        return 0
+    return item.finished_at_ms + retention.work_ms
 
 
 def _peer_deadline_ms(peer: Peer, timing: Timing, retention: Retention) -> int:
@@ -92,7 +95,8 @@ def _peer_deadline_ms(peer: Peer, timing: Timing, retention: Retention) -> int:
     else:
         due = max(peer.heard_at_ms + retention.dead_peer_ms, peer.retained_until_ms or 0)
     other_deadlines = (peer.drain_deadline_ms, peer.held_until_ms, *(drain.until_ms for drain in peer.gpu_drains))
-    return max(min([due, *filter(None, other_deadlines)]), 1)
+    earliest_ms = min([due, *filter(None, other_deadlines)])
+    return max(earliest_ms, 1)  # 0 would mean that the node has no deadline.
 
 
 def _token_deadline_ms(token: Token, timing: Timing, retention: Retention) -> int:

@@ -31,7 +31,8 @@ class MatchIndexes:
         """Index a new or voided match. Matches are never deleted or otherwise changed."""
         self._update_node_results(key, old, new)
         in_plan = new.counted
-        if test_id := in_plan.plan if in_plan else new.gauntlet:
+        test_id = in_plan.plan if in_plan else new.gauntlet
+        if test_id:
             self.test_matches.setdefault(test_id, {})[key] = new
         if not in_plan or (old is None and new.voided):
             return False
@@ -55,10 +56,14 @@ class MatchIndexes:
         result = new.result if new.result.a < new.result.b else swap_player_sides(new.result)
         bins = score_histogram(result)
         pair = (new.config, result.a, result.b, len(bins))
-        nodes = dict(self.results_by_node.pop(pair, ()) if old is None else self.results_by_node.get(pair, ()))
+        nodes = dict(self.results_by_node.get(pair, ()))
+        if old is None:
+            # A new match makes its pair the most recent one, which is inserted last.
+            self.results_by_node.pop(pair, None)
         if new.peer and not (old is None and new.voided):
             nodes[new.peer] = sum_histograms(nodes.get(new.peer, ()), bins, -1 if new.voided else 1)
-        if nonempty := tuple(sorted((node, histogram) for node, histogram in nodes.items() if any(histogram))):
-            self.results_by_node[pair] = nonempty
+        nonempty = [(node, histogram) for node, histogram in nodes.items() if any(histogram)]
+        if nonempty:
+            self.results_by_node[pair] = tuple(sorted(nonempty))
         else:
             self.results_by_node.pop(pair, None)

@@ -1,8 +1,7 @@
-"""Indexes of models, gauntlets and the results that ratings are computed from."""
+"""Indexes of models, branches, gauntlets and the results that ratings are computed from."""
 
 from __future__ import annotations
 
-from statemachine.indexes.branches import BranchIndexes
 from statemachine.indexes.groups import update_config_group, update_members, update_sorted_group
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.branches import Branch
@@ -17,8 +16,8 @@ _CANDIDATE = ModelStatus.CANDIDATE
 _OPEN_TEST = frozenset({GauntletStatus.RUNNING, GauntletStatus.INCONCLUSIVE})
 
 
-class ModelIndexes(BranchIndexes):
-    """The models, champion, candidate models and gauntlets of each config."""
+class ModelIndexes:
+    """The models, champion, candidate models, gauntlets and experiment branches of each config."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -36,6 +35,14 @@ class ModelIndexes(BranchIndexes):
         self.open_tests: dict[str, dict[str, None]] = {}
         #: All gauntlets of each candidate model.
         self.tests: dict[str, dict[str, None]] = {}
+        #: Branches by parent config, including finished branches.
+        self.branches: dict[str, dict[str, Branch]] = {}
+        #: The parent config of each branch.
+        self._parents: dict[str, str] = {}
+
+    def root_config(self, config: str) -> str:
+        """Return the parent of a branch, whose matches and machines it shares. Return any other config unchanged."""
+        return self._parents.get(config, config)
 
     def _model(self, key: str, old: Model | None, new: Model) -> bool:
         """Index a new or changed model. Models are never deleted."""
@@ -46,7 +53,8 @@ class ModelIndexes(BranchIndexes):
             if old.status is _CHAMPION:
                 del self.champions[old.config]
             old = None
-        was_candidate, is_candidate = old is not None and old.status is _CANDIDATE, new.status is _CANDIDATE
+        was_candidate = old is not None and old.status is _CANDIDATE
+        is_candidate = new.status is _CANDIDATE
         if was_candidate != is_candidate:
             update_sorted_group(self.candidates, new.config, (new.seq, key), 1 if is_candidate else -1)
         if old is None:
@@ -58,10 +66,13 @@ class ModelIndexes(BranchIndexes):
         return False
 
     def _branch(self, key: str, old: Branch | None, new: Branch) -> bool:
-        super()._branch(key, old, new)
+        """Index a new or changed branch. Branches are never deleted."""
+        self._parents[key] = new.spec.parent
+        self.branches.setdefault(new.spec.parent, {})[key] = new
         self.rated.pop(new.spec.parent, None)
-        if self.champions.get(key, "") in ("", old.model if old is not None else ""):
-            # The branch has no champion of its own.
+        inherited_model = old.model if old is not None else ""
+        has_own_champion = self.champions.get(key, "") not in ("", inherited_model)
+        if not has_own_champion:
             if new.model:
                 self.champions[key] = new.model
             else:
@@ -80,7 +91,8 @@ class ModelIndexes(BranchIndexes):
         self.rated.pop(self.root_config(config), None)
         if old is None:
             update_members(self.tests, new.spec.candidate, key, 1)
-        was_open, is_open = old is not None and old.status in _OPEN_TEST, new.status in _OPEN_TEST
+        was_open = old is not None and old.status in _OPEN_TEST
+        is_open = new.status in _OPEN_TEST
         if was_open != is_open:
             update_members(self.open_tests, config, key, 1 if is_open else -1)
         return False

@@ -35,24 +35,28 @@ class PeerIndexes:
     def _index_peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
         if old is None or new is None or old.facts is not new.facts:
             self._update_labels(key, old, new)
-            (self.not_ready.add if new is not None and new.facts.not_ready else self.not_ready.discard)(key)
+            if new is not None and new.facts.not_ready:
+                self.not_ready.add(key)
+            else:
+                self.not_ready.discard(key)
         for members, belongs in (
             (self.voter_peers, new is not None and new.role == "voter"),
             (self.draining_or_dead, new is not None and (new.draining or new.status is PeerStatus.DEAD)),
             (self.departed, new is not None and new.status is not PeerStatus.ALIVE and new.may_be_absent),
             (self.with_orphans, new is not None and bool(new.orphans)),
         ):
-            (members.add if belongs else members.discard)(key)
+            if belongs:
+                members.add(key)
+            else:
+                members.discard(key)
         if (old and old.programs) is not (new and new.programs):
             _move_node(self.lacking, key, old.lacking if old else (), new.lacking if new else ())
         if (old and old.start_failures) is not (new and new.start_failures):
             _move_node(self.start_failures, key, _failed_work_types(old), _failed_work_types(new))
         if old is not None and new is not None and old.status is new.status:
-            return (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains) != (
-                new.drain_deadline_ms,
-                new.held_until_ms,
-                new.gpu_drains,
-            )
+            old_deadlines = (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains)
+            new_deadlines = (new.drain_deadline_ms, new.held_until_ms, new.gpu_drains)
+            return old_deadlines != new_deadlines
         if old is not None:
             self.peers_by_status[old.status] -= 1
         if new is not None:

@@ -1,4 +1,4 @@
-"""An index of the finished jobs of rented machines, which tells how long a machine has been billed for nothing."""
+"""An index of the finished jobs of rented machines, which shows how long a billed machine has been unused."""
 
 from __future__ import annotations
 

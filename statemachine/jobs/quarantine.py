@@ -51,9 +51,12 @@ def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
         failed_on = {job.peer}
         for item in (txn.work.require(job.work), *_similar_pending_items(txn, job)):
             failed_on |= _nodes_where_failed(txn, item)
-        return (
-            len(failed_on) >= max(2, node_threshold) or 1 < len(failed_on) >= _hardware_class_counts(txn, job.peer)[0]
-        )
+        if len(failed_on) < 2:
+            return False
+        if len(failed_on) >= node_threshold:
+            return True
+        class_size, _ = _hardware_class_counts(txn, job.peer)
+        return len(failed_on) >= class_size
     if error_class not in AMBIGUOUS:
         return False
     failed_on = {job.peer, *txn.work.require(job.work).failed_on}
@@ -67,7 +70,9 @@ def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
 def _similar_pending_items(txn: Txn, job: Job) -> Iterator[Work]:
     """Yield the first `MAX_ITEMS` pending items with the same work type and config as a job."""
     group = txn.state.index.group(job.work_type, job.config)
-    for _, _, name in islice(group.queue if group is not None else (), MAX_ITEMS):
+    if group is None:
+        return
+    for _, _, name in islice(group.queue, MAX_ITEMS):
         yield txn.work.require(name)
 
 
@@ -83,7 +88,9 @@ def hardware_class(peer: Peer) -> str:
     """Return a node's hardware class: `gpu`, `cpu`, or "" if it is not alive, is draining or has no capacity."""
     if peer.status is not PeerStatus.ALIVE or peer.draining:
         return ""
-    return "gpu" if peer.facts.gpus else "cpu" if peer.facts.cpu_slots else ""
+    if peer.facts.gpus:
+        return "gpu"
+    return "cpu" if peer.facts.cpu_slots else ""
 
 
 def _hardware_class_counts(txn: Txn, name: str) -> tuple[int, int]:

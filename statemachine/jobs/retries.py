@@ -45,19 +45,25 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
     """Requeue a live item whose attempt failed because of `job`, or fail it permanently. Return its new status."""
     work = txn.work.require(job.work)
     blameless = error_class in BLAMELESS or error_class == "released"
-    spared = not blameless and _is_free_retry(txn, work)
-    # Blameless failures and spared kills refund the attempt. A job may also fail before it was reported as running.
-    attempts_used = work.attempts - (work.status is WorkStatus.RUNNING) + (not blameless and not spared)
+    is_free_kill = not blameless and _is_free_retry(txn, work)
+    # A running job has already been counted as an attempt, but a job may also fail before it is reported as running.
+    attempts_used = work.attempts - 1 if work.status is WorkStatus.RUNNING else work.attempts
+    if not blameless and not is_free_kill:
+        attempts_used += 1
     # After an out-of-memory kill, prefer another node. Other external kills do not indicate a problem with the node.
-    failed_on = work.failed_on if blameless or (spared and error_class != "oom") else (*work.failed_on, job.peer)
+    is_node_blameless = blameless or (is_free_kill and error_class != "oom")
+    failed_on = work.failed_on if is_node_blameless else (*work.failed_on, job.peer)
     limits = txn.state.limits
     txn.work.change(
         work.work, attempts=attempts_used, job="", reason=reason, error_class=error_class, failed_on=failed_on
     )
+    input_error = ""
+    if error_class == "infrastructure" and not job.claim:
+        input_error = missing_input_error(txn.state, work)
     failure_reason = ""
-    if error_class == "infrastructure" and not job.claim and (error := missing_input_error(txn.state, work)):
+    if input_error:
         # No node can fetch the file, and these failures consume no attempts, so the item would be requeued for hours.
-        failure_reason = f"the item cannot run: {error}; upload the file and retry the item"
+        failure_reason = f"the item cannot run: {input_error}; upload the file and retry the item"
     elif attempts_used >= work.spec.max_attempts:
         failure_reason = stored_texts.ATTEMPTS_EXHAUSTED.render(txn, attempts=work.spec.max_attempts, reason=reason)
     elif len(set(failed_on)) >= limits.poisoned_after_peers:

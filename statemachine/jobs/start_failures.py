@@ -33,11 +33,12 @@ def suspended_until_ms(failures: StartFailures) -> int:
 
 def relevant_failures(node: Peer, now_ms: int) -> list[StartFailures]:
     """Return the records that indicate that jobs would fail to start on a node now."""
-    return [
-        failures
-        for failures in _unresolved_failures(node)
-        if now_ms < failures.at_ms + min(MIN_RELEVANCE_MS << 2 * (failures.count - 1), MAX_RELEVANCE_MS)
-    ]
+    relevant = []
+    for failures in _unresolved_failures(node):
+        relevance_ms = min(MIN_RELEVANCE_MS * 4 ** (failures.count - 1), MAX_RELEVANCE_MS)
+        if now_ms < failures.at_ms + relevance_ms:
+            relevant.append(failures)
+    return relevant
 
 
 def _unresolved_failures(node: Peer) -> list[StartFailures]:

@@ -1,4 +1,4 @@
-"""Tells how long a rented machine has been billed without running a job. See `indexes.rented_jobs` for what counts."""
+"""Computes how long a rented machine has been billed without a useful job, as `indexes.rented_jobs` defines it."""
 
 from __future__ import annotations
 

@@ -57,9 +57,8 @@ def _apply_changes(config: str, changes: Mapping[str, str]) -> str:
 
 def _get_or_create_child(container: Any, step: str) -> Any:
     if isinstance(container, list):
-        return next(
-            (element for element in container if isinstance(element, dict) and element.get("name") == step), None
-        )
+        objects = (element for element in container if isinstance(element, dict))
+        return next((element for element in objects if element.get("name") == step), None)
     return container.setdefault(step, {}) if isinstance(container, dict) else None
 
 

@@ -170,12 +170,10 @@ def describe_field_conflict(value: Struct) -> str:
         return "cents and price_per_hour cannot both be set; remove one of them"
     if isinstance(value, Autoscaling) and value.max_nodes < value.min_nodes:
         return "max_nodes must not be below min_nodes"
-    if (
-        isinstance(value, Autoscaling)
-        and value.fill_budget
-        and value.day_budget_cents is value.month_budget_cents is None
-    ):
-        return "fill_budget requires a spending limit; set day_budget_cents or month_budget_cents"
+    if isinstance(value, Autoscaling) and value.fill_budget:
+        has_budget = value.day_budget_cents is not None or value.month_budget_cents is not None
+        if not has_budget:
+            return "fill_budget requires a spending limit; set day_budget_cents or month_budget_cents"
     if isinstance(value, GameConfig):
         if value.evaluation_only and value.enabled:
             return "a config with evaluation_only has no training pipeline to enable; keep enabled=false"

@@ -34,12 +34,14 @@ class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
 
     def revision(self, digits: int = 64) -> str:
         """Return the Git commit, with a `-dirty` suffix if files were modified. Return an empty string without Git."""
-        return f"{self.commit[:digits]}{'' if self.clean or not self.commit else DIRTY}"
+        suffix = DIRTY if self.commit and not self.clean else ""
+        return self.commit[:digits] + suffix
 
     @property
     def title(self) -> str:
         """The version's name in messages."""
-        return f"{self.digest[:12]}{f' of commit {self.revision(10)}' if self.commit else ''}"
+        of_commit = f" of commit {self.revision(10)}" if self.commit else ""
+        return self.digest[:12] + of_commit
 
 
 class ProjectVersions(Struct, frozen=True, forbid_unknown_fields=True):

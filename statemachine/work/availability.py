@@ -14,18 +14,22 @@ def is_artifact_unavailable(state: State, digest: str) -> bool:
     artifact = state.artifacts.get(digest)
     if artifact is None:
         return False
-    has_reachable_holder = any(
-        (peer := state.peers.get(h)) is not None and peer.status in REACHABLE for h in artifact.holders
-    )
-    return not has_reachable_holder and not object_store_proxies(state, artifact)
+    for holder in artifact.holders:
+        peer = state.peers.get(holder)
+        if peer is not None and peer.status in REACHABLE:
+            return False
+    return not object_store_proxies(state, artifact)
 
 
 def object_store_proxies(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
     """Return the (node ID, address) of each node that can fetch an artifact from an object store on request."""
     if artifact is None:
         return ()
-    stores = [h for h in artifact.holders if h.startswith(STORE)]
-    return tuple((p.peer, p.address) for store in stores for p in nodes_with_store(state, store) if p.address)
+    proxies: list[tuple[str, str]] = []
+    for holder in artifact.holders:
+        if holder.startswith(STORE):
+            proxies += [(peer.peer, peer.address) for peer in nodes_with_store(state, holder) if peer.address]
+    return tuple(proxies)
 
 
 def nodes_with_store(state: State, store: str) -> list[Peer]:

@@ -40,12 +40,15 @@ T = TypeVar("T", bound=NamedOutput)
 
 def select_outputs(take: Take, outputs: Sequence[T], level: int = NEWEST) -> dict[str, T]:
     """Return the outputs that a `Take` selects, by input name. Several are numbered, as in `data-0000-train.json`."""
-    passed_on = [output for output in outputs if output.kind != TRAINING_STATE or take.output == TRAINING_STATE]
-    if level < MULTIPLE_OUTPUT_INPUTS or not take.output.startswith(ALL):
-        candidates = outputs if level < MULTIPLE_OUTPUT_INPUTS else passed_on
+    candidates = outputs
+    supports_wildcard = level >= MULTIPLE_OUTPUT_INPUTS
+    if supports_wildcard and take.output != TRAINING_STATE:
+        candidates = [output for output in outputs if output.kind != TRAINING_STATE]
+    if not (supports_wildcard and take.output.startswith(ALL)):
         matching = [output for output in candidates if take.output in ("", output.path, output.kind)]
         return {take.name: matching[0]} if matching else {}
-    matching = [output for output in passed_on if take.output.removeprefix(ALL) in ("", output.kind)]
+    wanted_kind = take.output.removeprefix(ALL)
+    matching = [output for output in candidates if wanted_kind in ("", output.kind)]
     return {_numbered_name(take.name, number, output.path): output for number, output in enumerate(matching)}
 
 

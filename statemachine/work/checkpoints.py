@@ -61,14 +61,13 @@ def upload_targets(state: State, digest: str) -> list[Peer]:
         return []
     job = state.jobs[artifact.job]
     origin = state.peers.get(job.peer)
-    targets = [
-        peer
-        for peer in state.peers.values()
-        if (rules.storage_label in peer.facts.labels or peer.role == "voter")
-        and peer.status is PeerStatus.ALIVE
-        and not (peer.draining or peer.facts.not_ready)
-        and peer.address not in ("", origin.address if origin else "")
-    ]
+    excluded_addresses = ("", origin.address if origin else "")
+    targets = []
+    for peer in state.peers.values():
+        is_durable = rules.storage_label in peer.facts.labels or peer.role == "voter"
+        is_ready = peer.status is PeerStatus.ALIVE and not peer.draining and not peer.facts.not_ready
+        if is_durable and is_ready and peer.address not in excluded_addresses:
+            targets.append(peer)
     if any(peer.peer in artifact.holders and peer.peer not in artifact.doubted for peer in targets):
         return []
     return sorted(
@@ -81,7 +80,8 @@ def prune_checkpoints(txn: Txn, artifact: Artifact) -> None:
     """Delete the checkpoints that a new or newly copied checkpoint makes unnecessary."""
     if not txn.cluster.supports(CHECKPOINT_REPLICATION) or not is_deletable_checkpoint(txn.state, artifact):
         return
-    retained = retained_checkpoints(txn.state, txn.work.require(txn.jobs.require(artifact.job).work))
+    job = txn.jobs.require(artifact.job)
+    retained = retained_checkpoints(txn.state, txn.work.require(job.work))
     replicated = [older.digest for older in retained if is_replicated(txn.state, older)][:RETAINED_CHECKPOINTS]
     for older in retained[RETAINED_CHECKPOINTS:]:
         if older.digest not in replicated:
@@ -90,8 +90,10 @@ def prune_checkpoints(txn: Txn, artifact: Artifact) -> None:
 
 def delete_item_checkpoints(txn: Txn, work: Work) -> None:
     """Delete the artifact rows of a work item's checkpoints. The rows of finished jobs are not changed."""
-    if work.grants == 1 and (job := txn.jobs.get(work.job)) is not None and not job.outputs:
-        return  # Fast path for the common case: a single job that saved no checkpoint.
+    if work.grants == 1:
+        job = txn.jobs.get(work.job)
+        if job is not None and not job.outputs:
+            return  # Fast path for the common case: a single job that saved no checkpoint.
     for artifact in retained_checkpoints(txn.state, work):
         txn.artifacts.delete(artifact.digest)
 

@@ -177,7 +177,9 @@ def free_gpus(peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], lim
         if gpu.fault or gpu.uuid in drained or job_count >= limits.jobs_per_gpu:
             continue
         free_bytes = gpu.memory_bytes - gpu.foreign_bytes - reserved.get(gpu.uuid, 0)
-        if free_bytes <= 0 or free_bytes < needs.vram_bytes or (exclusive and (job_count or gpu.foreign_bytes)):
+        if free_bytes <= 0 or free_bytes < needs.vram_bytes:
+            continue
+        if exclusive and (job_count or gpu.foreign_bytes):
             continue
         candidates.append((-free_bytes, gpu.uuid))
     return [uuid for _, uuid in sorted(candidates)]

@@ -16,7 +16,9 @@ NETWORK_LABEL = "gang-network:"
 
 def gang_network(peer: Peer) -> str:
     """Return the name of a node's gang network, or an empty string if the node cannot join a gang."""
-    labels = () if peer.role == SSH else peer.facts.labels
+    if peer.role == SSH:
+        return ""
+    labels = peer.facts.labels
     return next((label.removeprefix(NETWORK_LABEL) for label in labels if label.startswith(NETWORK_LABEL)), "")
 
 

@@ -34,9 +34,7 @@ MAX_LISTED_VERSIONS = 20
 
 
 def add_and_select_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
-    """Return the project with `version` added and selected. The oldest unused versions beyond `MAX_LISTED_VERSIONS` are
-    dropped.
-    """
+    """Return the project with `version` added and selected, and without the oldest unused versions if it is full."""
     other_versions = [entry for entry in project.versions if entry.digest != version.digest]
     unused = [entry for entry in other_versions if entry.digest not in {project.selected, *used}]
     dropped = unused[: max(len(other_versions) + 1 - MAX_LISTED_VERSIONS, 0)]
@@ -56,8 +54,12 @@ def versions_in_use(state: State) -> set[str]:
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
     # A finished branch can be taken over until its retention period expires and its files are deleted.
     since_ms = state.now_ms - state.retention.work_ms
-    branches = {branch.spec.version for branch in state.branches.values() if not 0 < branch.finished_at_ms < since_ms}
-    return {job.version for job in jobs if job.version} | branches - {""} | state.index.kept.keys()
+    versions = {job.version for job in jobs if job.version}
+    for branch in state.branches.values():
+        has_expired = 0 < branch.finished_at_ms < since_ms
+        if branch.spec.version and not has_expired:
+            versions.add(branch.spec.version)
+    return versions | state.index.kept.keys()
 
 
 def is_version_listed(state: State, digest: str) -> bool:
@@ -86,7 +88,9 @@ def programs_missing_on_nodes(state: State, template: str, config: str = "") -> 
 
 def describe_build(state: State, job: Job) -> str:
     """Describe the build that a starting job waits for, or return an empty string if its code version is ready."""
-    if job.actual is not Actual.STARTING or not job.version or job.version in (state.peers[job.peer].programs or ()):
+    if job.actual is not Actual.STARTING or not job.version:
+        return ""
+    if job.version in (state.peers[job.peer].programs or ()):
         return ""
     return f"{job.peer} is building version {job.version[:12]}"
 

@@ -22,11 +22,12 @@ from statemachine.work.availability import is_artifact_unavailable
 def name_window_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> tuple[Input, ...]:
     """Name the files of a window `games-0000.EXT` and so on, so that their names sort in the given order."""
     width = max(4, len(str(len(digests) - 1)))
-    rows = [artifacts.get(digest) for digest in digests]
-    return tuple(
-        Input(f"games-{number:0{width}d}.{_file_extension(artifact.name if artifact is not None else '')}", digest)
-        for number, (artifact, digest) in enumerate(zip(rows, digests, strict=True))
-    )
+    inputs = []
+    for number, digest in enumerate(digests):
+        artifact = artifacts.get(digest)
+        extension = _file_extension(artifact.name if artifact is not None else "")
+        inputs.append(Input(f"games-{number:0{width}d}.{extension}", digest))
+    return tuple(inputs)
 
 
 def _file_extension(path: str) -> str:
@@ -83,8 +84,10 @@ def trainable_game_files(state: State, config: str) -> Iterator[GamesEntry]:
 
 def _game_sharing_branches(state: State, branch: Branch) -> list[Branch]:
     """Return the other branches whose games this branch trains on."""
-    group = state.index.branches[branch.spec.parent].values() if branch.spec.shares_games else ()
-    return [row for row in group if row.spec.group == branch.spec.group and row is not branch]
+    if not branch.spec.shares_games:
+        return []
+    siblings = state.index.branches[branch.spec.parent].values()
+    return [row for row in siblings if row.spec.group == branch.spec.group and row is not branch]
 
 
 def totals_with_shared_games(state: State, config: str) -> Totals | None:
