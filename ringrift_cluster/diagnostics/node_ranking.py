@@ -17,7 +17,7 @@ from statemachine.work.eligibility import WHOLE_GPU_TYPES
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 
-def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
+def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[RankedNode]:
     """Return the nodes with free capacity, best first, then the nodes that would qualify if healthy and idle."""
     settings = state.config(config)
     stage = settings.stages.get(work_type) if settings is not None else None

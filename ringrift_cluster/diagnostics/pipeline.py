@@ -111,7 +111,7 @@ def _explain_idle_evaluation(state: State, key: str) -> str:
     )
 
 
-def gate_cap_warning(state: State, key: str, config: GameConfig) -> str:
+def describe_too_small_gate_cap(state: State, key: str, config: GameConfig) -> str:
     """Return a warning if `gate.cap_games` games cannot accept even a candidate that wins them all, or ""."""
     gate, group_games = config.gate, games_per_group(config)
     is_gated = config.enabled and not config.evaluation_only and gate.promote == "test"

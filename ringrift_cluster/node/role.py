@@ -64,7 +64,7 @@ def archive_raft_directory(data_dir: Path) -> Path:
 def _read_log_metadata(paths: DataDir) -> dict[str, str]:
     store = SqliteStore(paths.journal, read_only=True)
     try:
-        return store.facts()
+        return store.read_metadata()
     finally:
         store.close()
 

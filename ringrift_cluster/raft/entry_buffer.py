@@ -66,7 +66,7 @@ class EntryBuffer:
             self._bytes = 0
             self._start = index
 
-    def since(self, index: int, limit: int = 1000, limit_bytes: int = 4 << 20) -> list[AppliedEntry] | None:
+    def entries_after(self, index: int, limit: int = 1000, limit_bytes: int = 4 << 20) -> list[AppliedEntry] | None:
         """Return at most `limit` entries after `index`, oldest first, or None if some of them have been evicted."""
         with self._lock:
             if index < self._start:

@@ -119,7 +119,7 @@ class ConsensusThread:
 
     # Methods that run on the consensus thread
 
-    def answer(self, future: asyncio.Future[Any], value: object) -> None:
+    def queue_result(self, future: asyncio.Future[Any], value: object) -> None:
         """Set the result of a future on a caller's event loop at the end of this turn."""
         self._pending_results[future.get_loop()].append((future, value))
 
@@ -168,7 +168,7 @@ class ConsensusThread:
                 config.elsewhere,
             )
             links.transport = self._transport
-            self.voter.begin()
+            self.voter.run_first_turn()
             await self._transport.start()
             self._transport.reach(self.voter.addresses)
             cleanup.pop_all()
@@ -192,7 +192,7 @@ class ConsensusThread:
             await self._wake.wait()
             self._wake.clear()
             self._run_one_iteration()
-            while self.voter.dirty or self.voter.behind:
+            while self.voter.has_unwritten_changes or self.voter.has_unapplied_entries:
                 # Yield to the event loop, so that sockets are still read while the voter catches up.
                 await asyncio.sleep(0)
                 self._run_one_iteration()
@@ -225,11 +225,11 @@ class ConsensusThread:
         for _ in range(len(self._calls)):
             self._calls.popleft()()
         waiters, self._durable_waiters = self._durable_waiters, []
-        needs_sync = voter.dirty
+        needs_sync = voter.has_unwritten_changes
         committed = voter.append()
         self._deliver_results()
         if needs_sync or voter.has_pending_batch:
-            voter.sync()
+            voter.sync_journal()
             voter.commit()
         elif not committed:
             voter.commit()
@@ -322,7 +322,7 @@ class ConsensusThread:
         self._deliver_results()
         await self._transport.stop()
         self._background_executor.shutdown(cancel_futures=True)
-        batch = self.voter.shutdown_batch() if orderly else None
+        batch = self.voter.take_final_write_batch() if orderly else None
         if batch is not None:
             self._run_during_shutdown(partial(self._store.write, batch))
         self._store.close()
@@ -348,8 +348,8 @@ class ConsensusThread:
     def judge(self, hello: Hello) -> HandshakeResponse:
         return self.voter.membership.judge(hello)
 
-    def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
-        self.voter.membership.answered(hello, answer)
+    def answered(self, hello: Hello, response: HandshakeResponse) -> None:
+        self.voter.membership.answered(hello, response)
 
     async def durable(self) -> None:
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -52,7 +52,7 @@ class LeadershipTransfer:
     next_timeout_now_at: float = 0.0
 
 
-def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> None:
+def start_transfer(voter: Voter, target: str | None, timeout_s: float, done: Done) -> None:
     """Start a leadership transfer, or ask the leader to start one."""
     transfer, leader, now = voter.transfer, voter.raft.leader_id, voter.clock()
     if leader is None or leader == target:
@@ -75,7 +75,7 @@ def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> Non
 def poll_transfer(voter: Voter, now: float) -> None:
     """Advance the transfer and notify the callers whose wait is over. Call this after each tick."""
     if voter.proposals.held:
-        advance(voter, now)
+        send_timeout_now_when_caught_up(voter, now)
     callers = voter.transfer.callers
     if not callers:
         return
@@ -87,7 +87,7 @@ def poll_transfer(voter: Voter, now: float) -> None:
             caller.done(leader if leader_changed else None)
 
 
-def advance(voter: Voter, now: float) -> None:
+def send_timeout_now_when_caught_up(voter: Voter, now: float) -> None:
     """On the leader, send `TimeoutNow` to a voter as soon as that voter has every entry."""
     transfer, timing = voter.transfer, voter.timing
     if voter.raft.role != LEADER or now >= transfer.hold_until:
@@ -111,7 +111,7 @@ def _choose_successor(voter: Voter) -> str | None:
     """Return a voter that has every entry and responded recently, preferring the fewest `TimeoutNow` attempts."""
     transfer, response_times = voter.transfer, voter.raft.last_response_times
     cutoff = max(response_times.values(), default=0.0) - 2 * voter.timing.heartbeat_s
-    targets = voter.membership.others if transfer.target is None else (transfer.target,)
+    targets = voter.membership.other_voters if transfer.target is None else (transfer.target,)
     up_to_date = [
         name
         for name in targets

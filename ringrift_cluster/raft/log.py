@@ -1,7 +1,8 @@
 """A voter's in-memory Raft log, which pysyncobj uses as its journal, and the changes not yet written to disk.
 
-This module does no file I/O. `take` returns the changes since its last call as one `JournalWriteBatch`, which the store
-writes in one transaction. While the journal is `dirty`, messages that depend on those changes must not be sent.
+This module does no file I/O. `take_write_batch` returns the changes since its last call as one `JournalWriteBatch`,
+which the store writes in one transaction. While the journal has unwritten changes, messages that depend on those
+changes must not be sent.
 """
 
 from __future__ import annotations
@@ -21,23 +22,23 @@ REGULAR, NO_OP, CONFIGURATION = 0, 1, 2
 
 @dataclass(slots=True)
 class JournalWriteBatch:
-    """One atomic write to the store. Deletions are applied first, then new entries, then metadata (`facts`)."""
+    """One atomic write to the store. Deletions are applied first, then new entries, then metadata."""
 
     #: Delete every entry, because a snapshot replaces the log.
     clear: bool = False
     #: Delete the entries at or above this index.
     truncate_from: int | None = None
     #: Delete the entries below this index.
-    drop_entries_before: int | None = None
+    compact_before: int | None = None
     entries: list[LogEntry] = field(default_factory=list)
-    facts: dict[str, str] = field(default_factory=dict)
+    metadata: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class StoredLog:
     """The contents of a store when it is opened."""
 
-    facts: Mapping[str, str]
+    metadata: Mapping[str, str]
     entries: Sequence[LogEntry]
 
 
@@ -60,7 +61,7 @@ class Journal:
 
     def __init__(self, stored: StoredLog, birth_id: str = "") -> None:
         self._entries: list[LogEntry] = [(e[0], e[1], e[2]) for e in stored.entries]
-        self._metadata: dict[str, str] = dict(stored.facts)
+        self._metadata: dict[str, str] = dict(stored.metadata)
         self._batch = JournalWriteBatch()
         self._birth_id = birth_id
         #: Entries at or below this index are committed or applied on this voter and must never be truncated.
@@ -97,7 +98,7 @@ class Journal:
         if data[0] != CONFIGURATION:
             return
         try:
-            self.configurations.added(index, data[1:])
+            self.configurations.add_configuration_entry(index, data[1:])
         except ValueError as error:
             raise JournalDamaged(f"{error}; {REPAIR_INSTRUCTIONS}") from error
 
@@ -130,7 +131,7 @@ class Journal:
         del self._entries[:entryTo]
         first = self._entries[0][1]
         self._batch.entries = [e for e in self._batch.entries if e[1] >= first]
-        self._batch.drop_entries_before = first
+        self._batch.compact_before = first
         self.configurations.discard_before_index(first)
 
     def __getitem__(self, item: Any) -> Any:
@@ -166,7 +167,7 @@ class Journal:
     # Interface for the rest of this package
 
     @property
-    def dirty(self) -> bool:
+    def has_unwritten_changes(self) -> bool:
         """Whether there are unwritten changes that a message or a commit could depend on."""
         return self._dirty
 
@@ -182,16 +183,16 @@ class Journal:
     def last_term(self) -> int:
         return self._entries[-1][2]
 
-    def holds(self, index: int) -> bool:
+    def contains_index(self, index: int) -> bool:
         return bool(self._entries) and self._entries[0][1] <= index <= self._entries[-1][1]
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if that entry is not in the log."""
-        return self._entries[index - self._entries[0][1]][2] if self.holds(index) else None
+        return self._entries[index - self._entries[0][1]][2] if self.contains_index(index) else None
 
     def entry(self, index: int) -> LogEntry:
         """Return the entry at `index`. Raises KeyError if that entry is not in the log."""
-        if not self.holds(index):
+        if not self.contains_index(index):
             raise KeyError(index)
         return self._entries[index - self._entries[0][1]]
 
@@ -208,7 +209,7 @@ class Journal:
     def _update_metadata(self, name: str, value: str) -> None:
         if self._metadata.get(name) != value:
             self._metadata[name] = value
-            self._batch.facts[name] = value
+            self._batch.metadata[name] = value
 
     def drop_entries_before(self, index: int) -> None:
         """Compact the log by discarding the entries below `index`, which must be in the log."""
@@ -219,16 +220,16 @@ class Journal:
         base = (bytes((NO_OP,)), index, term)
         self._entries = [base]
         self.size_bytes = 1
-        self._batch = JournalWriteBatch(clear=True, entries=[base], facts=self._batch.facts)
+        self._batch = JournalWriteBatch(clear=True, entries=[base], metadata=self._batch.metadata)
         self._update_metadata("commit", str(index))
         self.committed = index
         self._dirty = True
 
-    def take(self) -> JournalWriteBatch | None:
+    def take_write_batch(self) -> JournalWriteBatch | None:
         """Return and reset the changes since the last call, or return None if there are none."""
         batch = self._batch
         self._dirty = False
-        if not (batch.clear or batch.entries or batch.facts or batch.truncate_from or batch.drop_entries_before):
+        if not (batch.clear or batch.entries or batch.metadata or batch.truncate_from or batch.compact_before):
             return None
         self._batch = JournalWriteBatch()
         return batch

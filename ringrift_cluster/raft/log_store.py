@@ -118,23 +118,23 @@ class LogSummary:
     base: int = 0
     tail: int = 0
 
-    def encode(self, facts: Mapping[str, str]) -> str:
+    def encode(self, metadata: Mapping[str, str]) -> str:
         body = f"{self.batch} {self.first} {self.last} {self.base:08x} {self.tail:08x}"
-        return f"{body} {_summary_checksum(body, facts):08x}"
+        return f"{body} {_summary_checksum(body, metadata):08x}"
 
     @classmethod
-    def decode(cls, text: str, facts: Mapping[str, str]) -> LogSummary:
-        """Parse a summary row. Raises ValueError if its checksum does not match the row and the metadata in `facts`."""
+    def decode(cls, text: str, metadata: Mapping[str, str]) -> LogSummary:
+        """Parse a summary row. Raises ValueError if its checksum does not match the row and `metadata`."""
         body, _, check = text.rpartition(" ")
         batch, first, last, base, tail = body.split(" ")
         summary = cls(int(batch), int(first), int(last), int(base, 16), int(tail, 16))
-        if summary.encode(facts) != text:
+        if summary.encode(metadata) != text:
             raise ValueError(f"checksum {check}")
         return summary
 
 
-def _summary_checksum(body: str, facts: Mapping[str, str]) -> int:
-    return zlib.crc32(repr((body, sorted(facts.items()))).encode("utf-8", "surrogatepass"))
+def _summary_checksum(body: str, metadata: Mapping[str, str]) -> int:
+    return zlib.crc32(repr((body, sorted(metadata.items()))).encode("utf-8", "surrogatepass"))
 
 
 def _connect_read_only(path: Path) -> sqlite3.Connection:
@@ -161,10 +161,10 @@ class SqliteStore:
     Raises DiskFailed if a disk operation fails, which includes every failed write, and JournalDamaged if the stored
     data is corrupt.
 
-    `behind_is_fine` allows opening a journal that is behind its high-water mark, to inspect the remaining data.
+    `allow_lost_writes` allows opening a journal that is behind its high-water mark, to inspect the remaining data.
     """
 
-    def __init__(self, path: Path, *, read_only: bool = False, behind_is_fine: bool = False) -> None:
+    def __init__(self, path: Path, *, read_only: bool = False, allow_lost_writes: bool = False) -> None:
         self.path = path
         self._mark_file: HighWaterMarkFile | None = None
         #: The high-water mark, and an explanation if the mark file is corrupt.
@@ -189,11 +189,11 @@ class SqliteStore:
             self._raise_storage_error("opened", error)
         try:
             self._open(read_only=read_only)
-            self._metadata, self.summary = self._read_metadata()
+            self._metadata, self.summary = self._read_metadata_and_summary()
             #: Describes how the journal disagrees with its high-water mark. Empty if it does not.
-            self.behind = self._describe_lost_writes()
-            if self.behind and not behind_is_fine:
-                raise JournalDamaged(f"{self.behind}; {REPAIR_INSTRUCTIONS}")
+            self.lost_writes_problem = self._describe_lost_writes()
+            if self.lost_writes_problem and not allow_lost_writes:
+                raise JournalDamaged(f"{self.lost_writes_problem}; {REPAIR_INSTRUCTIONS}")
             if not read_only:
                 self._preallocate_wal()
                 self._mark_file = HighWaterMarkFile(
@@ -261,10 +261,10 @@ class SqliteStore:
             )
         tables = {name for (name,) in execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if not tables and self.mark is None and not read_only:
-            facts = {"schema": str(SCHEMA)}
+            metadata = {"schema": str(SCHEMA)}
             self._db.executescript(_TABLES)
             self._db.executemany(
-                "INSERT INTO facts VALUES (?, ?)", [*facts.items(), (_SUMMARY, LogSummary().encode(facts))]
+                "INSERT INTO facts VALUES (?, ?)", [*metadata.items(), (_SUMMARY, LogSummary().encode(metadata))]
             )
             execute("COMMIT")
         elif not tables and self.mark is None:
@@ -272,27 +272,27 @@ class SqliteStore:
         elif not {"entries", "facts"} <= tables:
             raise self._build_corruption_error("is missing its tables")
 
-    def _read_metadata(self) -> tuple[dict[str, str], LogSummary]:
+    def _read_metadata_and_summary(self) -> tuple[dict[str, str], LogSummary]:
         try:
             rows = self._db.execute("SELECT name, value FROM facts").fetchall()
         except sqlite3.Error as error:
             self._raise_storage_error("read", error)
-        facts: dict[str, str] = dict(rows)
-        text = facts.pop(_SUMMARY, "")
+        metadata: dict[str, str] = dict(rows)
+        text = metadata.pop(_SUMMARY, "")
         try:
-            summary = LogSummary.decode(text, facts)
+            summary = LogSummary.decode(text, metadata)
         except (ValueError, TypeError) as error:
-            if facts.get("schema", str(SCHEMA)) == str(SCHEMA):
+            if metadata.get("schema", str(SCHEMA)) == str(SCHEMA):
                 raise self._build_corruption_error(
                     "has metadata (term, vote, commit index, IDs) that does not match its checksum"
                 ) from error
             summary = LogSummary()
-        if facts.get("schema") != str(SCHEMA):
+        if metadata.get("schema") != str(SCHEMA):
             raise JournalDamaged(
-                f"the journal {self.path} has schema version {facts.get('schema')}, but this release reads "
+                f"the journal {self.path} has schema version {metadata.get('schema')}, but this release reads "
                 f"version {SCHEMA}; use the release that wrote the journal"
             )
-        return facts, summary
+        return metadata, summary
 
     def _describe_lost_writes(self) -> str:
         mark = self.mark
@@ -312,21 +312,21 @@ class SqliteStore:
         return ""
 
     def load(self) -> StoredLog:
-        return StoredLog(self.facts(), list(self.entries()))
+        return StoredLog(self.read_metadata(), list(self.read_entries()))
 
-    def facts(self) -> dict[str, str]:
+    def read_metadata(self) -> dict[str, str]:
         """Return the metadata after validating its schema version and checksum. Raises JournalDamaged."""
-        return dict(self._read_metadata()[0])
+        return dict(self._read_metadata_and_summary()[0])
 
-    def entries(self) -> Iterator[LogEntry]:
+    def read_entries(self) -> Iterator[LogEntry]:
         """Yield every entry in order. Raises JournalDamaged at the first corrupt or missing entry."""
-        for entry, problem in self.walk():
+        for entry, problem in self.scan_entries_and_problems():
             if problem:
                 raise JournalDamaged(f"{problem}; {REPAIR_INSTRUCTIONS}")
             if entry is not None:
                 yield entry
 
-    def walk(self) -> Iterator[tuple[LogEntry | None, str]]:
+    def scan_entries_and_problems(self) -> Iterator[tuple[LogEntry | None, str]]:
         """Yield (entry, problem) pairs. The problem is empty for a valid entry, and the entry is None if unreadable.
 
         Raises JournalDamaged if corruption prevents SQLite from reading further.
@@ -369,8 +369,8 @@ class SqliteStore:
         try:
             execute("BEGIN IMMEDIATE")
             summary = self._insert_entries(self._apply_deletions(batch), batch.entries)
-            facts = {**self._metadata, **batch.facts}
-            for row in (*batch.facts.items(), (_SUMMARY, summary.encode(facts))):
+            metadata = {**self._metadata, **batch.metadata}
+            for row in (*batch.metadata.items(), (_SUMMARY, summary.encode(metadata))):
                 execute("INSERT INTO facts VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value", row)
             execute("COMMIT")
         except sqlite3.Error as error:
@@ -379,16 +379,16 @@ class SqliteStore:
                 f"writing the journal {self.path} failed, and the voter must stop because the disk state is unknown: "
                 f"{disk_error}"
             ) from disk_error
-        self._metadata, self.summary = facts, summary
+        self._metadata, self.summary = metadata, summary
         if self._mark_file is not None:
-            self._mark_file.write(HighWaterMark(facts.get("log_id", ""), summary.batch))
+            self._mark_file.write(HighWaterMark(metadata.get("log_id", ""), summary.batch))
 
     def _apply_deletions(self, batch: JournalWriteBatch) -> LogSummary:
         """Apply the batch's deletions. Return the summary of the remaining log, with the new batch number."""
         execute = self._db.execute
         summary = self.summary
         batch_number = summary.batch + 1
-        if not (batch.clear or batch.truncate_from is not None or batch.drop_entries_before is not None):
+        if not (batch.clear or batch.truncate_from is not None or batch.compact_before is not None):
             return LogSummary(batch_number, summary.first, summary.last, summary.base, summary.tail)
         first, last = summary.first, summary.last
         if batch.clear:
@@ -398,11 +398,11 @@ class SqliteStore:
             execute("DELETE FROM entries WHERE idx >= ?", (batch.truncate_from,))
             last = min(last, batch.truncate_from - 1)
         base, tail = summary.base, summary.tail
-        if batch.drop_entries_before is not None:
-            if first < batch.drop_entries_before <= last:
-                base = self._read_entry_crc(batch.drop_entries_before - 1)
-            execute("DELETE FROM entries WHERE idx < ?", (batch.drop_entries_before,))
-            first = max(first, batch.drop_entries_before)
+        if batch.compact_before is not None:
+            if first < batch.compact_before <= last:
+                base = self._read_entry_crc(batch.compact_before - 1)
+            execute("DELETE FROM entries WHERE idx < ?", (batch.compact_before,))
+            first = max(first, batch.compact_before)
         if not 0 < first <= last:
             return LogSummary(batch_number)
         if last != summary.last:

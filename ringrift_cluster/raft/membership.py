@@ -82,7 +82,7 @@ class Membership:
             configured_voters = {v.node: v for v in bootstrap}
             stored_bootstrap = msgspec.json.decode(stored_voters, type=tuple[VoterInfo, ...])
             bootstrap = tuple(configured_voters.get(v.node, v) for v in stored_bootstrap)
-        self._configurations.begin(() if self.joining else bootstrap, base)
+        self._configurations.set_base_configuration(() if self.is_joining else bootstrap, base)
         self._initial_voter_ids = tuple(sorted(v.node for v in bootstrap))
         if bootstrap:
             journal.set_durable_metadata("voters", msgspec.json.encode(bootstrap).decode())
@@ -97,7 +97,7 @@ class Membership:
     @property
     def configuration(self) -> Configuration:
         """The configuration currently in effect."""
-        return self._configurations.effective
+        return self._configurations.effective_configuration
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -105,12 +105,12 @@ class Membership:
         return self._configuration_view().names
 
     @property
-    def others(self) -> tuple[str, ...]:
+    def other_voters(self) -> tuple[str, ...]:
         return self._configuration_view().others
 
     def _configuration_view(self) -> _ConfigurationView:
         """Return the values derived from the current configuration, cached because every message needs them."""
-        configuration = self._configurations.effective
+        configuration = self._configurations.effective_configuration
         view = self._cached_view
         if view is None or view.configuration is not configuration:
             names = tuple(sorted(configuration.names))
@@ -122,15 +122,15 @@ class Membership:
     def quorum(self) -> int:
         return self.configuration.quorum
 
-    def committed(self, commit: int) -> Configuration:
+    def committed_configuration(self, commit: int) -> Configuration:
         """Return the latest configuration at or below the index `commit`."""
-        return self._configurations.since(commit)[0]
+        return self._configurations.committed_and_later(commit)[0]
 
-    def addresses(self, commit: int) -> dict[str, str]:
+    def peer_addresses(self, commit: int) -> dict[str, str]:
         """Return the Raft addresses of the other voters, including those whose removal is not committed yet."""
         if self.configuration.of(self.node_id) is None:
             return {}
-        configurations = self._configurations.since(commit)
+        configurations = self._configurations.committed_and_later(commit)
         return {v.node: v.raft for c in configurations for v in c.voters if v.node != self.node_id}
 
     # Log identity
@@ -145,16 +145,16 @@ class Membership:
         return self._journal.get_metadata("log_id")
 
     @property
-    def joining(self) -> bool:
+    def is_joining(self) -> bool:
         """Whether this log was created to join an existing cluster and is not yet in a committed configuration."""
         return self._journal.get_metadata("joining") == "1"
 
     @property
-    def admitted(self) -> bool:
+    def is_admitted(self) -> bool:
         """Whether this voter may vote, campaign and count toward a quorum."""
-        return self._is_us(self._configuration_view().own)
+        return self._record_matches_own_log(self._configuration_view().own)
 
-    def _is_us(self, own_record: VoterInfo | None) -> bool:
+    def _record_matches_own_log(self, own_record: VoterInfo | None) -> bool:
         """Return whether the configuration record for this node ID refers to this voter's current log."""
         if own_record is None:
             return False
@@ -163,30 +163,30 @@ class Membership:
         return self._journal.get_metadata("admitted") == "1"
 
     @property
-    def listening(self) -> bool:
+    def accepts_entries(self) -> bool:
         """Whether this voter accepts entries. A voter with an empty log that may have lost its disk does not."""
-        return self.admitted or self.joining or self.configuration.index > 0
+        return self.is_admitted or self.is_joining or self.configuration.index > 0
 
     @property
     def may_vote(self) -> bool:
         """Whether this voter may grant votes. A joining node with an empty log cannot judge a candidate's log."""
-        return self.admitted or (self.listening and self._journal.last_index > 1)
+        return self.is_admitted or (self.accepts_entries and self._journal.last_index > 1)
 
-    def settle(self, commit: int) -> str | None:
+    def update_join_or_removal_state(self, commit: int) -> str | None:
         """Update the joining state from the committed configuration.
 
         Return an explanation if this log does not belong to the cluster, or None otherwise.
         """
         if self.dismissed is not None:
             return self.dismissed
-        committed = self.committed(commit)
+        committed = self.committed_configuration(commit)
         if not committed.index:
             return None
         view = self._configuration_view()
         own_record = view.own if committed is view.configuration else committed.of(self.node_id)
-        if self._is_us(own_record):
+        if self._record_matches_own_log(own_record):
             self._journal.set_durable_metadata("joining", "")
-        elif not self.joining and not self._is_listed_without_log_id(committed):
+        elif not self.is_joining and not self._is_listed_without_log_id(committed):
             return f"{self.node_id} is no longer a voter of the cluster (current voters: {_format_voters(committed)})"
         return None
 
@@ -204,7 +204,7 @@ class Membership:
             self.node_id,
             self.cluster_id,
             self.log_id,
-            self.admitted,
+            self.is_admitted,
             list(self.voters),
             nonce,
             self.configuration.index,
@@ -215,7 +215,7 @@ class Membership:
 
         The response must not be sent until the journal's next batch is on disk.
         """
-        response = self._judge(hello)
+        response = self._choose_handshake_response(hello)
         if response.reason:
             if hello.node_id in self.voters or len(self.refused) < MAX_REFUSED:
                 self.refused[hello.node_id] = response.detail
@@ -243,7 +243,7 @@ class Membership:
         log_id, was_admitted = self._known_logs.get(peer, ["", False])
         return str(log_id) if was_admitted or peer in self.invited else ""
 
-    def _judge(self, hello: Hello) -> HandshakeResponse:
+    def _choose_handshake_response(self, hello: Hello) -> HandshakeResponse:
         peer = hello.node_id
         if hello.protocol != PROTOCOL:
             return HandshakeResponse(
@@ -256,7 +256,7 @@ class Membership:
                 "other_cluster",
                 f"{self.node_id} belongs to cluster {self.cluster_id}, but {peer} belongs to {hello.cluster_id}",
             )
-        configurations = self._configurations.since(self._journal.committed)
+        configurations = self._configurations.committed_and_later(self._journal.committed)
         committed = configurations[0]
         # A peer whose configuration is newer than the last one committed on this voter has more recent information. A
         # voter that lost its disk has no configuration entry, so it cannot make this claim.
@@ -294,24 +294,24 @@ class Membership:
             )
         return WELCOME
 
-    def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
+    def answered(self, hello: Hello, response: HandshakeResponse) -> None:
         """Handle the peer's response to this voter's `Hello`.
 
         Raises RaftLogLost if the peer has a different log ID on record for this voter.
         """
-        if answer.reason:
+        if response.reason:
             self._accepted_by.pop(hello.node_id, None)
             self._welcomed_by.pop(hello.node_id, None)
-            self.refused[hello.node_id] = answer.detail
+            self.refused[hello.node_id] = response.detail
             # A joining node has lost no data: the rejecting peer has an older configuration that lists a previous log
             # of this node. Also ignore any peer with an older configuration, because the `Hello` may have been sent
             # before this voter was added.
-            if self.joining or hello.configured < self.configuration.index:
+            if self.is_joining or hello.configured < self.configuration.index:
                 return
-            if answer.reason == "other_log":
-                raise RaftLogLost(answer.detail)
-            if answer.reason == "removed":
-                self.dismissed = answer.detail
+            if response.reason == "other_log":
+                raise RaftLogLost(response.detail)
+            if response.reason == "removed":
+                self.dismissed = response.detail
             return
         self._accepted_by[hello.node_id] = self._welcomed_by[hello.node_id] = hello.cluster_id
         self._admit_if_eligible()
@@ -322,17 +322,17 @@ class Membership:
         If both sides connected to each other, the new connection replaces the old one. The old one is reported as
         closed after the new handshake, so the peer's acceptance must be restored here.
         """
-        if not self.admitted and peer in self._welcomed_by:
+        if not self.is_admitted and peer in self._welcomed_by:
             self._accepted_by[peer] = self._welcomed_by[peer]
             self._admit_if_eligible()
 
-    def lost(self, peer: str) -> None:
+    def on_peer_disconnected(self, peer: str) -> None:
         """Handle a closed connection."""
-        if not self.admitted:
+        if not self.is_admitted:
             self._accepted_by.pop(peer, None)
 
     def _admit_if_eligible(self) -> None:
-        if self.joining or self._journal.get_metadata("admitted"):
+        if self.is_joining or self._journal.get_metadata("admitted"):
             return
         others = [n for n in self._initial_voter_ids if n != self.node_id]
         acceptance_count = sum(1 for peer in self._accepted_by if peer in others)

@@ -90,7 +90,7 @@ class MembershipChangeState:
         return {change.joins.node: change.joins.raft}
 
 
-def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done) -> None:
+def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done) -> None:
     """Add `new` as a voter. The node must have the given `log_id` and catch up at its Raft address within `timeout_s`.
 
     If the node is already a voter with that log ID, update its addresses.
@@ -98,7 +98,7 @@ def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done
     configuration, now = voter.membership.configuration, voter.clock()
     if _deduplicate_request(voter, f"add {new.node}", request, done):
         return
-    refusal = refuses(voter, f"adding {new.node}")
+    refusal = find_error_preventing_change(voter, f"adding {new.node}")
     existing = configuration.of(new.node)
     if refusal is None and existing is not None and existing.log_id != new.log_id:
         refusal = ChangeRefused(
@@ -128,7 +128,7 @@ def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
     configuration, now = voter.membership.configuration, voter.clock()
     if _deduplicate_request(voter, f"remove {node}", request, done):
         return
-    refusal = refuses(voter, f"removing {node}")
+    refusal = find_error_preventing_change(voter, f"removing {node}")
     if refusal is None and configuration.of(node) is None:
         refusal = ChangeRefused(f"{node} is not a voter (current voters: {_format_voters(configuration.voters)})")
     if refusal is None and len(configuration.voters) == 1:
@@ -156,7 +156,7 @@ def _deduplicate_request(voter: Voter, description: str, request: str, done: Don
     return False
 
 
-def refuses(voter: Voter, action: str) -> ReplicaError | None:
+def find_error_preventing_change(voter: Voter, action: str) -> ReplicaError | None:
     """Return the error that prevents this voter from starting a membership change now, or None."""
     if voter.raft.role != LEADER:
         leader = voter.raft.leader_id
@@ -176,7 +176,7 @@ def _precondition_timeout_s(voter: Voter) -> float:
     return 2 * voter.timing.election_min_s
 
 
-def not_yet(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> ChangeRefused | None:
+def find_unmet_precondition(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> ChangeRefused | None:
     """Return the error that prevents appending this voter list now, or None."""
     if not _has_committed_in_current_term(voter):
         return ChangeRefused("this leader has not committed an entry in its current term yet; retry the request")
@@ -245,7 +245,7 @@ def advance_change(voter: Voter, now: float) -> None:
 
 def _advance_removal_or_address_change(voter: Voter, change: MembershipChange, now: float) -> None:
     voters = change.resulting_voters(voter.membership.configuration.voters)
-    refusal = not_yet(voter, voters, now)
+    refusal = find_unmet_precondition(voter, voters, now)
     if refusal is None:
         _append_configuration(voter, change, voters)
     elif now >= change.deadline:
@@ -264,7 +264,7 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
             and _is_responsive(voter, new_voter.node, now)
         ):
             voters = change.resulting_voters(voter.membership.configuration.voters)
-            refusal = not_yet(voter, voters, now)
+            refusal = find_unmet_precondition(voter, voters, now)
             if refusal is None:
                 _append_configuration(voter, change, voters)
                 return
@@ -281,7 +281,7 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
 
 
 def _append_configuration(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
-    change.index = voter.append_voters(voters, change.request)
+    change.index = voter.append_voter_configuration(voters, change.request)
     if change.joins is not None:
         voter.membership.invited.discard(change.joins.node)
 
@@ -303,7 +303,7 @@ def _record_log_ids(voter: Voter, now: float) -> None:
     log_of = voter.membership.peer_log_id
     voters = tuple(v if v.log_id else VoterInfo(v.node, v.raft, v.url, log_of(v.node)) for v in configuration.voters)
     if voters != configuration.voters or not configuration.index:
-        voter.append_voters(voters, "")
+        voter.append_voter_configuration(voters, "")
 
 
 def _finish_change(voter: Voter, outcome: Outcome) -> None:

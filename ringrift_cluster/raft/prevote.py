@@ -58,27 +58,29 @@ def on_leader_disconnected(voter: Voter) -> None:
     """Handle a lost connection to the leader by clearing the last contact time and shortening the election timeout."""
     voter.election.heard_at = _NEVER
     voter.election.leader_missed = True
-    voter.raft.deadline = min(
-        voter.raft.deadline, _pick_random_deadline(voter, voter.timing.hint_min_s, voter.timing.hint_max_s)
+    voter.raft.election_deadline = min(
+        voter.raft.election_deadline, _pick_random_deadline(voter, voter.timing.hint_min_s, voter.timing.hint_max_s)
     )
 
 
 def reset_election_timeout(voter: Voter) -> None:
     """Reset the randomized election timeout."""
-    voter.raft.deadline = _pick_random_deadline(voter, voter.timing.election_min_s, voter.timing.election_max_s)
+    voter.raft.election_deadline = _pick_random_deadline(
+        voter, voter.timing.election_min_s, voter.timing.election_max_s
+    )
 
 
 def _pick_random_deadline(voter: Voter, min_s: float, max_s: float) -> float:
     return voter.clock() + min_s + (max_s - min_s) * environment.rng.random()
 
 
-def may_begin(voter: Voter, now: float) -> bool:
+def may_start_election(voter: Voter, now: float) -> bool:
     """Return whether pysyncobj may start an election in the next tick.
 
     If the election timeout has expired and the election is not yet approved, start a pre-vote round.
     """
     election, raft, membership = voter.election, voter.raft, voter.membership
-    if raft.role == LEADER or raft.deadline >= now:
+    if raft.role == LEADER or raft.election_deadline >= now:
         return False
     election.leader_missed = True
     if not may_campaign(voter):
@@ -99,14 +101,14 @@ def may_begin(voter: Voter, now: float) -> bool:
     election.open = True
     election.grants = {voter.node_id}
     request = PreVote(election.round, election.proposed_term, voter.journal.last_index, voter.journal.last_term)
-    for peer in membership.others:
+    for peer in membership.other_voters:
         voter.links.send(peer, request)
     return False
 
 
 def may_campaign(voter: Voter) -> bool:
     """Return whether this voter is eligible for election and either is the only voter or has a connected peer."""
-    return voter.membership.admitted and (not voter.membership.others or bool(voter.connected_peers))
+    return voter.membership.is_admitted and (not voter.membership.other_voters or bool(voter.connected_peers))
 
 
 def on_prevote_request(voter: Voter, sender: str, request: PreVote) -> None:
@@ -134,13 +136,13 @@ def on_prevote_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
     if len(election.grants.intersection(membership.voters)) >= membership.quorum:
         election.open = False
         election.granted = True
-        voter.raft.deadline = 0.0
+        voter.raft.election_deadline = 0.0
 
 
 def _has_active_leader(voter: Voter) -> bool:
     cutoff = voter.clock() - voter.timing.election_min_s
     if voter.raft.role != LEADER:
         return current_leader(voter) is not None and voter.election.heard_at > cutoff
-    peers = voter.membership.others
+    peers = voter.membership.other_voters
     response_count = sum(1 for peer, at in voter.raft.last_response_times.items() if at > cutoff and peer in peers)
     return response_count + 1 >= voter.membership.quorum

@@ -213,13 +213,13 @@ class SyncObjState:
         self._state[APPLIED] = index
 
     @property
-    def deadline(self) -> float:
+    def election_deadline(self) -> float:
         """The time at which the election timeout expires, in seconds on pysyncobj's clock."""
         deadline: float = self._state[ELECTION_DEADLINE]
         return deadline
 
-    @deadline.setter
-    def deadline(self, at: float) -> None:
+    @election_deadline.setter
+    def election_deadline(self, at: float) -> None:
         self._state[ELECTION_DEADLINE] = at
 
     def clear_transfer_flag(self) -> None:
@@ -377,9 +377,9 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         without a pre-vote.
         """
         state = self.state
-        deadline = state.deadline
+        deadline = state.election_deadline
         if not election:
-            state.deadline = _NEVER
+            state.election_deadline = _NEVER
         self._onTick(0.0)
-        if state.deadline == _NEVER:
-            state.deadline = deadline
+        if state.election_deadline == _NEVER:
+            state.election_deadline = deadline

@@ -49,7 +49,7 @@ class ReplicationState:
     """The message and replication state that a voter tracks in addition to pysyncobj's own state."""
 
     #: Outgoing messages that are waiting for the next disk sync.
-    held: list[tuple[str, Message]] = field(default_factory=list)
+    deferred_messages: list[tuple[str, Message]] = field(default_factory=list)
     #: The term of this voter's election, and the voters that voted for it in that term.
     votes: tuple[int, frozenset[str]] = (0, frozenset())
     #: The leader's latest backoff for each voter, as (next index, match index, time).
@@ -70,7 +70,7 @@ class ReplicationState:
 # Outgoing messages from pysyncobj
 
 
-def send_library_message(voter: Voter, peer: str, message: dict[str, Any]) -> None:
+def send_pysyncobj_message(voter: Voter, peer: str, message: dict[str, Any]) -> None:
     """Translate and send a pysyncobj message. Votes and acknowledgements wait until the journal is durable."""
     match message["type"]:
         case "append_entries":
@@ -78,34 +78,36 @@ def send_library_message(voter: Voter, peer: str, message: dict[str, Any]) -> No
         case "next_node_idx":
             send_append_reply(voter, peer, message["next_node_idx"], success=message["success"])
         case "request_vote":
-            emit(voter, peer, RequestVote(message["term"], message["last_log_index"], message["last_log_term"]))
+            send_when_durable(
+                voter, peer, RequestVote(message["term"], message["last_log_index"], message["last_log_term"])
+            )
         case "response_vote":
-            emit(voter, peer, Vote(message["term"]))
+            send_when_durable(voter, peer, Vote(message["term"]))
         case "timeout_now":
             voter.links.send(peer, TimeoutNow(message["term"]))
         case kind:
             raise LogDiverged(f"pysyncobj tried to send a message of the unsupported type {kind}")
 
 
-def emit(voter: Voter, peer: str, message: Message) -> None:
+def send_when_durable(voter: Voter, peer: str, message: Message) -> None:
     """Send a message now, or after the next disk sync if the journal has unwritten changes."""
-    if voter.journal.dirty:
-        voter.replication.held.append((peer, message))
+    if voter.journal.has_unwritten_changes:
+        voter.replication.deferred_messages.append((peer, message))
     else:
         voter.links.send(peer, message)
 
 
 def send_deferred_messages(voter: Voter) -> None:
     """Send the messages that were waiting for the disk sync. Call this after the journal's batch is durable."""
-    held, voter.replication.held = voter.replication.held, []
-    for peer, message in held:
+    deferred_messages, voter.replication.deferred_messages = voter.replication.deferred_messages, []
+    for peer, message in deferred_messages:
         voter.links.send(peer, message)
 
 
 def send_append_reply(voter: Voter, peer: str, next_index: int, *, success: bool) -> None:
     """Respond to `AppendEntries` with the current term, so that a delayed reply cannot count in a later term."""
     raft = voter.raft
-    emit(voter, peer, AppendReply(raft.term, next_index, success, voter.journal.last_index, raft.applied))
+    send_when_durable(voter, peer, AppendReply(raft.term, next_index, success, voter.journal.last_index, raft.applied))
 
 
 def _send_append_entries(voter: Voter, peer: str, message: dict[str, Any]) -> None:
@@ -162,7 +164,7 @@ def handle_peer_message(voter: Voter, peer: str, message: Message) -> None:
         return
     match message:
         case AppendEntries():
-            on_append(voter, peer, message)
+            on_append_entries(voter, peer, message)
         case AppendReply():
             on_append_reply(voter, peer, message)
         case RequestVote() if not voter.membership.may_vote:
@@ -189,7 +191,7 @@ def handle_peer_message(voter: Voter, peer: str, message: Message) -> None:
                 voter.election.timeout_now_term = raft.term
             deliver_to_pysyncobj(voter, peer, {"type": "timeout_now", "term": message.term})
         case OfferSnapshot():
-            on_offer(voter, peer, message)
+            on_snapshot_offer(voter, peer, message)
         case _:
             refusals["unexpected"] += 1
 
@@ -219,7 +221,7 @@ def adopt_higher_term(voter: Voter, term: int) -> None:
 
 def _on_vote(voter: Voter, peer: str, vote: Vote) -> None:
     raft = voter.raft
-    if vote.term != raft.term or raft.role != CANDIDATE or peer not in voter.membership.others:
+    if vote.term != raft.term or raft.role != CANDIDATE or peer not in voter.membership.other_voters:
         return
     term, voters = voter.replication.votes
     if term != vote.term:
@@ -251,7 +253,7 @@ def accept_leader(voter: Voter, peer: str, term: int) -> bool:
     return True
 
 
-def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
+def on_append_entries(voter: Voter, peer: str, append: AppendEntries) -> None:
     if not _is_append_well_formed(append):
         voter.counters.refusals["malformed"] += 1
         return
@@ -326,7 +328,7 @@ def _is_valid_configuration(index: int, data: bytes) -> bool:
     return True
 
 
-def on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
+def on_snapshot_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
     if not accept_leader(voter, peer, offer.term):
         return
     deliver_heartbeat(voter, peer, offer.term, voter.raft.commit)
@@ -334,7 +336,7 @@ def on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
     if offer.index <= committed_index or voter.journal.term_at(offer.index) == offer.snapshot_term:
         send_append_reply(voter, peer, offer.index + 1, success=True)
     else:
-        voter.fetch.start_download(peer, offer, voter.clock())
+        voter.snapshot_downloader.start_download(peer, offer, voter.clock())
 
 
 # Log replication: leader side

@@ -71,11 +71,11 @@ class PendingReads:
         self._proposals.submit((), now, timeout_s, done)
 
     @property
-    def waiting(self) -> bool:
-        """Whether there are pending reads for `answer` to check."""
+    def has_waiting_reads(self) -> bool:
+        """Whether there are pending reads for `run_ready_reads` to check."""
         return bool(self._waiting)
 
-    def answer(self, machine: StateMachine, applied: int, contact_age_s: float, now: float) -> None:
+    def run_ready_reads(self, machine: StateMachine, applied: int, contact_age_s: float, now: float) -> None:
         """Run the reads whose requirements are met, and fail those that have timed out."""
         pending_reads, self._waiting = self._waiting, []
         for read in pending_reads:

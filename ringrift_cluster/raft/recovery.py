@@ -85,7 +85,7 @@ def _strip_repair_instructions(damage: str) -> str:
 
 
 def _load_newest_intact_snapshot(paths: DataDir) -> StateMachine:
-    positions = SnapshotDir(paths.snapshots).positions() if paths.snapshots.is_dir() else []
+    positions = SnapshotDir(paths.snapshots).list_indexes_and_terms() if paths.snapshots.is_dir() else []
     for index, term in reversed(positions):
         try:
             return load(paths.snapshots / f"{index}-{term}.snap")[1]
@@ -98,9 +98,9 @@ def _replay_journal(paths: DataDir, recovered: RecoveredState) -> None:
     """Apply the journal entries after the snapshot, stopping at the first corrupt entry."""
     machine = recovered.machine
     expected_index = machine.index + 1
-    store = SqliteStore(paths.journal, read_only=True, behind_is_fine=True)
+    store = SqliteStore(paths.journal, read_only=True, allow_lost_writes=True)
     try:
-        for entry, problem in store.walk():
+        for entry, problem in store.scan_entries_and_problems():
             if problem or entry is None:
                 return
             data, index, term = entry
@@ -217,16 +217,16 @@ def _write_new_cluster_files(
     machine.begin_new_cluster(cluster_id, voter, reason, old_cluster_id)
     frozen = freeze_state(machine)
     snapshots = SnapshotDir(staging.snapshots)
-    snapshots.adopt(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))
+    snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))
     store = SqliteStore(staging.journal)
     try:
         journal = Journal(store.load())
         journal.reset(machine.index, machine.term)
         journal.setCurrentTerm(term, None)
-        facts = {"node_id": voter.node, "log_id": voter.log_id, "cluster_id": cluster_id, "admitted": "1"}
-        for name, value in facts.items():
+        metadata = {"node_id": voter.node, "log_id": voter.log_id, "cluster_id": cluster_id, "admitted": "1"}
+        for name, value in metadata.items():
             journal.set_durable_metadata(name, value)
-        batch = journal.take()
+        batch = journal.take_write_batch()
         if batch is not None:
             store.write(batch)
     finally:
@@ -240,7 +240,7 @@ def read_metadata(data_dir: Path) -> dict[str, str]:
     """Return the metadata (term, vote, IDs and so on) in a stopped voter's journal. Raises JournalDamaged."""
     store = _open_read_only_store(DataDir(data_dir))
     try:
-        return store.facts()
+        return store.read_metadata()
     finally:
         store.close()
 
@@ -257,13 +257,13 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
         stored = store.load()
     finally:
         store.close()
-    commit = int(stored.facts.get("commit", 1))
+    commit = int(stored.metadata.get("commit", 1))
     target_index = commit if index is None else index
     if target_index > commit:
         raise LookupError(
             f"entry {target_index} is not known to be committed; the commit index in {data_dir} is {commit}"
         )
-    positions = SnapshotDir(paths.snapshots).positions() if paths.snapshots.is_dir() else []
+    positions = SnapshotDir(paths.snapshots).list_indexes_and_terms() if paths.snapshots.is_dir() else []
     usable_snapshots = [p for p in positions if p[0] <= target_index]
     machine = StateMachine()
     if usable_snapshots:

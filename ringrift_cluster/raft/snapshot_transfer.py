@@ -62,7 +62,7 @@ class SnapshotDownloader:
                 # A busy leader creates a newer snapshot before the download finishes, but retains the old one and the
                 # entries after it. Switching to each newer snapshot could prevent the download from ever finishing.
                 return
-            self.drop()
+            self.discard_download()
         path = self._directory / f"{offer.index}-{offer.snapshot_term}-{offer.sha256[:16]}.part"
         self._transfer = _SnapshotDownload(offer, peer, path, 0, now)
         try:
@@ -76,7 +76,7 @@ class SnapshotDownloader:
         offer = transfer.offer
         self._send(transfer.peer, FetchSnapshotPart(offer.index, offer.snapshot_term, transfer.offset))
 
-    def take(self, peer: str, part: SnapshotPart, now: float) -> SnapshotFile | None:
+    def store_chunk(self, peer: str, part: SnapshotPart, now: float) -> SnapshotFile | None:
         """Store one chunk. Return the file, not yet verified or synced, once it is complete."""
         transfer = self._transfer
         if transfer is None or transfer.complete or peer != transfer.peer:
@@ -85,7 +85,7 @@ class SnapshotDownloader:
         if (part.index, part.snapshot_term, part.offset) != (offer.index, offer.snapshot_term, transfer.offset):
             return None
         if not part.data or transfer.offset + len(part.data) > offer.size_bytes:
-            self.drop()
+            self.discard_download()
             return None
         try:
             with transfer.path.open("r+b") as out:
@@ -100,14 +100,14 @@ class SnapshotDownloader:
         transfer.complete = True
         return SnapshotFile(transfer.path, offer.index, offer.snapshot_term, offer.size_bytes, offer.sha256)
 
-    def drop(self) -> None:
+    def discard_download(self) -> None:
         """Discard the current transfer because it failed, has been installed, or is no longer needed."""
         if self._transfer is not None:
             self._transfer.path.unlink(missing_ok=True)
             self._transfer = None
 
 
-def load_verified(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
+def verify_and_load_snapshot(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
     """Verify, load and sync a downloaded snapshot. Return None if it is corrupt or does not match the offer.
 
     This takes seconds for a large file and may run in any thread. Raises DiskFailed.
@@ -133,7 +133,7 @@ def _raise_disk_failed(path: Path, error: OSError) -> NoReturn:
 def send_chunk(voter: Voter, peer: str, request: FetchSnapshotPart) -> None:
     """Send the requested chunk of a snapshot to a voter."""
     index, term, now = request.index, request.snapshot_term, voter.clock()
-    data = voter.snapshots.part(index, term, request.offset, voter.config.limits.part_bytes, now)
+    data = voter.snapshots.read_chunk(index, term, request.offset, voter.config.limits.part_bytes, now)
     voter.links.send(peer, SnapshotPart(index, term, request.offset, data))
     if data:
         voter.compaction.reading[peer] = (index, now)
@@ -143,41 +143,41 @@ def send_chunk(voter: Voter, peer: str, request: FetchSnapshotPart) -> None:
 
 def receive_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
     """Store one chunk. When the file is complete, verify it in a background thread and then install it."""
-    file = voter.fetch.take(peer, part, voter.clock())
+    file = voter.snapshot_downloader.store_chunk(peer, part, voter.clock())
     if file is None:
         return
     loaded: list[tuple[Header, StateMachine]] = []
 
     def run() -> None:
-        snapshot = load_verified(file)
+        snapshot = verify_and_load_snapshot(file)
         if snapshot is not None:
             loaded.append(snapshot)
 
     def finish() -> None:
         if loaded:
-            install(voter, file, *loaded[0])
+            install_snapshot(voter, file, *loaded[0])
         else:
-            voter.fetch.drop()
+            voter.snapshot_downloader.discard_download()
 
     voter.background.append(BackgroundTask(run, finish))
 
 
-def install(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachine) -> None:
+def install_snapshot(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachine) -> None:
     """Replace the log and the state with a verified snapshot, unless this voter has already caught up."""
     raft, membership = voter.raft, voter.membership
     unneeded = file.index <= max(raft.commit, raft.applied) or voter.journal.term_at(file.index) == file.term
     if unneeded or (head.index, head.term) != (file.index, file.term):
-        voter.fetch.drop()
+        voter.snapshot_downloader.discard_download()
         return
     if membership.cluster_id and head.cluster_id != membership.cluster_id:
         raise LogDiverged(
             f"the leader's snapshot belongs to cluster {head.cluster_id}, "
             f"but this voter belongs to cluster {membership.cluster_id}"
         )
-    voter.snapshots.adopt(file)
-    voter.fetch.drop()
+    voter.snapshots.rename_into_place(file)
+    voter.snapshot_downloader.discard_download()
     voter.journal.reset(file.index, file.term)
-    voter.journal.configurations.restart(configuration_from_state(machine.state))
+    voter.journal.configurations.reset_to_snapshot(configuration_from_state(machine.state))
     if head.cluster_id:
         membership.learn_cluster_id(head.cluster_id)
     voter.replace_state(machine)

@@ -52,7 +52,10 @@ class SnapshotFile:
 
 
 class SnapshotDir:
-    """The snapshot directory of a voter. Only the consensus thread calls `adopt` and `superseded_snapshots`."""
+    """The snapshot directory of a voter.
+
+    Only the consensus thread calls `rename_into_place` and `superseded_snapshots`.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -66,16 +69,16 @@ class SnapshotDir:
     def path(self, index: int, term: int) -> Path:
         return self.directory / f"{index}-{term}.snap"
 
-    def positions(self) -> list[tuple[int, int]]:
+    def list_indexes_and_terms(self) -> list[tuple[int, int]]:
         """Return the (index, term) of each snapshot on disk, oldest first."""
         matches = (_NAME.match(p.name) for p in self.directory.iterdir())
         return sorted((int(m[1]), int(m[2])) for m in matches if m)
 
-    def open(self) -> tuple[Header, StateMachine] | None:
+    def load_latest(self) -> tuple[Header, StateMachine] | None:
         """Load the newest snapshot, or return None if there is none. Raises JournalDamaged if it is corrupt."""
         for stray in (*self.directory.glob("*.part"), *self.directory.glob("*.tmp")):
             stray.unlink()
-        positions = self.positions()
+        positions = self.list_indexes_and_terms()
         if not positions:
             return None
         index, term = positions[-1]
@@ -90,7 +93,7 @@ class SnapshotDir:
         return header, machine
 
     def write(self, frozen: FrozenState, header: Header) -> SnapshotFile:
-        """Write and sync a temporary snapshot file for `adopt` to rename. This may run in any thread."""
+        """Write and sync a temporary snapshot file for `rename_into_place` to rename. This may run in any thread."""
         path = self.directory / f"{header.index}-{header.term}.tmp"
         try:
             write_snapshot(path, frozen, header)
@@ -101,7 +104,7 @@ class SnapshotDir:
             raise DiskFailed(f"writing the snapshot {path} failed: {disk_error}") from disk_error
         return SnapshotFile(path, header.index, header.term, path.stat().st_size, sha256_of(path))
 
-    def adopt(self, file: SnapshotFile) -> SnapshotFile:
+    def rename_into_place(self, file: SnapshotFile) -> SnapshotFile:
         """Durably rename a synced file to its final name, and make it the latest snapshot if it is the newest."""
         final = self.path(file.index, file.term)
         try:
@@ -117,13 +120,13 @@ class SnapshotDir:
     def superseded_snapshots(self, now: float) -> list[Path]:
         """Return the old snapshots that are not in use. Another thread deletes them, which is slow for large files."""
         paths = []
-        for index, term in self.positions()[:-RETAINED_SNAPSHOTS]:
+        for index, term in self.list_indexes_and_terms()[:-RETAINED_SNAPSHOTS]:
             if now - self._fetched_at.get((index, term), -FETCH_GRACE_S) >= FETCH_GRACE_S:
                 self._fetched_at.pop((index, term), None)
                 paths.append(self.path(index, term))
         return paths
 
-    def part(self, index: int, term: int, offset: int, length: int, now: float) -> bytes:
+    def read_chunk(self, index: int, term: int, offset: int, length: int, now: float) -> bytes:
         """Return a chunk of a snapshot, or empty bytes if the file is missing or currently unreadable."""
         try:
             with self.path(index, term).open("rb") as source:
@@ -191,7 +194,7 @@ def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile
     snapshot, `done` receives Stale.
     """
     latest, machine = voter.snapshots.latest, voter.machine
-    if latest is not None and voter.buffer.since(latest.index, 1) is None:
+    if latest is not None and voter.buffer.entries_after(latest.index, 1) is None:
         max_behind = 0
     if latest is not None and machine.index - latest.index <= max_behind:
         voter.snapshots.protect_from_deletion(latest, voter.clock())
@@ -258,7 +261,7 @@ def _start_snapshot(voter: Voter) -> None:
             return
         compaction.trouble = ""
         voter.counters.snapshots_written += 1
-        file = _adopt_snapshot(voter, written[0])
+        file = _keep_snapshot_and_compact_log(voter, written[0])
         snapshots.protect_from_deletion(file, voter.clock())
         # A snapshot that was started before a request may be too old for it. The next turn then starts a new one.
         callbacks = [done for min_index, done in compaction.asked if file.index >= min_index]
@@ -269,13 +272,13 @@ def _start_snapshot(voter: Voter) -> None:
     voter.background.append(BackgroundTask(run, finish))
 
 
-def _adopt_snapshot(voter: Voter, written: SnapshotFile) -> SnapshotFile:
+def _keep_snapshot_and_compact_log(voter: Voter, written: SnapshotFile) -> SnapshotFile:
     latest = voter.snapshots.latest
     if latest is not None and latest.index >= written.index:
         # This snapshot already exists, or a newer one was installed in the meantime.
         _delete_in_background(voter, [written.path])
         return latest
-    file = voter.snapshots.adopt(written)
+    file = voter.snapshots.rename_into_place(written)
     _prune_snapshots(voter, voter.clock())
     _drop_compacted_entries(voter, file.index)
     return file

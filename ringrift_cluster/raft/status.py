@@ -91,7 +91,7 @@ def contact_age_s(voter: Voter, now: float) -> float:
 def _last_leader_contact_time(voter: Voter, now: float) -> float:
     if voter.raft.role != LEADER:
         return voter.election.heard_at
-    peers, response_times = voter.membership.others, voter.raft.last_response_times
+    peers, response_times = voter.membership.other_voters, voter.raft.last_response_times
     if not peers:
         return now
     newest_first = sorted((response_times.get(peer, 0.0) for peer in peers), reverse=True)
@@ -124,7 +124,7 @@ def current_status(voter: Voter) -> PublishedStatus:
     role = {LEADER: "leader", CANDIDATE: "candidate"}.get(raft.role, "voter")
     if halted is not None:
         role = "voter"
-    elif membership.joining:
+    elif membership.is_joining:
         role = "learner"
     status = ReplicaStatus(
         node_id=voter.node_id,

@@ -104,7 +104,7 @@ class PeerConnection:
         self.outbound = macs[0] if macs else None
         self.inbound = macs[1] if macs else None
 
-    def frames(self, chunk: bytes) -> Iterator[bytes]:
+    def extract_frames(self, chunk: bytes) -> Iterator[bytes]:
         """Yield the frames that `chunk` completes. Raises HandshakeFailed with the reason code for a bad frame."""
         buffer, inbound = self.buffer, self.inbound
         mac_bytes = 0 if inbound is None else MAC_BYTES
@@ -410,7 +410,7 @@ class Transport:
         link.heard_at = asyncio.get_running_loop().time()
         counters.bytes_in += len(chunk)
         try:
-            for data in link.frames(chunk):
+            for data in link.extract_frames(chunk):
                 counters.frames_in += 1
                 self._owner.deliver(peer, decode(data))
         except HandshakeFailed as error:

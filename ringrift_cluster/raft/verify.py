@@ -77,7 +77,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
     cluster_id = report.cluster_id
     is_log_uncompacted = not log or 1 in log
     machine: StateMachine | None = StateMachine() if is_log_uncompacted else None
-    positions = SnapshotDir(paths.snapshots).positions() if paths.snapshots.is_dir() else []
+    positions = SnapshotDir(paths.snapshots).list_indexes_and_terms() if paths.snapshots.is_dir() else []
     for index, term in positions:
         path = paths.snapshots / f"{index}-{term}.snap"
         report.snapshots.append(f"{index}-{term}")
@@ -113,7 +113,7 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
         return None
     log: dict[int, LogEntry] = {}
     try:
-        store = SqliteStore(paths.journal, read_only=True, behind_is_fine=True)
+        store = SqliteStore(paths.journal, read_only=True, allow_lost_writes=True)
     except JournalDamaged as damage:
         report.damages.append(str(damage))
         return None
@@ -126,11 +126,11 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
                 "affect the journal, "
                 "but truncation of the journal cannot be detected without the file"
             )
-        if store.behind:
-            report.damages.append(f"{store.behind}; {REPAIR_INSTRUCTIONS}")
-        facts = store.facts()
+        if store.lost_writes_problem:
+            report.damages.append(f"{store.lost_writes_problem}; {REPAIR_INSTRUCTIONS}")
+        metadata = store.read_metadata()
         problems = []
-        for entry, problem in store.walk():
+        for entry, problem in store.scan_entries_and_problems():
             if problem:
                 problems.append(f"{problem}; {REPAIR_INSTRUCTIONS}")
             if entry is not None:
@@ -145,8 +145,8 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
         return None
     finally:
         store.close()
-    report.node_id, report.cluster_id = facts.get("node_id", ""), facts.get("cluster_id", "")
-    report.term, report.commit = int(facts.get("term") or 0), int(facts.get("commit") or 1)
+    report.node_id, report.cluster_id = metadata.get("node_id", ""), metadata.get("cluster_id", "")
+    report.term, report.commit = int(metadata.get("term") or 0), int(metadata.get("commit") or 1)
     report.entries = len(log)
     if log:
         report.first_index, report.last_index = min(log), max(log)

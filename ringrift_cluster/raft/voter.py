@@ -14,13 +14,14 @@
 The driver (the consensus thread, or the simulation with its virtual clock) repeats these steps. One iteration is called
 a turn.
 
-    deliver / submit / read / ...        queue incoming messages and requests
-    append()                             pass them to pysyncobj; AppendEntries is sent immediately
-    sync()                               write one durable batch; the only blocking step; any thread
-    commit()                             send acknowledgements and votes, tick, commit, apply, respond
-    take_task() -> run() -> finish()     occasionally, run a background task (snapshots)
+    deliver_message(), submit(), reads           queue incoming messages and requests
+    append()                                     pass them to pysyncobj; AppendEntries is sent immediately
+    sync_journal()                               write one durable batch; the only blocking step; any thread
+    commit()                                     send acknowledgements and votes, tick, commit, apply, respond
+    pop_background_task() -> run() -> finish()   occasionally, run a background task (snapshots)
 
-Between `append` and `commit`, only `deliver`, `submit` and reads may be called, because they only queue their input.
+Between `append` and `commit`, only `deliver_message`, `submit` and reads may be called, because they only queue their
+input.
 """
 
 from __future__ import annotations
@@ -135,15 +136,15 @@ class Voter:
         )
         self.buffer = EntryBuffer(config.limits.window_entries, config.limits.window_bytes, start=index)
         self.compaction = CompactionState(base=index)
-        self.fetch = snapshot_transfer.SnapshotDownloader(snapshots.directory, links.send)
+        self.snapshot_downloader = snapshot_transfer.SnapshotDownloader(snapshots.directory, links.send)
 
         # The Raft algorithm
         self.sync_obj = VoterSyncObj(
             config.node_id,
-            self.membership.others,
+            self.membership.other_voters,
             sync_obj_settings(config.timing, config.limits),
             self.journal,
-            send=partial(pysyncobj_guard.send_library_message, self),
+            send=partial(pysyncobj_guard.send_pysyncobj_message, self),
             apply=self._apply_entry,
             urgent=lambda: self.proposals.has_unsent_results,
         )
@@ -164,8 +165,8 @@ class Voter:
         # addresses were last checked.
         self.connected_peers: set[str] = set()
         self.addresses: Mapping[str, str] = {}
-        self.configured_to = 0
-        self.journal.configurations.changed = lambda: apply_configuration(self)
+        self.peers_checked_at_commit = 0
+        self.journal.configurations.on_change = lambda: apply_configuration(self)
         apply_configuration(self)
 
         # State of the current turn
@@ -209,19 +210,19 @@ class Voter:
 
     # Steps of a turn
 
-    def begin(self) -> None:
+    def run_first_turn(self) -> None:
         """Run one full turn before the first handshake, so that the log ID is durable before other voters record it."""
         self.append()
-        self.sync()
+        self.sync_journal()
         self.commit()
 
     @property
-    def dirty(self) -> bool:
-        """Whether there are changes for `sync` to write."""
-        return self.journal.dirty
+    def has_unwritten_changes(self) -> bool:
+        """Whether there are changes for `sync_journal` to write."""
+        return self.journal.has_unwritten_changes
 
     @property
-    def behind(self) -> bool:
+    def has_unapplied_entries(self) -> bool:
         """Whether there are committed entries that the next turn must apply."""
         return self.raft.applied < self.raft.commit
 
@@ -241,13 +242,13 @@ class Voter:
         while self._inbox:
             peer, message = self._inbox.popleft()
             self._handle_inbox_message(peer, message)
-        committed = has_messages and self.raft.role == LEADER and not self.journal.dirty
+        committed = has_messages and self.raft.role == LEADER and not self.journal.has_unwritten_changes
         if committed and not self._is_idle_leader(now):
             self.commit()
         self.reads.propose_read_barrier(now)
-        if self.membership.admitted:
+        if self.membership.is_admitted:
             self._append_or_forward_proposals(now)
-        self._batch = self.journal.take() if self.journal.dirty else None
+        self._batch = self.journal.take_write_batch() if self.journal.has_unwritten_changes else None
         return committed
 
     def _is_idle_leader(self, now: float) -> bool:
@@ -260,7 +261,7 @@ class Voter:
         return (
             raft.applied == raft.commit == self.journal.last_index
             and now - self._committed_at < IDLE_S
-            and not (self.reads.waiting or self.proposals.has_unsent_results or self.proposals.held)
+            and not (self.reads.has_waiting_reads or self.proposals.has_unsent_results or self.proposals.held)
             and self.changes.running is None
         )
 
@@ -276,7 +277,7 @@ class Voter:
         if leader is not None and leader in self.connected_peers:
             proposals.forward(leader, now)
 
-    def sync(self) -> None:
+    def sync_journal(self) -> None:
         """Write the batch that `append` produced. This may run in another thread. Raises DiskFailed."""
         batch, self._batch = self._batch, None
         if batch is None:
@@ -298,7 +299,7 @@ class Voter:
         pysyncobj_guard.send_deferred_messages(self)
         self.journal.committed = max(raft.commit, raft.applied)
         was_leader = raft.role == LEADER
-        self.sync_obj.tick(election=prevote.may_begin(self, now))
+        self.sync_obj.tick(election=prevote.may_start_election(self, now))
         if was_leader and raft.role != LEADER:
             prevote.reset_election_timeout(self)
         if not proposals.held:
@@ -306,8 +307,8 @@ class Voter:
         apply_committed_configuration(self)
         proposals.replaced(raft.applied)
         leadership_transfer.poll_transfer(self, now)
-        if self.reads.waiting:
-            self.reads.answer(self.machine, raft.applied, status.contact_age_s(self, now), now)
+        if self.reads.has_waiting_reads:
+            self.reads.run_ready_reads(self.machine, raft.applied, status.contact_age_s(self, now), now)
         if now - self._expired_at >= EXPIRY_INTERVAL_S:
             self._expired_at = now
             proposals.expire(now)
@@ -329,7 +330,7 @@ class Voter:
             return
         if message == _DOWN:
             self.connected_peers.discard(peer)
-            self.membership.lost(peer)
+            self.membership.on_peer_disconnected(peer)
             pysyncobj_guard.on_peer_disconnected(self, peer)
             self.proposals.peer_lost(peer)
             apply_configuration(self)
@@ -337,7 +338,7 @@ class Voter:
         if peer == self.node_id or peer not in self.connected_peers:
             self.counters.refusals["not_a_voter"] += 1
             return
-        if not self.membership.listening:
+        if not self.membership.accepts_entries:
             self.counters.refusals["not_admitted"] += 1
             return
         if isinstance(message, AppendReply):
@@ -352,7 +353,9 @@ class Voter:
             case SnapshotPart():
                 snapshot_transfer.receive_chunk(self, peer, message)
             case TransferLeadership():
-                leadership_transfer.start(self, message.target or None, TRANSFER_TIMEOUT_S, lambda leader: None)
+                leadership_transfer.start_transfer(
+                    self, message.target or None, TRANSFER_TIMEOUT_S, lambda leader: None
+                )
             case Ping():
                 pass
             case TimeoutNow() if not self._can_win_election():
@@ -362,11 +365,11 @@ class Voter:
 
     def _can_win_election(self) -> bool:
         """Return whether enough voters are connected for this voter to win an election."""
-        return len(self.connected_peers.intersection(self.membership.others)) + 1 >= self.membership.quorum
+        return len(self.connected_peers.intersection(self.membership.other_voters)) + 1 >= self.membership.quorum
 
     # Appending and applying entries
 
-    def append_voters(self, voters: tuple[VoterInfo, ...], request: str) -> int:
+    def append_voter_configuration(self, voters: tuple[VoterInfo, ...], request: str) -> int:
         """Append a configuration entry, which takes effect immediately, and return its index. Leader only."""
         if not self.membership.configuration.index:
             # The first configuration entry creates the cluster, which starts at this release's feature level.
@@ -413,9 +416,9 @@ class Voter:
         now = self.clock()
         if reason is None:
             self._next_transfer_at = 0.0
-        elif is_leader and self.membership.others and now >= self._next_transfer_at:
+        elif is_leader and self.membership.other_voters and now >= self._next_transfer_at:
             self._next_transfer_at = now + TRANSFER_RETRY_S
-            leadership_transfer.start(self, None, TRANSFER_TIMEOUT_S, lambda leader: None)
+            leadership_transfer.start_transfer(self, None, TRANSFER_TIMEOUT_S, lambda leader: None)
 
     def halt(self, reason: str) -> None:
         """Stop the voter permanently and fail all pending requests."""
@@ -427,9 +430,9 @@ class Voter:
         self.published = status.current_status(self)
         self.buffer.wake()
 
-    def shutdown_batch(self) -> JournalWriteBatch | None:
+    def take_final_write_batch(self) -> JournalWriteBatch | None:
         """Return the changes left to write at a clean shutdown, usually just the commit index."""
-        return self.journal.take()
+        return self.journal.take_write_batch()
 
 
 def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> StateMachine:
@@ -439,7 +442,7 @@ def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -
     has a different term at its index, the snapshot therefore takes precedence. Raises JournalDamaged if the snapshot
     and the journal are inconsistent.
     """
-    snapshot = snapshots.open()
+    snapshot = snapshots.load_latest()
     is_empty = len(journal) == 0
     if snapshot is None:
         if not is_empty and journal.first_index > 1:
@@ -461,7 +464,7 @@ def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -
         )
     if is_empty or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
         journal.reset(head.index, head.term)
-        journal.configurations.restart(configuration_from_state(machine.state))
+        journal.configurations.reset_to_snapshot(configuration_from_state(machine.state))
         journal.set_durable_metadata("cluster_id", head.cluster_id)
     elif head.index < journal.first_index:
         raise JournalDamaged(

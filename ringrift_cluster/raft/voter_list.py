@@ -42,22 +42,20 @@ def decode_configuration(index: int, data: bytes) -> Configuration:
 
 
 class ConfigurationHistory:
-    """The configurations of one journal, oldest first. The journal calls `added`, `discard_from_index` and
-    `discard_before_index`.
-    """
+    """The configurations of one journal, oldest first. The journal reports every change to its entries."""
 
     def __init__(self) -> None:
         self._initial = Configuration(0, ())
         self._configurations: list[Configuration] = [self._initial]
         #: Called when a different configuration takes effect.
-        self.changed: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None
 
     @property
-    def effective(self) -> Configuration:
+    def effective_configuration(self) -> Configuration:
         """The configuration in effect: the latest one in the log, whether or not it is committed."""
         return self._configurations[-1]
 
-    def since(self, commit: int) -> list[Configuration]:
+    def committed_and_later(self, commit: int) -> list[Configuration]:
         """Return the last committed configuration and all later ones."""
         configurations = self._configurations
         if configurations[-1].index <= commit:
@@ -65,39 +63,39 @@ class ConfigurationHistory:
         first = max((position for position, c in enumerate(configurations) if c.index <= commit), default=0)
         return configurations[first:]
 
-    def begin(self, initial_voters: tuple[VoterInfo, ...], base: Configuration) -> None:
+    def set_base_configuration(self, initial_voters: tuple[VoterInfo, ...], base: Configuration) -> None:
         """Start from the snapshot's configuration, or from the initial voter list if the snapshot has none."""
-        previous = self.effective
+        previous = self.effective_configuration
         self._initial = Configuration(0, initial_voters)
         base = base if base.index else self._initial
         self._configurations = [base, *(c for c in self._configurations if c.index > base.index)]
         self._notify_if_changed(previous)
 
-    def restart(self, base: Configuration) -> None:
+    def reset_to_snapshot(self, base: Configuration) -> None:
         """Reset the configurations after a snapshot has replaced the whole log."""
-        previous = self.effective
+        previous = self.effective_configuration
         self._configurations = [base if base.index else self._initial]
         self._notify_if_changed(previous)
 
-    def added(self, index: int, data: bytes) -> None:
+    def add_configuration_entry(self, index: int, data: bytes) -> None:
         """Record an appended configuration entry. Raises ValueError if the entry cannot be decoded."""
-        previous = self.effective
+        previous = self.effective_configuration
         self._configurations.append(decode_configuration(index, data))
         self._notify_if_changed(previous)
 
     def discard_from_index(self, index: int) -> None:
         """Discard the configurations at or above `index` after the log was truncated."""
-        previous = self.effective
+        previous = self.effective_configuration
         self._configurations = [c for c in self._configurations if c.index < index]
         self._notify_if_changed(previous)
 
     def discard_before_index(self, first: int) -> None:
         """Discard the configurations below `first` after log compaction, except for the latest of them."""
-        self._configurations = self.since(first - 1)
+        self._configurations = self.committed_and_later(first - 1)
 
     def _notify_if_changed(self, previous: Configuration) -> None:
-        if self.effective != previous:
-            self.changed()
+        if self.effective_configuration != previous:
+            self.on_change()
 
 
 def apply_configuration(voter: Voter) -> None:
@@ -107,14 +105,14 @@ def apply_configuration(voter: Voter) -> None:
     must not learn of its removal earlier, because its vote may still be needed to commit the removal.
     """
     membership, raft = voter.membership, voter.raft
-    other_voters = membership.others
+    other_voters = membership.other_voters
     committed = membership.configuration.index <= max(raft.commit, raft.applied)
     observers = {p for p in voter.connected_peers if p not in other_voters and (committed or p in membership.invited)}
     for peer in list(raft.match_index):
         if peer not in other_voters and peer not in observers:
             voter.replication.forget(peer)
     raft.set_peers(other_voters, observers, voter.clock(), voter.journal.last_index + 1)
-    addresses = {**voter.changes.joining_node_address(), **membership.addresses(raft.commit)}
+    addresses = {**voter.changes.joining_node_address(), **membership.peer_addresses(raft.commit)}
     if addresses != voter.addresses:
         voter.addresses = addresses
         voter.links.reach(addresses)
@@ -123,10 +121,12 @@ def apply_configuration(voter: Voter) -> None:
 def apply_committed_configuration(voter: Voter) -> None:
     """Update the peers once a configuration is committed. Raises VoterRemoved if this node is no longer a voter."""
     membership, commit = voter.membership, voter.raft.commit
-    if voter.configured_to != commit and membership.configuration.index <= commit:
-        voter.configured_to = commit
-        if voter.connected_peers.difference(membership.others) or len(voter.addresses) != len(membership.others):
+    if voter.peers_checked_at_commit != commit and membership.configuration.index <= commit:
+        voter.peers_checked_at_commit = commit
+        if voter.connected_peers.difference(membership.other_voters) or len(voter.addresses) != len(
+            membership.other_voters
+        ):
             apply_configuration(voter)
-    removal_reason = membership.settle(commit)
+    removal_reason = membership.update_join_or_removal_state(commit)
     if removal_reason is not None:
         raise VoterRemoved(removal_reason)

@@ -80,7 +80,7 @@ class RaftReplica:
         """
         thread = self._thread
         future: asyncio.Future[A | ReplicaError] = asyncio.get_running_loop().create_future()
-        thread.call(partial(operation, partial(thread.answer, future)))
+        thread.call(partial(operation, partial(thread.queue_result, future)))
         result = await future
         if isinstance(result, ReplicaError):
             # Raise a copy, because several callers may share the same exception object.
@@ -135,7 +135,7 @@ class RaftReplica:
 
         def check_applied() -> None:
             if voter.status.applied >= index or voter.halted is not None:
-                self._thread.answer(reached, None)
+                self._thread.queue_result(reached, None)
 
         subscription_id = voter.buffer.subscribe(check_applied)
         try:
@@ -163,7 +163,7 @@ class RaftReplica:
         """Transfer leadership and return the new leader's node ID. Raises NoLeader if the transfer fails."""
         timeout_s = 4 * self._thread.config.timing.election_max_s
         new_leader: str | None = await self._run_on_consensus_thread(
-            partial(leadership_transfer.start, self._voter, target, timeout_s)
+            partial(leadership_transfer.start_transfer, self._voter, target, timeout_s)
         )
         if new_leader is None or (target is not None and new_leader != target):
             leader = new_leader or self.status().leader_id or "none"
@@ -178,7 +178,7 @@ class RaftReplica:
         Raises ChangeRefused or NoLeader if nothing was changed, and may also raise OutcomeUnknown or Halted.
         """
         return await self._run_on_consensus_thread(
-            partial(membership_change.add, self._voter, voter, request, timeout_s)
+            partial(membership_change.add_voter, self._voter, voter, request, timeout_s)
         )
 
     async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
@@ -208,7 +208,7 @@ class RaftReplica:
     @property
     def is_voter(self) -> bool:
         """Whether this node is a voter. False for a joining node until its addition is committed."""
-        return not self._voter.membership.joining
+        return not self._voter.membership.is_joining
 
     @property
     def removed(self) -> str | None:
@@ -255,7 +255,7 @@ class RaftReplica:
 
     def feed_since(self, index: int, limit: int = 1000) -> list[AppliedEntry] | None:
         """Return the applied entries after `index`, oldest first, or None if some have been evicted. Thread-safe."""
-        return self._voter.buffer.since(index, limit)
+        return self._voter.buffer.entries_after(index, limit)
 
     def subscribe(self, wake: Callable[[], None]) -> int:
         """Register `wake` to be called after entries are applied, and return a subscription ID.

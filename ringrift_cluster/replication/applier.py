@@ -108,7 +108,7 @@ class FollowerStateApplier:
         machine = self.require_state_machine()
         min_index = machine.index - max_behind
         latest = self.snapshot.latest
-        if latest is None or latest.index < min_index or self.entries.since(latest.index, 1) is None:
+        if latest is None or latest.index < min_index or self.entries.entries_after(latest.index, 1) is None:
             await self.snapshot.save(machine, self.cluster_id, voters)
             latest = self.snapshot.latest
         if latest is None or latest.index < min_index:

@@ -339,7 +339,7 @@ class FollowerReplica:
 
     def feed_since(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
         """Return the entries after `index`, oldest first, or None if they are no longer buffered. Thread-safe."""
-        return self.applier.entries.since(index, limit) if self.applier.machine is not None else None
+        return self.applier.entries.entries_after(index, limit) if self.applier.machine is not None else None
 
     def subscribe(self, wake: Callable[[], None]) -> int:
         return self.applier.entries.subscribe(wake)

@@ -25,7 +25,7 @@ def extract_certificates(text: str) -> str:
 
 
 @cache
-def temporary_ca_file(text: str) -> Path:
+def write_temporary_ca_file(text: str) -> Path:
     """Write the certificates in a text to a file that exists until this process exits. Raises OSError."""
     import atexit
     import tempfile

@@ -77,7 +77,7 @@ class Voter(MemoryReplica):
         self.window.restart(machine.index)
 
     def feed_since(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
-        return self.window.since(index, limit)
+        return self.window.entries_after(index, limit)
 
     def subscribe(self, wake: Callable[[], None]) -> int:
         return self.window.subscribe(wake)

@@ -12,7 +12,7 @@ from executors.engines import modes as engine_modes
 from executors.jobs.templates import parse_config_key
 from ringrift_cluster.api.dependencies import READ, CurrentState, Query
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.diagnostics.node_ranking import ranked_nodes
+from ringrift_cluster.diagnostics.node_ranking import rank_nodes_for_work_type
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.schedule import (
     ConfigShare,
@@ -64,7 +64,7 @@ def rank_nodes_for_work(state: CurrentState, query: Query[OfWork]) -> NodeRankin
 
     Nodes with free capacity come first. Each remaining node includes the reason why it cannot run the item.
     """
-    return NodeRanking(ranked_nodes(state, query.work_type, query.config))
+    return NodeRanking(rank_nodes_for_work_type(state, query.work_type, query.config))
 
 
 def build_schedule(state: State) -> Schedule:

@@ -253,9 +253,9 @@ class CliContext:
             return saved_cluster.ca
         ca_path = os.environ.get("RINGRIFT_TLS_CA")
         if ca_path and "-----BEGIN" in ca_path:
-            from ringrift_cluster.security.trust import temporary_ca_file
+            from ringrift_cluster.security.trust import write_temporary_ca_file
 
-            return temporary_ca_file(ca_path)
+            return write_temporary_ca_file(ca_path)
         return Path(ca_path).expanduser() if ca_path else None
 
     @property

@@ -93,9 +93,9 @@ class Guarded:
             clock=self.time,
             rng=self._rng,
         )
-        self.node.begin()
+        self.node.run_first_turn()
         if join:
-            for peer in self.node.membership.others:
+            for peer in self.node.membership.other_voters:
                 self.greet(peer)
         self.turn()
         self.sent.clear()
@@ -123,7 +123,7 @@ class Guarded:
 
     def turn(self) -> None:
         self.node.append()
-        self.node.sync()
+        self.node.sync_journal()
         self.node.commit()
 
     def get(self, peer: str, *messages: Message) -> None:

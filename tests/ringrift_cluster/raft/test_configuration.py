@@ -196,7 +196,7 @@ class TestOneAtATime:
     def test_failed_voter_addition_reports_why_the_node_was_rejected(self, tmp_path):
         leader = Leading(tmp_path)
         joins = VoterInfo("d", "d:1", "http://d", "log-of-d")
-        membership_change.add(leader.node, joins, "", 2.0, leader.outcomes.append)
+        membership_change.add_voter(leader.node, joins, "", 2.0, leader.outcomes.append)
         assert (
             leader.node.membership.judge(Hello(1, "d", "cluster-of-d", "log-of-d", False, [], b"", 0)).reason
             == "other_cluster"
@@ -333,7 +333,7 @@ class TestTheLogOfAVoter:
             "b", AppendEntries(1, 2, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "d", a="log-of-a", d=log)])
         )
         joins.get("b", AppendEntries(1, 3, 3, 1, []))
-        assert not joins.node.membership.joining
+        assert not joins.node.membership.is_joining
         joins.node.membership.answered(
             hello("a", configured=2), HandshakeResponse(reason, "a knows d by an older list")
         )

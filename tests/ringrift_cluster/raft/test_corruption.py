@@ -52,7 +52,7 @@ def voter(root: Path, node_id: str = "a") -> tuple[Guarded, SqliteStore]:
 def live(root: Path, node_id: str, halfway: Path) -> tuple[Guarded, SqliteStore]:
     """Run a voter that appends a few dozen entries and writes snapshots. Copy its files to `halfway` midway."""
     alone, store = voter(root, node_id)
-    for peer in alone.node.membership.others:
+    for peer in alone.node.membership.other_voters:
         alone.greet(peer)
     leader = next(name for name in VOTERS if name != node_id)
     for at in range(2, LAST + 1, 2):

@@ -27,7 +27,7 @@ class TestAcksAndVotesWaitForTheDisk:
         voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
         voter.node.append()
         assert not voter.sent
-        voter.node.sync()
+        voter.node.sync_journal()
         assert 2 in voter.disk.entries
         assert not voter.sent
         voter.node.commit()
@@ -38,7 +38,7 @@ class TestAcksAndVotesWaitForTheDisk:
         voter.node.deliver("c", RequestVote(4, 9, 3))
         voter.node.append()
         assert not voter.take(Vote)
-        voter.node.sync()
+        voter.node.sync_journal()
         assert (voter.disk.facts["term"], voter.disk.facts["vote"]) == ("4", "c")
         voter.node.commit()
         assert voter.take(Vote) == [("c", Vote(4))]
@@ -46,7 +46,7 @@ class TestAcksAndVotesWaitForTheDisk:
     def test_vote_request_is_sent_after_its_term_is_durable(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
-        voter.raft.deadline = 0.0
+        voter.raft.election_deadline = 0.0
         voter.node.election.timeout_now_term = voter.raft.term
         voter.node.commit()
         assert voter.raft.term == 2
@@ -66,7 +66,7 @@ class TestAcksAndVotesWaitForTheDisk:
         assert any(m.entries for _, m in voter.take(AppendEntries))
         assert index not in voter.disk.entries
         voter.node.deliver("b", AppendReply(term, index + 1, True, index))
-        voter.node.sync()
+        voter.node.sync_journal()
         voter.node.commit()
         assert voter.raft.commit < index
         voter.turn()
@@ -101,7 +101,7 @@ class TestAcksAndVotesWaitForTheDisk:
         voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
         voter.node.append()
         with pytest.raises(DiskFailed):
-            voter.node.sync()
+            voter.node.sync_journal()
         assert not voter.take(AppendReply)
 
 

@@ -84,7 +84,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
     def test_timeout_after_the_deadline_check_starts_no_election(self, tmp_path, changes):
         """pysyncobj reads the clock again after we do, and any amount of time can pass in between."""
         voter = Guarded(tmp_path, **changes)
-        if not voter.node.membership.others:
+        if not voter.node.membership.other_voters:
             voter.greet("b", configured=3)
             voter.turn()
         pysyncobj_adapter.environment.clock = lambda: voter.time.now + 60.0
@@ -119,7 +119,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         voter.follow(term=1, last=2)
         voter.node.disconnected("b")
         voter.turn()
-        assert 0.05 <= voter.raft.deadline - voter.time.now <= 0.25
+        assert 0.05 <= voter.raft.election_deadline - voter.time.now <= 0.25
 
     def test_it_is_refused_to_a_log_that_is_behind(self, tmp_path):
         voter = Guarded(tmp_path)
@@ -190,7 +190,7 @@ class TestLeadershipIsHandedOver:
         voter.node.submit([], 5.0, lambda outcome: None)
         voter.turn()
         outcomes = []
-        leadership_transfer.start(voter.node, "b", 3.0, outcomes.append)
+        leadership_transfer.start_transfer(voter.node, "b", 3.0, outcomes.append)
         voter.node.submit([], 5.0, lambda outcome: None)
         last = voter.node.journal.last_index
         voter.turn()
@@ -206,7 +206,7 @@ class TestLeadershipIsHandedOver:
         voter.lead()
         voter.acknowledge("b", 2)
         outcomes, answers = [], []
-        leadership_transfer.start(voter.node, "c", 1.0, outcomes.append)
+        leadership_transfer.start_transfer(voter.node, "c", 1.0, outcomes.append)
         voter.node.submit([], 5.0, answers.append)
         for _ in range(60):
             voter.wait(0.025)
@@ -247,7 +247,7 @@ class TestLeadershipIsHandedOver:
     def test_ignored_transfer_is_retried_and_rotates_unless_targeted(self, tmp_path, target, ordered):
         voter = Guarded(tmp_path)
         voter.lead()
-        leadership_transfer.start(voter.node, target, 3.0, lambda leader: None)
+        leadership_transfer.start_transfer(voter.node, target, 3.0, lambda leader: None)
         found: list[str] = []
         for _ in range(20):
             for peer in "bc":
@@ -259,7 +259,7 @@ class TestLeadershipIsHandedOver:
     def test_another_voter_asks_the_leader(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
-        leadership_transfer.start(voter.node, "a", 1.0, lambda leader: None)
+        leadership_transfer.start_transfer(voter.node, "a", 1.0, lambda leader: None)
         assert voter.take(TransferLeadership) == [("b", TransferLeadership("a"))]
 
 
@@ -271,10 +271,10 @@ class TestAnOrderToTakeOverEndsWithItsTerm:
         stock.append(1, 1, 0, entries(2, 2, 1))
         stock.get("b", {"type": "timeout_now", "term": 1})
         stock.get("c", {"type": "request_vote", "term": 2, "last_log_index": 2, "last_log_term": 1})
-        deadline = stock.raft.deadline
+        deadline = stock.raft.election_deadline
         stock.time.now += 0.1
         stock.append(2, 2, 1, [])
-        assert stock.raft.deadline == deadline
+        assert stock.raft.election_deadline == deadline
 
     @pytest.mark.parametrize("last", [2, 1])
     def test_the_new_leader_is_heard(self, last, tmp_path):

@@ -52,12 +52,12 @@ def indexes(path: Path) -> list[int]:
 
 
 def test_entries_and_metadata_round_trip(path):
-    write(path, JournalWriteBatch(entries=entries(1, 5, 2), facts={"term": "2", "vote": "a"}))
+    write(path, JournalWriteBatch(entries=entries(1, 5, 2), metadata={"term": "2", "vote": "a"}))
     store = SqliteStore(path)
     stored = store.load()
     store.close()
     assert list(stored.entries) == entries(1, 5, 2)
-    assert (stored.facts["term"], stored.facts["vote"]) == ("2", "a")
+    assert (stored.metadata["term"], stored.metadata["vote"]) == ("2", "a")
 
 
 def test_write_ahead_log_is_preallocated_and_keeps_its_size(path, tmp_path):
@@ -82,7 +82,7 @@ def test_suffix_and_prefix_can_be_truncated(path):
         path,
         JournalWriteBatch(entries=entries(1, 9, 1)),
         JournalWriteBatch(truncate_from=7, entries=entries(7, 7, 2)),
-        JournalWriteBatch(drop_entries_before=4),
+        JournalWriteBatch(compact_before=4),
     )
     assert indexes(path) == [4, 5, 6, 7]
 
@@ -100,12 +100,12 @@ def test_a_journal_hands_out_each_change_once(path):
     journal.deleteEntriesFrom(4)
     journal.add(*entries(5, 5, 2)[0])
     journal.drop_entries_before(3)
-    assert journal.dirty
-    batch = journal.take()
+    assert journal.has_unwritten_changes
+    batch = journal.take_write_batch()
     assert batch is not None
     store.write(batch)
-    assert journal.take() is None
-    assert not journal.dirty
+    assert journal.take_write_batch() is None
+    assert not journal.has_unwritten_changes
     store.close()
     assert indexes(path) == [3, 4, 5]
 
@@ -136,7 +136,7 @@ def test_non_journal_file_is_reported(path):
 
 
 def test_unknown_schema_is_reported(path):
-    write(path, JournalWriteBatch(facts={"schema": "99"}))
+    write(path, JournalWriteBatch(metadata={"schema": "99"}))
     with pytest.raises(JournalDamaged, match=naming(path, 99)):
         indexes(path)
 
@@ -208,9 +208,9 @@ class TestOffline:
             if i == 8:
                 snapshots = SnapshotDir(DataDir(tmp_path).snapshots)
                 frozen = freeze_state(machine)
-                snapshots.adopt(snapshots.write(frozen, build_header(frozen, "id", ("a",))))
+                snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, "id", ("a",))))
         self.chain = machine.chain
-        write(path, JournalWriteBatch(entries=log, facts={"commit": "11", "node_id": "a", "term": "1"}))
+        write(path, JournalWriteBatch(entries=log, metadata={"commit": "11", "node_id": "a", "term": "1"}))
         return tmp_path
 
     def test_it_replays_to_the_commit_index(self, data_dir):
@@ -226,7 +226,7 @@ class TestOffline:
 
     def test_from_a_compacted_journal_it_starts_at_the_snapshot(self, data_dir, path):
         whole = read_state_offline(data_dir).chain
-        write(path, JournalWriteBatch(drop_entries_before=7))
+        write(path, JournalWriteBatch(compact_before=7))
         assert read_state_offline(data_dir).chain == whole
         with pytest.raises(LookupError, match=naming(6, 8)):
             read_state_offline(data_dir, 6)

@@ -51,7 +51,7 @@ class TestAnEmptyLog:
         voter = Guarded(tmp_path, join=False)
         voter.greet("b", cluster_id="x1")
         voter.turn()
-        assert not voter.node.membership.admitted
+        assert not voter.node.membership.is_admitted
         voter.greet("c", cluster_id="x1")
         voter.get("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
         assert voter.take(AppendReply)
@@ -65,7 +65,7 @@ class TestAnEmptyLog:
         voter.node.connected("b")
         voter.greet("c", cluster_id="x1")
         voter.turn()
-        assert voter.node.membership.admitted
+        assert voter.node.membership.is_admitted
 
     def test_an_acceptance_ends_with_its_connection(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
@@ -74,18 +74,18 @@ class TestAnEmptyLog:
         voter.turn()
         voter.greet("c", cluster_id="x1")
         voter.turn()
-        assert not voter.node.membership.admitted
+        assert not voter.node.membership.is_admitted
 
     def test_one_acceptance_of_five_is_not_enough(self, tmp_path):
         voter = Guarded(tmp_path, join=False, voters=("a", "b", "c", "d", "e"))
         for peer, admitted in (("b", False), ("c", False), ("d", True)):
             voter.greet(peer, cluster_id="x1")
-            assert voter.node.membership.admitted is admitted
+            assert voter.node.membership.is_admitted is admitted
 
     def test_admission_survives_a_restart(self, tmp_path):
         voter = Guarded(tmp_path)
         again = Guarded(tmp_path, disk=voter.disk, join=False)
-        assert again.node.membership.admitted
+        assert again.node.membership.is_admitted
 
 
 class TestALostDisk:

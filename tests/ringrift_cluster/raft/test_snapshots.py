@@ -311,12 +311,12 @@ class TestASnapshotForFollowers:
         voter.turn()
         run_jobs(voter)
         voter.get("b", AppendEntries(1, 60, 20, 1, entries(21, 60, 1)))
-        assert voter.node.buffer.since(20, 1) is None
+        assert voter.node.buffer.entries_after(20, 1) is None
         snapshots.request_snapshot(voter.node, 5_000, files.append)
         voter.turn()
         run_jobs(voter)
         assert [file.index for file in files] == [20, 60]
-        assert voter.node.buffer.since(60, 1) == []
+        assert voter.node.buffer.entries_after(60, 1) == []
 
 
 class TestWhatATurnDoesNotWaitFor:
@@ -338,9 +338,9 @@ class TestWhatATurnDoesNotWaitFor:
             voter.turn()
         voter.time.now += FETCH_GRACE_S + PRUNE_INTERVAL_S
         voter.turn()
-        assert [index for index, _ in voter.node.snapshots.positions()] == [20, 40, 60]
+        assert [index for index, _ in voter.node.snapshots.list_indexes_and_terms()] == [20, 40, 60]
         run_jobs(voter)
-        assert [index for index, _ in voter.node.snapshots.positions()] == [40, 60]
+        assert [index for index, _ in voter.node.snapshots.list_indexes_and_terms()] == [40, 60]
 
     def test_large_tables_can_change_while_the_snapshot_is_written(self, tmp_path, monkeypatch):
         monkeypatch.setattr(state_module, "LARGE_TABLE_ROWS", 1)

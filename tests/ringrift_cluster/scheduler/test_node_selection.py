@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringrift_cluster.config.settings_profiles import Profile
-from ringrift_cluster.diagnostics.node_ranking import ranked_nodes
+from ringrift_cluster.diagnostics.node_ranking import rank_nodes_for_work_type
 from ringrift_cluster.scheduler.gpu_affinity import board_size_class, gpu_ranges_by_board
 from ringrift_cluster.scheduler.node_cache import node_cache_for
 from ringrift_cluster.scheduler.placement import place_work
@@ -178,17 +178,17 @@ def test_the_ranking_is_the_order_in_which_nodes_get_work_and_says_what_is_again
         cpu=PeerFacts(cpu_slots=2, ram_bytes=64 * GIB),
         voter=PeerFacts(cpu_slots=0),
     )
-    told = ranked_nodes(fleet.state, "selfplay", "hexagonal_4p")
+    told = rank_nodes_for_work_type(fleet.state, "selfplay", "hexagonal_4p")
     assert [(row.node, row.gpus, row.power, row.suits) for row in told] == [
         ("h100", ["NVIDIA H100"], 2000, True),
         ("small", ["NVIDIA GeForce RTX 3060"], 51, False),
     ]
-    assert [row.node for row in ranked_nodes(fleet.state, "selfplay", "hex8_2p")] == ["small", "h100"]
-    exports = ranked_nodes(fleet.state, "export", "")
+    assert [row.node for row in rank_nodes_for_work_type(fleet.state, "selfplay", "hex8_2p")] == ["small", "h100"]
+    exports = rank_nodes_for_work_type(fleet.state, "export", "")
     assert [(row.node, row.leaves_gpus) for row in exports] == [("cpu", False), ("h100", True), ("small", True)]
-    assert [row.node for row in ranked_nodes(fleet.state, "training", "")] == ["h100", "small"]
+    assert [row.node for row in rank_nodes_for_work_type(fleet.state, "training", "")] == ["h100", "small"]
     assert placed(fleet, play("hexagonal_4p")) == ["h100"]
-    first, last = ranked_nodes(fleet.state, "selfplay", "hexagonal_2p")
+    first, last = rank_nodes_for_work_type(fleet.state, "selfplay", "hexagonal_2p")
     assert (first.node, last.node, first.obstacle) == ("small", "h100", "")
     assert "h100" in last.obstacle
 

@@ -71,12 +71,12 @@ class Checks:
     def _compare_window(self, voter: VoterMachine) -> None:
         node = voter.node
         assert node is not None
-        fresh = node.buffer.since(voter.seen, limit=100_000, limit_bytes=1 << 40)
+        fresh = node.buffer.entries_after(voter.seen, limit=100_000, limit_bytes=1 << 40)
         if fresh is None:
             self.installs += 1
             self._compare(voter.name, node.machine)
             self.world.log(f"{voter.name} took a snapshot, now at {node.machine.index}")
-            fresh = node.buffer.since(node.machine.index) or []
+            fresh = node.buffer.entries_after(node.machine.index) or []
             voter.seen = node.machine.index
         for applied in fresh:
             known = self.log.get(applied.index)

@@ -170,7 +170,7 @@ class Cluster:
         leader = self.leader()
         if leader is not None and leader.name != target:
             self.disturb()
-            leader.call(lambda node: leadership_transfer.start(node, target, 3.0, lambda found: None))
+            leader.call(lambda node: leadership_transfer.start_transfer(node, target, 3.0, lambda found: None))
 
     def heal(self, *, keep_connections: bool = False) -> None:
         self.world.log("heal")
@@ -215,7 +215,9 @@ class Cluster:
         self._busy_for(leader, 0.3)
         self.world.log(f"{leader.name} is asked to hand over")
         self.disturb()
-        self.world.after(0.1, lambda: leader.call(lambda node: leadership_transfer.start(node, None, 1.5, done)))
+        self.world.after(
+            0.1, lambda: leader.call(lambda node: leadership_transfer.start_transfer(node, None, 1.5, done))
+        )
 
     def send_much(self) -> None:
         """Check that each entry is sent to each voter once when all voters are up and no messages are lost.

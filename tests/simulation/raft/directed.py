@@ -153,7 +153,7 @@ def stale_reply(cluster: Cluster, rng: Random) -> Script:
         second = next(v for v in rest if _leads(v))
         if not (yield lambda: _last(second) > 0 and _last(first) == _last(second)):
             return
-        second.call(lambda node: leadership_transfer.start(node, first.name, 2.0, lambda found: None))
+        second.call(lambda node: leadership_transfer.start_transfer(node, first.name, 2.0, lambda found: None))
         cluster.disturb()
         if not (yield lambda: _leads(first) and first.node is not None and first.node.status.ready):
             return
@@ -229,7 +229,7 @@ def stale_snapshot(cluster: Cluster, rng: Random) -> Script:
         cluster.slow_down(6.0)
         if not (yield lambda: bool(list(away.directory.glob("*.part")))):
             return
-        first.call(lambda node: leadership_transfer.start(node, heir.name, 2.0, lambda found: None))
+        first.call(lambda node: leadership_transfer.start_transfer(node, heir.name, 2.0, lambda found: None))
         cluster.disturb()
         yield lambda: _last(away) >= _last(first)
         yield 1.0

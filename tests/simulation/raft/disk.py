@@ -37,7 +37,7 @@ class Disk:
     def write(self, batch: JournalWriteBatch) -> None:
         if self.full:
             raise DiskFailed(f"{self.owner}: no space left on the device")
-        self._check(batch.facts)
+        self._check(batch.metadata)
         if batch.truncate_from is not None:
             self._check_kept(batch.truncate_from, batch.entries)
         if batch.clear:
@@ -47,12 +47,12 @@ class Disk:
             self.base = base
         if batch.truncate_from is not None:
             self.entries = {i: e for i, e in self.entries.items() if i < batch.truncate_from}
-        if batch.drop_entries_before is not None:
-            self.entries = {i: e for i, e in self.entries.items() if i >= batch.drop_entries_before}
-            self.base = max(self.base, batch.drop_entries_before - 1)
+        if batch.compact_before is not None:
+            self.entries = {i: e for i, e in self.entries.items() if i >= batch.compact_before}
+            self.base = max(self.base, batch.compact_before - 1)
         for entry in batch.entries:
             self.entries[entry[1]] = entry
-        self.facts.update(batch.facts)
+        self.facts.update(batch.metadata)
 
     def holds(self, index: int, term: int) -> bool:
         """Return whether this entry would survive a power failure."""

@@ -123,7 +123,7 @@ class Membership:
         if leader is not None and voter.node is not None:
             joins = VoterInfo(voter.name, f"{voter.name}:1", "", voter.node.membership.log_id)
             done = self._answer(lambda: self._add(voter, request, rounds - 1, then), then)
-            self._call(leader, lambda node: membership_change.add(node, joins, request, 3.0, done), done)
+            self._call(leader, lambda node: membership_change.add_voter(node, joins, request, 3.0, done), done)
         else:
             self._cluster.world.after(0.5, lambda: self._add(voter, request, rounds - 1, then))
 

@@ -81,7 +81,7 @@ class Progress:
             return None
         if network.slowness > 1.0 or not network.reachable(leader.name, voter.name):
             return None
-        if voter.name not in leader.node.membership.voters or not voter.node.membership.admitted:
+        if voter.name not in leader.node.membership.voters or not voter.node.membership.is_admitted:
             return None
         raft = leader.node.raft
         installed = voter.node.counters.snapshots_installed
@@ -97,7 +97,9 @@ def _patience_s(leader: VoterMachine, voter: VoterMachine, span: _Span) -> float
     assert leader.node is not None
     assert voter.node is not None
     latest = leader.node.snapshots.latest
-    fetches = voter.node.fetch._transfer is not None or voter.node.counters.snapshots_installed > span.installed
+    fetches = (
+        voter.node.snapshot_downloader._transfer is not None or voter.node.counters.snapshots_installed > span.installed
+    )
     if latest is None or not fetches:
         return CATCH_UP_S
     return CATCH_UP_S + 2 * latest.size_bytes / LIMITS.part_bytes * PART_S

@@ -102,7 +102,7 @@ def _take_any_term(voter: Voter, peer: str, reply: AppendReply) -> None:
 
 # G4
 
-_on_append = guard.on_append
+_on_append = guard.on_append_entries
 
 
 def _back_off_by_one(voter: Voter, peer: str, append: AppendEntries) -> None:
@@ -129,7 +129,7 @@ def _go_where_told(voter: Voter, peer: str, reply: AppendReply) -> None:
 
 # G5
 
-_on_offer = guard.on_offer
+_on_offer = guard.on_snapshot_offer
 
 
 def _commit_on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
@@ -144,8 +144,8 @@ def _commit_on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
 
 def _install_always(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachine) -> None:
     """Replace the whole log with any fetched snapshot."""
-    voter.snapshots.adopt(file)
-    voter.fetch.drop()
+    voter.snapshots.rename_into_place(file)
+    voter.snapshot_downloader.discard_download()
     voter.journal.reset(file.index, file.term)
     voter.membership.learn_cluster_id(head.cluster_id)
     voter.replace_state(machine)
@@ -156,7 +156,7 @@ def _install_always(voter: Voter, file: SnapshotFile, head: Header, machine: Sta
 def _offer_always(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
     if guard.accept_leader(voter, peer, offer.term):
         guard.deliver_heartbeat(voter, peer, offer.term, voter.raft.commit)
-        voter.fetch.start_download(peer, offer, voter.clock())
+        voter.snapshot_downloader.start_download(peer, offer, voter.clock())
 
 
 # G7
@@ -172,7 +172,7 @@ def _emit_now(voter: Voter, peer: str, message: Message) -> None:
 
 def _begin_at_once(voter: Voter, now: float) -> bool:
     """Start an election on timeout without a pre-vote."""
-    if voter.raft.role == LEADER or voter.raft.deadline >= now:
+    if voter.raft.role == LEADER or voter.raft.election_deadline >= now:
         return False
     voter.election.leader_missed = True
     if prevote.may_campaign(voter):
@@ -208,10 +208,10 @@ def _believe_the_name(self: Membership, own: VoterInfo | None) -> bool:
 
 def _welcome_the_name(self: Membership, hello: Hello) -> HandshakeResponse:
     known = self.configuration.of(hello.node_id) is not None
-    return WELCOME if known else _judge(self, hello)
+    return WELCOME if known else _choose_handshake_response(self, hello)
 
 
-_judge = Membership._judge
+_choose_handshake_response = Membership._choose_handshake_response
 
 
 def _any_number_at_once(voter: Voter, what: str) -> ReplicaError | None:
@@ -255,27 +255,33 @@ def _transfer_at_once(voter: Voter, now: float) -> None:
 
 
 SWITCHES: dict[str, Switch] = {
-    "G1": Switch("a follower truncates on every append", [(guard, "on_append", _append_whole)], ("succession",)),
+    "G1": Switch(
+        "a follower truncates on every append", [(guard, "on_append_entries", _append_whole)], ("succession",)
+    ),
     "G2": Switch("a success sets nextIndex back", [(guard, "on_append_reply", _go_back)]),
     "G3": Switch(
         "replies of an earlier term count", [(guard, "on_append_reply", _take_any_term)], ("stale_reply",), size=5
     ),
     "G4": Switch(
         "a rejection backs off by one entry",
-        [(guard, "on_append", _back_off_by_one), (guard, "on_append_reply", _go_where_told)],
+        [(guard, "on_append_entries", _back_off_by_one), (guard, "on_append_reply", _go_where_told)],
         ("diverge",),
     ),
     "G5": Switch(
-        "the commit index runs ahead of a snapshot", [(guard, "on_offer", _commit_on_offer)], ("succession", "pause")
+        "the commit index runs ahead of a snapshot",
+        [(guard, "on_snapshot_offer", _commit_on_offer)],
+        ("succession", "pause"),
     ),
     "G6": Switch(
         "any snapshot replaces the log",
-        [(snapshot_transfer, "install", _install_always), (guard, "on_offer", _offer_always)],
+        [(snapshot_transfer, "install_snapshot", _install_always), (guard, "on_snapshot_offer", _offer_always)],
         ("stale_snapshot",),
         size=3,
     ),
-    "G7": Switch("acks and votes leave before their fsync", [(guard, "emit", _emit_now)]),
-    "G9": Switch("elections ask nobody first", [(prevote, "may_begin", _begin_at_once)], ("return_late",), size=3),
+    "G7": Switch("acks and votes leave before their fsync", [(guard, "send_when_durable", _emit_now)]),
+    "G9": Switch(
+        "elections ask nobody first", [(prevote, "may_start_election", _begin_at_once)], ("return_late",), size=3
+    ),
     "G9-late": Switch("the library goes by a later time", [(VoterSyncObj, "tick", _tick_whenever)], held_up_s=0.05),
     "G13": Switch(
         "callbacks may never come",
@@ -283,13 +289,19 @@ SWITCHES: dict[str, Switch] = {
     ),
     "G14": Switch(
         "a voter is its name, not its log",
-        [(Membership, "_is_us", _believe_the_name), (Membership, "_judge", _welcome_the_name)],
+        [
+            (Membership, "_record_matches_own_log", _believe_the_name),
+            (Membership, "_choose_handshake_response", _welcome_the_name),
+        ],
         ("return_empty",),
         size=3,
     ),
     "G14-two": Switch(
         "voters change while a change is under way",
-        [(membership_change, "refuses", _any_number_at_once), (membership_change, "not_yet", _at_any_time)],
+        [
+            (membership_change, "find_error_preventing_change", _any_number_at_once),
+            (membership_change, "find_unmet_precondition", _at_any_time),
+        ],
         ("two_changes",),
         size=5,
     ),
@@ -298,7 +310,10 @@ SWITCHES: dict[str, Switch] = {
         [(Membership, "__init__", _open_with_what_is_applied)],
         ("return_unapplied",),
     ),
-    "G15": Switch("a transfer does not hold proposals", [(leadership_transfer, "advance", _transfer_at_once)]),
+    "G15": Switch(
+        "a transfer does not hold proposals",
+        [(leadership_transfer, "send_timeout_now_when_caught_up", _transfer_at_once)],
+    ),
 }
 
 #: Corrections whose absence no run can detect, mostly because other corrections mask it. Each maps to the test that

@@ -157,7 +157,7 @@ class VoterMachine:
                 f"{self.name} starts with the list of voters of entry {by}, its log has one at {self.disk.list_at}"
             )
         try:
-            self.node.begin()
+            self.node.run_first_turn()
         except VoterRemoved:
             # The voter crashed after learning of its removal but before leaving.
             self._leave()
@@ -174,7 +174,7 @@ class VoterMachine:
         node = self.node
         assert node is not None
         if self._busy and not self.disk.full and self._world.chance(0.5):
-            node.sync()
+            node.sync_journal()
         if self._working:
             self._tear()
         self._end()
@@ -325,7 +325,7 @@ class VoterMachine:
         for call in calls:
             call()
         durable, self._durable = self._durable, []
-        dirty = self.node.dirty
+        dirty = self.node.has_unwritten_changes
         try:
             committed = self.node.append()
         except VoterRemoved:
@@ -349,7 +349,7 @@ class VoterMachine:
         self.enter()
         self._busy = False
         try:
-            self.node.sync()
+            self.node.sync_journal()
         except DiskFailed as error:
             self._end()
             self.on_end(str(error))
@@ -382,7 +382,7 @@ class VoterMachine:
                 self.call(lambda _: job.finish())
 
             self._world.after(self._world.between(0.002, 0.2), work)
-        if node.dirty or node.behind or self._heard or self._calls or self._durable:
+        if node.has_unwritten_changes or node.has_unapplied_entries or self._heard or self._calls or self._durable:
             self.wake()
 
 
