@@ -79,7 +79,7 @@ class Desk:
             self.voter.commit([item(name)])
 
     def chain_at(self, index: int) -> str:
-        (found,) = [a for a in self.voter.window.since(index - 1) or [] if a.index == index]
+        (found,) = [a for a in self.voter.window.entries_after(index - 1) or [] if a.index == index]
         return found.chain.hex()
 
     async def ask(self, after: int = 0, chain: str = ZERO, **more: Any) -> httpx.Response:
