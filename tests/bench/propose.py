@@ -108,7 +108,7 @@ class Load(NamedTuple):
         return f"{self.leader_cpu_s * 1e6:.0f}+{self.voter_cpu_s * 1e6:.0f}"
 
 
-class Cluster:
+class VoterProcesses:
     def __init__(self, directory: Path) -> None:
         self._context = multiprocessing.get_context("spawn")
         voters = {n: f"127.0.0.1:{p}" for n, p in zip("abc", free_ports(3), strict=True)}
@@ -157,7 +157,7 @@ class Cluster:
 def run(results: Results, seconds: float = 4.0) -> None:
     """Run closed loops of single commands and of batches in the leader's process."""
     with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(Path(directory))
+        cluster = VoterProcesses(Path(directory))
         try:
             for name in "abc":
                 cluster.start(name)
@@ -181,7 +181,7 @@ def main() -> None:
     args = parser.parse_args()
     print(machine())
     with tempfile.TemporaryDirectory(dir=args.dir) as directory:
-        cluster = Cluster(Path(directory))
+        cluster = VoterProcesses(Path(directory))
         for name in "abc":
             cluster.start(name)
         print(

@@ -60,7 +60,7 @@ time.sleep(600)
 """
 
 
-class Node:
+class AgentNode:
     """A test node: a data directory and the agent that currently uses it."""
 
     def __init__(self, cluster: MemoryCluster, data_dir: Path, **agent: Any) -> None:
@@ -112,7 +112,7 @@ class Node:
 async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
     cluster = MemoryCluster()
     cluster.setting("timing", timing)
-    one = Node(cluster, data_dir, **agent)
+    one = AgentNode(cluster, data_dir, **agent)
     await one.joined()
     try:
         yield one

@@ -7,7 +7,7 @@ from typing import Any
 
 from statemachine.schema.jobs import Job
 from statemachine.settings.templates import Restart
-from tests.executors.agents import Node, program
+from tests.executors.agents import AgentNode, program
 from tests.executors.memory import MemoryCluster
 
 #: Fails until it has been started the number of times given by its parameter. The count is stored outside the job
@@ -36,8 +36,8 @@ SOON = Restart(attempts=2, on=("cuda",), delay_ms=20, cap_ms=20)
 LATER = Restart(attempts=2, on=("cuda",), delay_ms=600_000, cap_ms=600_000)
 
 
-def place(one: Node | MemoryCluster, tmp_path: Path, good: int, restart: Restart | None, **more: Any) -> Job:
-    cluster = one.cluster if isinstance(one, Node) else one
+def place(one: AgentNode | MemoryCluster, tmp_path: Path, good: int, restart: Restart | None, **more: Any) -> Job:
+    cluster = one.cluster if isinstance(one, AgentNode) else one
     env = {"TRIES": str(tmp_path / "tries"), "GOOD": str(good)}
     cluster.setting("template/t", program(FLAKY, env=env, restart=restart, **more))
     cluster.add("w", "t", work_type="selfplay")
@@ -49,13 +49,13 @@ def starts(tmp_path: Path) -> list[str]:
     return [Path(line).name for line in path.read_text().splitlines()] if path.exists() else []
 
 
-def restarting(one: Node, count: int = 1) -> bool:
+def restarting(one: AgentNode, count: int = 1) -> bool:
     """Return whether the node is waiting for restart number `count` and both cluster and state database show it."""
     row = one.cluster.state.jobs["w.1"]
     return row.times_restarted == count and one.agent.status().waiting == 1
 
 
-def end_wait(one: Node) -> None:
+def end_wait(one: AgentNode) -> None:
     """Make the node's pending restart due immediately."""
     (runner,) = one.agent.runners.values()
     runner.restarts.due_s = one.agent.context.clock.boot_s()

@@ -18,7 +18,7 @@ from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHo
 from statemachine.replica import caller_authorization
 from tests.support import s3
 from tests.support.messages import naming
-from tests.support.stores import Behind, Node, Site, looked_after, site
+from tests.support.stores import Behind, Site, StorageNode, looked_after, site
 from tests.support.waiting import wait_until_async
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": 3600000, "store_audit_ms": 50}'
@@ -45,7 +45,7 @@ def run(url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Callable[..
     return run
 
 
-def gone(node: Node) -> None:
+def gone(node: StorageNode) -> None:
     """Remove the node's files and record the loss in the cluster state."""
     for digest in node.blobs.digests():
         node.blobs.path_for_digest(digest).unlink()

@@ -17,7 +17,7 @@ from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun
 from statemachine.commands.peers import JoinPeer
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
-from tests.support.state_machine import Cluster
+from tests.support.state_machine import StateMachineCluster
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_a_huge_tier_bound_is_refused(tiers: str):
 
 def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(figures, "MAX_NODES", 1)
-    cluster = Cluster()
+    cluster = StateMachineCluster()
     cluster.apply(*(JoinPeer(name, 1, "boot", "follower", "", PeerFacts()) for name in "abc"))
     peers = dict(cluster.state.peers.items())
     peers["a"] = replace(peers["a"], status=PeerStatus.DEAD)

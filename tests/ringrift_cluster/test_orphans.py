@@ -34,7 +34,7 @@ from statemachine.types import Evidence
 from tests.executors.memory import MemoryCluster
 from tests.statemachine.test_recovery import FIRST
 from tests.support import s3
-from tests.support.stores import EAGER, Node, Site, looked_after, site
+from tests.support.stores import EAGER, Site, StorageNode, looked_after, site
 from tests.support.waiting import wait_until_async
 
 CONFIG = "square8_2p"
@@ -51,7 +51,7 @@ class NamedCluster(MemoryCluster):
         return replace(super().status(), **self.fields)
 
 
-def join(nodes: Site, cluster_id: str, *, bucket: Bucket | None = None, level: int = 4, quota: int = 0) -> Node:
+def join(nodes: Site, cluster_id: str, *, bucket: Bucket | None = None, level: int = 4, quota: int = 0) -> StorageNode:
     """Start a new, empty cluster, and the node `s` in it with the files that it already has."""
     nodes.cluster = NamedCluster(cluster_id)
     nodes.cluster.must(RaiseFeatureLevel(level))
@@ -60,19 +60,19 @@ def join(nodes: Site, cluster_id: str, *, bucket: Bucket | None = None, level: i
     return nodes.node("s", options=NO_GRACE, object_store=store, quota_bytes=quota)
 
 
-def promote(node: Node, data: bytes) -> str:
+def promote(node: StorageNode, data: bytes) -> str:
     digest, cluster = node.make(data, "model"), node.site.cluster
     previous = cluster.state.index.champions.get(CONFIG, "")
     cluster.must(PromoteModel(CONFIG, digest, previous, Evidence("operator", note="stronger")))
     return digest
 
 
-async def check(node: Node) -> None:
+async def check(node: StorageNode) -> None:
     """Run one complete storage check."""
     await node.storage._run_due_tasks(node.site.cluster.state.artifact_rules, is_forced=True)
 
 
-async def audit(node: Node) -> None:
+async def audit(node: StorageNode) -> None:
     assert node.storage.audit is not None
     await node.storage.audit.run_if_due(0.0, skip_backoff=True)
     await node.storage.orphans.report()

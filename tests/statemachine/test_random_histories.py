@@ -52,7 +52,7 @@ from statemachine.tallies import total_games
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Needs, Output, Scope, Take
 from tests.statemachine.invariants import check_indexes, check_rows, check_step
 from tests.support.state_machine import (
-    Cluster,
+    StateMachineCluster,
     digest_of,
     node,
     pairs,
@@ -95,8 +95,8 @@ participants = st.sampled_from([*(participant(m) for m in MODELS), "random", "he
 class Histories(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.cluster = Cluster()
-        self.twin: Cluster | None = None
+        self.cluster = StateMachineCluster()
+        self.twin: StateMachineCluster | None = None
         self.games: dict[str, int] = dict.fromkeys(CONFIGS, 0)
         self.counted: set[int] = set()
         self._watch(self.cluster)
@@ -119,7 +119,7 @@ class Histories(RuleBasedStateMachine):
         self.send(PlaceWork("w1", "b", 1))
         self.send(ClaimWork("c0", "worker"))
 
-    def _watch(self, cluster: Cluster) -> None:
+    def _watch(self, cluster: StateMachineCluster) -> None:
         txn = cluster.machine._txn
         commit = txn.commit
 

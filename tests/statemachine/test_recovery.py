@@ -9,23 +9,33 @@ from statemachine.errors import Code
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.machine import FENCE_LEAP, MAX_EARLIER_IDS
 from statemachine.types import VoterInfo
-from tests.support.state_machine import Cluster, bound, completed, game_config, given, item, node, started, template
+from tests.support.state_machine import (
+    StateMachineCluster,
+    bound,
+    completed,
+    game_config,
+    given,
+    item,
+    node,
+    started,
+    template,
+)
 
 FIRST = VoterInfo("a", "h:1", "http://h:2", "1" * 32)
 
 
-def running() -> Cluster:
+def running() -> StateMachineCluster:
     """Build a cluster with one running item whose job has the first fencing token."""
     return given(template(), game_config(), node("gpu-1"), item("w"), bound("w", "gpu-1"), started("w"))
 
 
-def anew(old: Cluster) -> Cluster:
+def anew(old: StateMachineCluster) -> StateMachineCluster:
     new = old.restored()
     new.machine.begin_new_cluster("n" * 24, FIRST, "a test")
     return new.new_leader()
 
 
-def left(cluster: Cluster) -> int:
+def left(cluster: StateMachineCluster) -> int:
     """Return the remaining lease time of the item's job."""
     return lease_end_ms(cluster.job("w"), cluster.state.peers) - cluster.now_ms
 

@@ -14,7 +14,7 @@ from statemachine.machine import HANDLERS, SUPPORTED_FEATURE_LEVEL, StateMachine
 from statemachine.state import Txn
 from tests.support.histories import history
 from tests.support.snapshots import restore_from_snapshot
-from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node
 
 FIRST, SECOND, MODEL = map(digest_of, ("first", "second", "model"))
 #: Tables whose row order means nothing. The order of the others is the order in which their rows were created.
@@ -26,7 +26,7 @@ def _every_table_is_large(monkeypatch):
     monkeypatch.setattr(state, "LARGE_TABLE_ROWS", 1)
 
 
-def cluster_with_files(level: int) -> Cluster:
+def cluster_with_files(level: int) -> StateMachineCluster:
     games = (AddGames(digest, 1, CONFIG, "pod", 1) for digest in (FIRST, SECOND))
     model = RegisterArtifact(MODEL, 1, "model", CONFIG, "a")
     return given(RaiseFeatureLevel(level), node("a"), node("pod"), *games, model)

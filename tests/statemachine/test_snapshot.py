@@ -25,7 +25,7 @@ from statemachine.snapshot_format import MAGIC, Header, SnapshotDamaged
 from statemachine.types import Dimension, Format, Scope, VoterInfo
 from tests.support.messages import mentions
 from tests.support.state_machine import (
-    Cluster,
+    StateMachineCluster,
     bound,
     claimed,
     completed,
@@ -46,7 +46,7 @@ from tests.support.state_machine import (
 from tests.support.state_machine import beat as heartbeat
 
 
-def busy() -> Cluster:
+def busy() -> StateMachineCluster:
     """A cluster with something in every table."""
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a", gpus=1), node("b"), *trained("m"))
     cluster.do(*(item(f"w{n}", template="run") for n in range(6)))

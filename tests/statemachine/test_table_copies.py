@@ -17,7 +17,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from tests.statemachine.invariants import check_copies
 from tests.support.histories import history
-from tests.support.state_machine import Cluster, given, item, node
+from tests.support.state_machine import StateMachineCluster, given, item, node
 
 
 @pytest.fixture(autouse=True)
@@ -71,7 +71,7 @@ def test_a_second_concurrent_view_shows_the_current_state():
 
 
 def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
-    def again(cluster: Cluster) -> list[str]:
+    def again(cluster: StateMachineCluster) -> list[str]:
         cluster.do(CancelWork("w1"))
         cluster.after(5_000)
         cluster.do(item("w1"))

@@ -15,7 +15,7 @@ from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.gang_members import NETWORK_LABEL
-from tests.support.state_machine import Cluster, item, node
+from tests.support.state_machine import StateMachineCluster, item, node
 
 ADDRESS, PORT = "127.0.0.1", 29_400
 
@@ -36,13 +36,13 @@ def ready(job: Job, checkpoint: str = "") -> ReportMemberReady:
     return ReportMemberReady(job.job, job.fence, checkpoint, *(() if job.rank else (ADDRESS, PORT)))
 
 
-def latest_members(cluster: Cluster, work: str) -> list[Job]:
+def latest_members(cluster: StateMachineCluster, work: str) -> list[Job]:
     """Return the members of an item's latest gang, in rank order."""
     first_job = f"{work}.{cluster.state.work[work].grants}"
     return [job for job in cluster.state.jobs.values() if job.gang and job.gang.first_job == first_job]
 
 
-def start_gang(cluster: Cluster, work: str) -> list[Job]:
+def start_gang(cluster: StateMachineCluster, work: str) -> list[Job]:
     """Pass the start barrier, report every member as running, and return the members."""
     members = latest_members(cluster, work)
     cluster.do(*map(ready, members), *(ReportJob(job.job, job.fence, "running") for job in members))

@@ -30,7 +30,7 @@ from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterA
 from statemachine.errors import Result
 from statemachine.machine import StateMachine
 from tests.executors.memory import MemoryCluster
-from tests.support.stores import EAGER, Node, Site, looked_after
+from tests.support.stores import EAGER, Site, StorageNode, looked_after
 from tests.support.waiting import wait_until_async
 
 POINTS = frozenset(("open", "os.rename", "os.link", "os.remove", "os.chmod"))
@@ -87,7 +87,7 @@ class Scene:
         row = self.site.cluster.state.artifacts.get(DIGEST)
         return row.holders if row is not None else ()
 
-    def give(self, *nodes: Node) -> None:
+    def give(self, *nodes: StorageNode) -> None:
         """Store the file on the given nodes and register them as holders."""
         for node in nodes:
             node.blobs.add(DATA)

@@ -42,7 +42,7 @@ TEMPLATE = "run"
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 #: A step of `given` or `when`: a command, or a function that builds a command from the current state.
-Step = Command | Callable[["Cluster"], Command]
+Step = Command | Callable[["StateMachineCluster"], Command]
 
 
 def rows_digest(state: State) -> str:
@@ -53,7 +53,7 @@ def rows_digest(state: State) -> str:
     return digest.hexdigest()
 
 
-class Cluster:
+class StateMachineCluster:
     """A state machine with a log, a simulated leader that timestamps entries, and the most recent results."""
 
     def __init__(self, clock_ms: int = 1_000) -> None:
@@ -87,7 +87,7 @@ class Cluster:
         self.results = self.machine.apply(self.index, self.term, entry)
         return self.results
 
-    def when(self, *steps: Step) -> Cluster:
+    def when(self, *steps: Step) -> StateMachineCluster:
         """Apply each step as one entry, and keep the last result for `then_*`."""
         for step in steps:
             if isinstance(step, AddWork) and step.template == TEMPLATE and self.state.template(TEMPLATE) is None:
@@ -141,7 +141,7 @@ class Cluster:
         assert obstacle.code == reason, obstacle
         assert obstacle.detail in detail
 
-    def after(self, ms: int, beating: Iterable[str] = ()) -> Cluster:
+    def after(self, ms: int, beating: Iterable[str] = ()) -> StateMachineCluster:
         """Advance cluster time in steps of at most 2 s. The peers in `beating` send a heartbeat at each step."""
         alive = tuple(beating)
         while ms > 0:
@@ -151,7 +151,7 @@ class Cluster:
             self.apply(*([beat(*alive)(self)] if alive else []))
         return self
 
-    def new_leader(self) -> Cluster:
+    def new_leader(self) -> StateMachineCluster:
         """Start a new term whose leader's clock starts at zero."""
         self.term += 1
         self.elapsed_ms = 0
@@ -170,18 +170,21 @@ class Cluster:
         rows = self.state.events.values()
         return [e.key for e in rows if e.kind == kind] if kind else [e.kind for e in rows]
 
-    def restored(self) -> Cluster:
+    def restored(self) -> StateMachineCluster:
         """Return a copy of the cluster restored from a snapshot file."""
-        twin = object.__new__(Cluster)
+        twin = object.__new__(StateMachineCluster)
         twin.machine = restore_from_snapshot(self.machine)
         twin.term, twin.elapsed_ms, twin.index = self.term, self.elapsed_ms, self.index
         twin.log, twin.results = [], []
         return twin
 
 
-def given(*steps: Step) -> Cluster:
+Cluster = StateMachineCluster
+
+
+def given(*steps: Step) -> StateMachineCluster:
     """Return a cluster in which these steps have succeeded."""
-    cluster = Cluster()
+    cluster = StateMachineCluster()
     cluster.do(*steps)
     return cluster
 
@@ -219,10 +222,10 @@ def node(
     )
 
 
-def beat(*names: str) -> Callable[[Cluster], Command]:
+def beat(*names: str) -> Callable[[StateMachineCluster], Command]:
     """Build a step that sends heartbeats for the peers' current incarnations."""
 
-    def build(cluster: Cluster) -> Command:
+    def build(cluster: StateMachineCluster) -> Command:
         peers = cluster.state.peers
         return RecordHeartbeats(tuple(Heartbeat(n, peers[n].incarnation) for n in names if n in peers))
 
@@ -254,10 +257,10 @@ def claimable(work: str, work_type: str = "selfplay", config: str = CONFIG, **mo
     return AddWork(work=work, work_type=work_type, config=config, **more)
 
 
-def bound(work: str, peer: str, gpus: tuple[str, ...] = ()) -> Callable[[Cluster], Command]:
+def bound(work: str, peer: str, gpus: tuple[str, ...] = ()) -> Callable[[StateMachineCluster], Command]:
     """Build a step that places the item on the peer's current incarnation."""
 
-    def build(cluster: Cluster) -> Command:
+    def build(cluster: StateMachineCluster) -> Command:
         row = cluster.state.peers.get(peer)
         return PlaceWork(work=work, peer=peer, incarnation=row.incarnation if row else 1, gpus=gpus)
 
@@ -268,15 +271,15 @@ def claimed(claim: str, peer: str = "worker", limit: int = 1, **more: Any) -> Cl
     return ClaimWork(claim=claim, peer=peer, limit=limit, **more)
 
 
-def started(work: str) -> Callable[[Cluster], Command]:
+def started(work: str) -> Callable[[StateMachineCluster], Command]:
     """Build a step that reports that the item's process has started."""
     return lambda cluster: ReportJob(cluster.job(work).job, cluster.job(work).fence, "running")
 
 
-def completed(work: str, games: int = 10, **more: Any) -> Callable[[Cluster], Command]:
+def completed(work: str, games: int = 10, **more: Any) -> Callable[[StateMachineCluster], Command]:
     """Build a step that reports success with `games` games, unless `counts` overrides them."""
 
-    def build(cluster: Cluster) -> Command:
+    def build(cluster: StateMachineCluster) -> Command:
         job = cluster.job(work)
         told = {"counts": {"games": games, "positions": 10 * games}, **more}
         return CompleteJob(job=job.job, fence=job.fence, **told)
@@ -286,7 +289,7 @@ def completed(work: str, games: int = 10, **more: Any) -> Callable[[Cluster], Co
 
 def failed(
     work: str, error_class: str = "user", error: str = "it broke", exit_code: int = 1
-) -> Callable[[Cluster], Command]:
+) -> Callable[[StateMachineCluster], Command]:
     return lambda cluster: FailJob(cluster.job(work).job, cluster.job(work).fence, error_class, error, exit_code)
 
 

@@ -63,7 +63,7 @@ class Site:
         self.http = http
         self.pool = pool
         self.cluster = MemoryCluster()
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, StorageNode] = {}
 
     def node(
         self,
@@ -73,12 +73,12 @@ class Site:
         reachable: bool = True,
         options: AgentOptions = EAGER,
         object_store: ObjectStore | None = None,
-    ) -> Node:
+    ) -> StorageNode:
         """Add a node, optionally with object store access. An unreachable node only connects outward."""
         address = f"{self.url}/{name}" if reachable else "http://127.0.0.1:1"
         facts = PeerFacts(labels=(*labels, *([object_store.name] if object_store else [])), store_bytes=quota_bytes)
         self.cluster.must(JoinPeer(name, 1, f"boot-{name}", "follower", address, facts))
-        made = self.nodes[name] = Node(self, name, quota_bytes, options, object_store)
+        made = self.nodes[name] = StorageNode(self, name, quota_bytes, options, object_store)
         return made
 
     def row(self, digest: str) -> Artifact:
@@ -96,7 +96,7 @@ class Site:
         await self.nodes[name].app({**scope, "path": f"/{path}"}, receive, send)
 
 
-class Node:
+class StorageNode:
     def __init__(
         self, site: Site, name: str, quota_bytes: int, options: AgentOptions, object_store: ObjectStore | None
     ) -> None:
@@ -191,7 +191,7 @@ async def site(root: Path) -> AsyncIterator[Site]:
 
 
 @asynccontextmanager
-async def looked_after(*nodes: Node) -> AsyncIterator[None]:
+async def looked_after(*nodes: StorageNode) -> AsyncIterator[None]:
     """Run the storage maintenance of these nodes until the block exits."""
     tasks = [asyncio.create_task(node.storage.run()) for node in nodes]
     try:

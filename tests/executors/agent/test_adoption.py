@@ -20,7 +20,7 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import STOPPING
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
-from tests.executors.agents import GAMES, STUBBORN, UNTIL_GO, WAIT, Node, first_steps, node, strays_of
+from tests.executors.agents import GAMES, STUBBORN, UNTIL_GO, WAIT, AgentNode, first_steps, node, strays_of
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -147,14 +147,14 @@ async def test_stopping_jobs_before_adoption_stops_leftover_processes(tmp_path: 
 KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from tests.executors.agents import Node, WAIT, first_steps
+from tests.executors.agents import AgentNode, WAIT, first_steps
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 async def main():
     cluster = MemoryCluster()
     cluster.setting("timing", QUICK)
-    one = Node(cluster, Path(sys.argv[1]))
+    one = AgentNode(cluster, Path(sys.argv[1]))
     await one.joined()
     first_steps(cluster)
     await one.says("w.1", "up")
@@ -178,7 +178,7 @@ async def test_a_node_process_that_is_killed_leaves_its_job_running_for_the_next
     cluster.setting("timing", QUICK)
     cluster.must(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
     first_steps(cluster)  # The same commands produce the same job with the same fencing token.
-    one = Node(cluster, tmp_path)
+    one = AgentNode(cluster, tmp_path)
     await one.joined()
     await wait_until_async(lambda: cluster.state.jobs["w.1"].actual is Actual.RUNNING)
     assert sorted(strays_of(tmp_path)) == sorted(pids)

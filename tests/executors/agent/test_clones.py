@@ -18,7 +18,7 @@ from statemachine.replica import Consistency, NoLeader, Read
 from statemachine.schema.jobs import Actual
 from statemachine.state import State
 from statemachine.types import PeerFacts
-from tests.executors.agents import OPTIONS, QUICK, WAIT, Node, node
+from tests.executors.agents import OPTIONS, QUICK, WAIT, AgentNode, node
 from tests.executors.memory import MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -37,7 +37,7 @@ async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path:
             # A disk image preserves the inode, so only the state machine can detect the clone.
             (tmp_path / "clone" / "location").unlink()
         with pytest.raises(AgentRefused, match="--node-id"):
-            await Node(original.cluster, tmp_path / "clone", boot_id=boot_id, options=LEVEL_4).task
+            await AgentNode(original.cluster, tmp_path / "clone", boot_id=boot_id, options=LEVEL_4).task
         assert original.cluster.state.peers["n1"].incarnation == incarnation
         assert original.cluster.state.jobs[job.job].actual is Actual.RUNNING
         assert not original.task.done()
@@ -66,7 +66,7 @@ async def test_a_rebooted_node_joins_once_its_old_process_is_silent(
     cluster = Failover()
     cluster.setting("timing", replace(QUICK, suspect_after_ms=5_000))
     cluster.must(RaiseFeatureLevel(4), JoinPeer("n1", 1, "before the reboot", role, address, PeerFacts()))
-    rebooted = Node(cluster, tmp_path, role=role, options=LEVEL_4)
+    rebooted = AgentNode(cluster, tmp_path, role=role, options=LEVEL_4)
     await rebooted.joined()
     assert cluster.state.peers["n1"].incarnation == rebooted.agent.status().incarnation > 1
     await rebooted.agent.stop()

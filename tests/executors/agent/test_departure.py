@@ -18,18 +18,18 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.replica import Consistency, Read
-from tests.executors.agents import GAMES, OPTIONS, Node, program, run
+from tests.executors.agents import GAMES, OPTIONS, AgentNode, program, run
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
 @asynccontextmanager
-async def ephemeral_node(folder: Path) -> AsyncIterator[Node]:
+async def ephemeral_node(folder: Path) -> AsyncIterator[AgentNode]:
     """Start an ephemeral agent in a cluster that has no other node."""
     cluster = MemoryCluster()
     cluster.must(RaiseFeatureLevel(4))
     cluster.setting("timing", QUICK)
-    node = Node(cluster, folder, options=replace(OPTIONS, feature_level=4, ephemeral=True))
+    node = AgentNode(cluster, folder, options=replace(OPTIONS, feature_level=4, ephemeral=True))
     try:
         await node.joined()
         yield node

@@ -19,7 +19,7 @@ from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart
-from tests.executors.agents import Node, program, run, strays_of
+from tests.executors.agents import AgentNode, program, run, strays_of
 from tests.executors.memory import MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -62,7 +62,7 @@ def place_what_waits(cluster: MemoryCluster) -> None:
             cluster.apply(PlaceWork(work.work, "n1", cluster.state.peers["n1"].incarnation))
 
 
-async def trouble(one: Node, dice: random.Random) -> None:
+async def trouble(one: AgentNode, dice: random.Random) -> None:
     cluster, roll = one.cluster, dice.random()
     running = [job for job in cluster.state.jobs.values() if job.actual is Actual.RUNNING]
     if roll < 0.04:
@@ -100,7 +100,7 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
         cluster.setting("template/t", program(MOODY))
         again = Restart(attempts=2, on=("infrastructure", "user"), delay_ms=50, cap_ms=100)
         cluster.setting("template/again", program(MOODY, restart=again))
-        one = Node(cluster, tmp_path)
+        one = AgentNode(cluster, tmp_path)
         await one.joined()
         for number in range(items):
             template = "again" if number % 2 else "t"

@@ -32,7 +32,7 @@ from statemachine.settings.templates import Template
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import Input, PeerFacts
 from tests.executors import sticks
-from tests.executors.agents import OPTIONS, Node, node, run
+from tests.executors.agents import OPTIONS, AgentNode, node, run
 from tests.executors.holders import Holder
 from tests.support.waiting import wait_until_async
 
@@ -54,7 +54,7 @@ RUNS = Template(argv=("{python}", "{tree}/play.py"), project="othello")
 class Fleet:
     """A newly joined node and a second node that stores the code versions."""
 
-    def __init__(self, one: Node, holders: list[Holder], log: Path) -> None:
+    def __init__(self, one: AgentNode, holders: list[Holder], log: Path) -> None:
         self.one, self.cluster, self.holders, self._log = one, one.cluster, holders, log
         self.cluster.must(RaiseFeatureLevel(3))
         self.cluster.setting("template/t", RUNS)
@@ -110,7 +110,7 @@ def fleet(tmp_path: Path) -> Iterator[Callable[[Callable[[Fleet], Any]], None]]:
         holder.close()
 
 
-def building(one: Node) -> list[int]:
+def building(one: AgentNode) -> list[int]:
     """Return the process IDs of running builds."""
     places = [str(path) for path in (one.data_dir / "projects").glob("*/build")]
     return [pid for place in places for pid in shim.find_job_pids(place, "RINGRIFT_JOB_DIR")]

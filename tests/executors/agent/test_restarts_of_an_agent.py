@@ -19,7 +19,7 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
-from tests.executors.agents import GAMES, Node, node, program, strays_of
+from tests.executors.agents import GAMES, AgentNode, node, program, strays_of
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.executors.restarting import LATER, SOON, end_wait, place, restarting, starts
 from tests.support.waiting import wait_until_async
@@ -122,13 +122,13 @@ import asyncio, os, signal, sys
 from pathlib import Path
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
-from tests.executors.agents import Node
+from tests.executors.agents import AgentNode
 from tests.executors.restarting import LATER, place, restarting
 
 async def main():
     cluster = MemoryCluster()
     cluster.setting("timing", QUICK)
-    one = Node(cluster, Path(sys.argv[1]))
+    one = AgentNode(cluster, Path(sys.argv[1]))
     await one.joined()
     place(one, Path(sys.argv[1]), 2, LATER)
     await wait_until_async(lambda: restarting(one))
@@ -159,7 +159,7 @@ async def test_pending_restart_survives_a_killed_node_process(
     cluster.must(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
     job = place(cluster, tmp_path, 2, LATER)  # The same commands produce the same job with the same fencing token.
     cluster.must(RestartJob(job.job, job.fence, 1, "cuda", "CUDA error"))
-    one = Node(cluster, tmp_path)
+    one = AgentNode(cluster, tmp_path)
     await one.joined()
     await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
     assert len(starts(tmp_path)) == 2

@@ -22,14 +22,14 @@ from executors.process import shim
 from statemachine.alarms.current import active_alarms
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
-from tests.executors.agents import GAMES, OPTIONS, Node, node, program
+from tests.executors.agents import GAMES, OPTIONS, AgentNode, node, program
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
 CHECKED = replace(OPTIONS, self_check_every_s=0.05)
 
 
-def refusal(one: Node | hosts.Site, peer: str = "n1") -> str:
+def refusal(one: AgentNode | hosts.Site, peer: str = "n1") -> str:
     return one.cluster.state.peers[peer].facts.not_ready
 
 

@@ -24,7 +24,7 @@ QUICK = FetchTimeouts(unreachable_s=0.5, busy_s=20.0, pause_s=0.01)
 X = "ab" * 32
 
 
-class Node(ArtifactDownloader):
+class OrderedDownloader(ArtifactDownloader):
     """Transfers that ask holders in the order of their names."""
 
     def _order(self, digest: str, holders: Any) -> list[tuple[str, str]]:
@@ -45,8 +45,8 @@ def fetch(transfers: ArtifactDownloader, *addresses: str, size: int = len(DATA))
     return asyncio.run(go())
 
 
-def node(root: Path, **more: Any) -> Node:
-    return Node(BlobStore(root), httpx.AsyncClient(), "me", timeouts=QUICK, **more)
+def node(root: Path, **more: Any) -> OrderedDownloader:
+    return OrderedDownloader(BlobStore(root), httpx.AsyncClient(), "me", timeouts=QUICK, **more)
 
 
 # --- whom to believe --------------------------------------------------------------------------------------------

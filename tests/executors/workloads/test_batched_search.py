@@ -46,7 +46,7 @@ class SlowDevice(TableNetwork):
         return result
 
 
-class Node:
+class ReferenceSearchNode:
     """An unbatched Gumbel search that runs one simulation at a time."""
 
     def __init__(self, evaluate: Evaluator, state: State) -> None:
@@ -54,7 +54,7 @@ class Node:
         evaluation = evaluate(state)
         self.logits, self.scores, self.mover = evaluation.logits, evaluation.scores[0], int(game.mover(state)[0])
         self.visits, self.totals = np.zeros((2, 1, game.actions), np.float32)
-        self.children: dict[int, Node] = {}
+        self.children: dict[int, ReferenceSearchNode] = {}
 
     def sigma(self) -> Array:
         completed = search._completed_q_values(self.logits, self.scores[self.mover, None], self.visits, self.totals)
@@ -69,7 +69,9 @@ class Node:
         if action in self.children:
             scores = self.children[action].simulate()
         else:
-            self.children[action] = Node(self.evaluate, self.evaluate.game.step(self.state, np.array([action])))
+            self.children[action] = ReferenceSearchNode(
+                self.evaluate, self.evaluate.game.step(self.state, np.array([action]))
+            )
             scores = self.children[action].scores
         self.visits[0, action] += 1
         self.totals[0, action] += scores[self.mover]
@@ -86,10 +88,10 @@ def test_rounds_give_the_result_of_single_simulations(key: str, rules: str, simu
     state, noise = benchmark.random_positions(game, 5, generator), generator.gumbel(size=(5, game.actions))
     result = GumbelSearch(game, evaluate, simulations).run(state, noise)
     for row in range(5):
-        root = Node(evaluate, state.take(np.array([row])))
+        root = ReferenceSearchNode(evaluate, state.take(np.array([row])))
         legal = root.logits > IMPOSSIBLE / 2
 
-        def best(visits: float, root: Node = root, legal: Array = legal, row: int = row) -> int:
+        def best(visits: float, root: ReferenceSearchNode = root, legal: Array = legal, row: int = row) -> int:
             return int(
                 np.where(legal & (root.visits == visits), noise[row] + root.logits + root.sigma(), -np.inf).argmax()
             )

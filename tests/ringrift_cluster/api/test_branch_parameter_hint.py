@@ -9,13 +9,13 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import NEWEST
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
-from tests.support.state_machine import CONFIG, Cluster, setting
+from tests.support.state_machine import CONFIG, StateMachineCluster, setting
 
 
 @pytest.mark.parametrize("parameter", ["learning_rate", "epochs"])
 def test_the_full_path_is_suggested_whether_the_stage_or_its_template_sets_the_parameter(parameter: str):
     plain, training = Stage(template="plain"), Stage(template="train", params={"epochs": "2"})
-    cluster = Cluster()
+    cluster = StateMachineCluster()
     cluster.apply(
         RaiseFeatureLevel(NEWEST),
         setting("template/plain", Template(argv=("true",))),

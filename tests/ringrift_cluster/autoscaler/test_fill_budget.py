@@ -23,7 +23,7 @@ from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
-    Cluster,
+    StateMachineCluster,
     digest_of,
     game_config,
     given,
@@ -38,7 +38,7 @@ from tests.support.state_machine import (
 FILL = Autoscaling(enabled=True, fill_budget=True, budget_cents=1_000, day_budget_cents=650, up_at_once=10)
 
 
-def pipeline(needs: Needs | None = None, *, has_model: bool = True, **selfplay: Any) -> Cluster:
+def pipeline(needs: Needs | None = None, *, has_model: bool = True, **selfplay: Any) -> StateMachineCluster:
     """Build a cluster with one node of four slots and one config."""
     cluster = given(RaiseFeatureLevel(4), template(needs=needs or Needs()), game_config(), node("a", feature_level=4))
     config = replace(cluster.state.configs()[CONFIG], selfplay=Selfplay(Stage(template=TEMPLATE), **selfplay))

@@ -27,14 +27,16 @@ from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
 from tests.support.messages import numbers_in
-from tests.support.state_machine import Cluster, bound, digest_of, given, item, node, setting
+from tests.support.state_machine import StateMachineCluster, bound, digest_of, given, item, node, setting
 
 MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))
 ENDING = replace(MACHINE, rented=Rented("small", 5, 1, "over"))
 HERE = (ProviderInstance("r", "i-1"),)
 
 
-def step(cluster: Cluster, machine: Machine = ENDING, there=HERE, call: ProviderCall | None = None, **more: bool):
+def step(
+    cluster: StateMachineCluster, machine: Machine = ENDING, there=HERE, call: ProviderCall | None = None, **more: bool
+):
     told = {"gone": False, "hurry": False, **more}
     return next_machine_step(cluster.state, "r", machine, there, call, late_ms=60_000, **told)
 
@@ -122,7 +124,7 @@ def test_a_price_that_rises_counts_from_then_on():
 FILE = digest_of("file")
 
 
-def holding(kind: str = "model") -> Cluster:
+def holding(kind: str = "model") -> StateMachineCluster:
     """Return a cluster whose drained machine `r` was just marked for termination and has the only copy of a file."""
     rentals = Rentals({"r": Rental("small", 5, 0, "joined", ending_ms=1_000)})
     return given(

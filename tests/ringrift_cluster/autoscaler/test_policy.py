@@ -15,7 +15,7 @@ from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import Needs, VoterInfo
 from tests.support.messages import numbers_in
-from tests.support.state_machine import Cluster, digest_of, given, item, node, setting, template
+from tests.support.state_machine import StateMachineCluster, digest_of, given, item, node, setting, template
 
 CPU = MachineOffer("cpu", 5, build_peer_facts(4, 16))
 BIG = MachineOffer("big", 9, build_peer_facts(16, 64))
@@ -27,7 +27,7 @@ HOUR_MS = 3_600_000
 PROVEN = Rentals(failures={"cpu": 0, "big": 0, "gpu": 0})
 
 
-def site(items: int = 0, needs: Needs | None = None, *more: Any, nodes: int = 2) -> Cluster:
+def site(items: int = 0, needs: Needs | None = None, *more: Any, nodes: int = 2) -> StateMachineCluster:
     work = (item(f"w{n}", template="run", needs=needs) for n in range(items))
     return given(RaiseFeatureLevel(2), template(), *(node(f"n{n}") for n in range(nodes)), *work, *more)
 
@@ -37,7 +37,7 @@ def rented(name: str = "r", **fields: Any) -> Any:
 
 
 def decided(
-    cluster: Cluster,
+    cluster: StateMachineCluster,
     policy: Autoscaling = POLICY,
     idle_ms: int = 0,
     ended_ms: int = HOUR_MS,
@@ -101,7 +101,7 @@ def ending(decision: ScalingDecision) -> dict[str, set[float]]:
     return {name: numbers_in(reason) for name, reason in decision.end.items()}
 
 
-def silent(*more: Any, nodes: int = 3) -> Cluster:
+def silent(*more: Any, nodes: int = 3) -> StateMachineCluster:
     """Build a cluster with one rented node that has missed five heartbeats, while the other nodes are reachable."""
     cluster = site(0, None, rented(), node("r"), *more, nodes=nodes)
     return cluster.after(75_000, beating=[f"n{n}" for n in range(nodes)])

@@ -20,7 +20,7 @@ from statemachine.types import Evidence, Format, Input, Output
 from statemachine.work.project_versions import PROJECT
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     completed,
     digest_of,
@@ -41,13 +41,13 @@ from tests.support.state_machine import (
 )
 
 
-def forgotten(cluster: Cluster) -> list[str]:
+def forgotten(cluster: StateMachineCluster) -> list[str]:
     commands = expire_artifacts(cluster.state)
     assert all(isinstance(command, ForgetArtifact) for command in commands)
     return [command.digest for command in commands if isinstance(command, ForgetArtifact)]
 
 
-def league(*names: str) -> Cluster:
+def league(*names: str) -> StateMachineCluster:
     """Build a cluster in which the models were promoted in order, so the last model is the champion."""
     cluster = given(template(), game_config(), *(step for name in names for step in trained(name)))
     for number, name in enumerate(names):
@@ -127,7 +127,7 @@ def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None
     cluster.do(*expire_artifacts(cluster.state))
 
 
-def playing(level: int = 4, **training: int) -> Cluster:
+def playing(level: int = 4, **training: int) -> StateMachineCluster:
     """Build a config with a champion that retains one window of 20 games, and finished work items for 1 minute."""
     cluster = league("m0")
     config = cluster.state.configs()[CONFIG]
@@ -137,7 +137,7 @@ def playing(level: int = 4, **training: int) -> Cluster:
     return cluster
 
 
-def play(cluster: Cluster, *names: str, config: str = CONFIG) -> None:
+def play(cluster: StateMachineCluster, *names: str, config: str = CONFIG) -> None:
     cluster.do(*(step for name in names for step in played(name, config=config)))
 
 
@@ -221,7 +221,7 @@ def output(name: str, kind: str = "dataset") -> Output:
     return Output(name, digest_of(name), 9, kind)
 
 
-def export_and_train(cluster: Cluster, generation: int) -> None:
+def export_and_train(cluster: StateMachineCluster, generation: int) -> None:
     """Make the export `d<generation>`, and from it the candidate `m<generation>` with the by-product `log...`."""
     name = f"training-{CONFIG}-g{generation}-0"
     cluster.do(*ran(item(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))

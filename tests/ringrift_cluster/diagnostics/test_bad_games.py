@@ -14,7 +14,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     digest_of,
     failed,
@@ -32,7 +32,7 @@ STAGE = Stage("run", max_attempts=1)
 LOOP = GameConfig(STAGE, Selfplay(STAGE, ahead_games=20), Training(STAGE, games_between=20), Gate(STAGE))
 
 
-def stuck(stage: str, error: str) -> Cluster:
+def stuck(stage: str, error: str) -> StateMachineCluster:
     config = replace(LOOP, steps=(Step("export", STAGE),) if stage == "export" else ())
     cluster = given(RaiseFeatureLevel(4), node("a"), template(), setting(f"config/{CONFIG}", config))
     cluster.do(*learnt(item("first", "initial"), "m"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
@@ -42,7 +42,7 @@ def stuck(stage: str, error: str) -> Cluster:
     return cluster
 
 
-def named(cluster: Cluster, stage: str) -> list[str]:
+def named(cluster: StateMachineCluster, stage: str) -> list[str]:
     text = explain_idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], stage)
     return [name for name in FILES if digest_of(name)[:12] in text.partition("games remove")[2].partition("`")[0]]
 

@@ -11,13 +11,13 @@ from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Timing
 from tests.support.gangs import gang_item, gang_node, placed
 from tests.support.messages import mentions
-from tests.support.state_machine import Cluster, bound, given, setting
+from tests.support.state_machine import StateMachineCluster, bound, given, setting
 
 TIMING = Timing(heartbeat_ms=2_000, suspect_after_ms=10_000, dead_after_ms=20_000, start_within_ms=60_000)
 RETIRE = "ringrift-node retire gone"
 
 
-def explanation(cluster: Cluster) -> str:
+def explanation(cluster: StateMachineCluster) -> str:
     return SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w"]).sentence
 
 

@@ -29,7 +29,7 @@ from tests.statemachine.test_random_histories import Histories
 from tests.support.fleet import Fleet
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     claimable,
     claimed,
@@ -48,21 +48,21 @@ from tests.support.state_machine import (
 GIB = 1 << 30
 
 
-def why(cluster: Cluster | Fleet, work: str = "w1") -> Why:
+def why(cluster: StateMachineCluster | Fleet, work: str = "w1") -> Why:
     return SchedulingExplainer(cluster.state).explain_item(cluster.state.work[work])
 
 
-def idle(cluster: Cluster | Fleet, name: str = "a") -> Why:
+def idle(cluster: StateMachineCluster | Fleet, name: str = "a") -> Why:
     return SchedulingExplainer(cluster.state).explain_node(cluster.state.peers[name])
 
 
-def reason(cluster: Cluster, work: str = "w1") -> tuple[str, str]:
+def reason(cluster: StateMachineCluster, work: str = "w1") -> tuple[str, str]:
     """Return the message and code of the first reason."""
     found = why(cluster, work)
     return found.sentence, found.reasons[0].code if found.reasons else ""
 
 
-def placed(*steps: object, **more: object) -> Cluster:
+def placed(*steps: object, **more: object) -> StateMachineCluster:
     return given(template(), *steps, item("w1", template="run", **more))  # type: ignore[arg-type]
 
 

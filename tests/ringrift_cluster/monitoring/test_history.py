@@ -27,7 +27,7 @@ from statemachine.types import Beat, MachineLoad, PeerFacts
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import numbers_in
-from tests.support.state_machine import Cluster
+from tests.support.state_machine import StateMachineCluster
 
 NOW_MIN = 30_000_000
 
@@ -68,7 +68,7 @@ def test_a_week_is_kept_and_less_when_it_needs_too_much_room(tmp_path: Path) -> 
 
 
 def test_the_load_of_a_machine_is_kept_where_it_is_known() -> None:
-    cluster = Cluster()
+    cluster = StateMachineCluster()
     for name, load in (("new", MachineLoad(40, 2**30)), ("old", None)):
         cluster.apply(JoinPeer(name, 1, "boot", "follower", f"http://{name}:1", PeerFacts()))
         cluster.apply(RecordHeartbeats((Beat(name, 1, load=load),)))

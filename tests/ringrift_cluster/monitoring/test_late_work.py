@@ -17,7 +17,7 @@ from statemachine.types import Beat, Input, Needs
 from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     Step,
     bound,
     claimable,
@@ -36,7 +36,7 @@ from tests.support.state_machine import (
 LATE_MS = st.Timing().alarm_after_ms
 
 
-def late(cluster: Cluster, more_ms: int = 0) -> tuple[Alarm, ...]:
+def late(cluster: StateMachineCluster, more_ms: int = 0) -> tuple[Alarm, ...]:
     cluster.after(LATE_MS + more_ms, beating=tuple(cluster.state.peers))
     return find_late_work_alerts(cluster.state)
 
@@ -56,7 +56,7 @@ INPUT = Input("lost", digest_of("lost"))
 RATING = item("rating", "evaluation", config=CONFIG)
 
 
-def busy(*steps: Step, slots: int = 1) -> Cluster:
+def busy(*steps: Step, slots: int = 1) -> StateMachineCluster:
     """Return a cluster whose node runs selfplay for the next training job while a rating item waits."""
     play = item("s", config=CONFIG, priority=50), bound("s", "a"), started("s")
     return given(RaiseFeatureLevel(2), game_config(), template(), node("a", slots=slots), *steps, *play, RATING)
@@ -91,7 +91,7 @@ def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
         ("workers claim it", busy().when(CancelWork("rating"), claimable("r", "evaluation"))),
     ],
 )
-def test_work_not_blocked_by_urgent_work_still_alerts(why: str, cluster: Cluster) -> None:
+def test_work_not_blocked_by_urgent_work_still_alerts(why: str, cluster: StateMachineCluster) -> None:
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"], why
 
 

@@ -33,7 +33,7 @@ def tunnel(monkeypatch: pytest.MonkeyPatch) -> TunnelServer:
     return TunnelServer(lambda: f"{next(numbers):x}")
 
 
-class Node:
+class FakeTunnelFollower:
     """A follower that the test drives: its channel, and the body of each response as ASGI messages."""
 
     def __init__(self, tunnel: TunnelServer, name: str = "n1") -> None:
@@ -64,7 +64,7 @@ async def collected(pieces: AsyncIterator[bytes]) -> bytes:
 
 
 async def test_response_is_returned_to_the_caller(tunnel: TunnelServer) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
@@ -81,7 +81,7 @@ async def test_response_is_returned_to_the_caller(tunnel: TunnelServer) -> None:
 
 
 async def test_caller_disconnect_cancels_the_nodes_response(tunnel: TunnelServer) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
@@ -92,7 +92,7 @@ async def test_caller_disconnect_cancels_the_nodes_response(tunnel: TunnelServer
 
 
 async def test_a_caller_that_leaves_before_the_answer_leaves_nothing_behind(tunnel: TunnelServer) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     asking.cancel()
@@ -105,27 +105,27 @@ async def test_a_caller_that_leaves_before_the_answer_leaves_nothing_behind(tunn
 async def test_without_a_channel_nothing_is_sent(tunnel: TunnelServer) -> None:
     with pytest.raises(NoChannel):
         await tunnel.ask("n1", ASK)
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     tunnel.close_channel(node.channel)
     with pytest.raises(NoChannel):
         await tunnel.ask("n1", ASK)
 
 
 async def test_a_second_channel_of_a_node_takes_the_place_of_the_first(tunnel: TunnelServer) -> None:
-    first = Node(tunnel)
-    second = Node(tunnel)
+    first = FakeTunnelFollower(tunnel)
+    second = FakeTunnelFollower(tunnel)
     assert [frame async for frame in first._frames] == [KEEPALIVE_FRAME], "the first one ends"
     tunnel.close_channel(first.channel)
     assert tunnel.channels == {"n1": second.channel}
 
 
 async def test_concurrent_requests_per_node_are_limited(tunnel: TunnelServer) -> None:
-    Node(tunnel)
+    FakeTunnelFollower(tunnel)
     asking = [asyncio.create_task(tunnel.ask("n1", ASK)) for _ in range(server.MAX_OPEN_REQUESTS)]
     await asyncio.sleep(0)
     with pytest.raises(TunnelBusy, match=str(server.MAX_OPEN_REQUESTS)):
         await tunnel.ask("n1", ASK)
-    Node(tunnel, "n2")
+    FakeTunnelFollower(tunnel, "n2")
     assert tunnel.open_requests["n2"] == 0, "its neighbour is not held up"
     for task in asking:
         task.cancel()
@@ -135,17 +135,17 @@ async def test_concurrent_requests_per_node_are_limited(tunnel: TunnelServer) ->
 
 async def test_channels_per_voter_are_limited(tunnel: TunnelServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "MAX_CHANNELS", 1)
-    Node(tunnel)
+    FakeTunnelFollower(tunnel)
     with pytest.raises(TunnelBusy):
-        Node(tunnel, "n2")
-    Node(tunnel)
+        FakeTunnelFollower(tunnel, "n2")
+    FakeTunnelFollower(tunnel)
 
 
 async def test_a_node_that_does_not_answer_loses_its_channel(
     tunnel: TunnelServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "RESPONSE_HEADER_TIMEOUT_S", 0.01)
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     with pytest.raises(NoResponse, match="n1"):
         await tunnel.ask("n1", ASK)
     assert node.channel.closed
@@ -158,7 +158,7 @@ async def test_a_node_that_works_on_its_answer_keeps_its_channel(
     loop = asyncio.get_running_loop()
     now = loop.time()
     monkeypatch.setattr(loop, "time", lambda: now)
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
@@ -179,7 +179,7 @@ async def test_a_node_that_works_on_its_answer_keeps_its_channel(
 
 
 async def test_response_head_may_follow_heartbeats(tunnel: TunnelServer) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
@@ -192,7 +192,7 @@ async def test_response_head_may_follow_heartbeats(tunnel: TunnelServer) -> None
 
 
 async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: TunnelServer) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     assert await node.take(ask.id, "n2") is False
@@ -209,7 +209,7 @@ async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: Tun
     "hostile", [b"\xff" * 8, encode_frame(b"garbage"), encode_message(ResponseHead(200, "text/plain"))[:-1]]
 )
 async def test_unreadable_response_head_is_rejected(tunnel: TunnelServer, hostile: bytes) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     node.says(hostile, more=False)
@@ -224,7 +224,7 @@ async def test_unreadable_response_head_is_rejected(tunnel: TunnelServer, hostil
 async def test_truncated_response_does_not_appear_complete(
     tunnel: TunnelServer, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     good = True
@@ -251,8 +251,8 @@ async def test_truncated_response_does_not_appear_complete(
 
 
 async def test_a_voter_that_leaves_ends_its_channels(tunnel: TunnelServer) -> None:
-    node = Node(tunnel)
+    node = FakeTunnelFollower(tunnel)
     tunnel.close()
     assert [frame async for frame in node._frames] == [KEEPALIVE_FRAME]
-    late = Node(tunnel, "n2")
+    late = FakeTunnelFollower(tunnel, "n2")
     assert [frame async for frame in late._frames] == [KEEPALIVE_FRAME]

@@ -20,7 +20,7 @@ from statemachine.settings import Limits, Timing
 from statemachine.types import Needs
 from tests.support.gangs import gang_item, gang_node, ready
 from tests.support.messages import mentions
-from tests.support.state_machine import Cluster, bound, completed, failed, given, item, setting, started
+from tests.support.state_machine import StateMachineCluster, bound, completed, failed, given, item, setting, started
 
 #: The first name in sort order, so that it wins every tie between nodes.
 BAD = "bad"
@@ -30,12 +30,12 @@ TIMING = Timing(
 )
 
 
-def cluster_of(*names: str) -> Cluster:
+def cluster_of(*names: str) -> StateMachineCluster:
     settings = setting("timing", TIMING), setting("limits", Limits(failures_before_hold=1_000))
     return given(RaiseFeatureLevel(5), *settings, *(gang_node(name, slots=1) for name in names)).after(1)
 
 
-def run_until(cluster: Cluster, condition: Callable[[], object], fault: str, limit_ms: int) -> None:
+def run_until(cluster: StateMachineCluster, condition: Callable[[], object], fault: str, limit_ms: int) -> None:
     """Run the scheduler and the agents until the condition holds."""
     end_ms = cluster.now_ms + limit_ms
     while not condition():
@@ -46,7 +46,7 @@ def run_until(cluster: Cluster, condition: Callable[[], object], fault: str, lim
         cluster.after(2_000, beating=cluster.state.peers)
 
 
-def advance_job(cluster: Cluster, job: Job, fault: str) -> None:
+def advance_job(cluster: StateMachineCluster, job: Job, fault: str) -> None:
     if job.peer == BAD and fault == "ignores stop requests":
         return
     if job.desired == "stop":
@@ -58,17 +58,17 @@ def advance_job(cluster: Cluster, job: Job, fault: str) -> None:
         cluster.do(ready(job) if job.gang and not job.gang.may_start else ReportJob(job.job, job.fence, "running"))
 
 
-def fail_starts(cluster: Cluster, name: str, work_type: str = "evaluation") -> None:
+def fail_starts(cluster: StateMachineCluster, name: str, work_type: str = "evaluation") -> None:
     """Make two consecutive jobs fail to start on a node, which suspends it."""
     for work in (f"{name}-1", f"{name}-2"):
         cluster.do(item(work, work_type), bound(work, name), failed(work, "infrastructure"), CancelWork(work))
 
 
-def occupy(cluster: Cluster, name: str) -> None:
+def occupy(cluster: StateMachineCluster, name: str) -> None:
     cluster.do(item(f"on-{name}", "export"), bound(f"on-{name}", name), started(f"on-{name}"))
 
 
-def placements(cluster: Cluster) -> dict[str, set[str]]:
+def placements(cluster: StateMachineCluster) -> dict[str, set[str]]:
     cluster.do(*place_work(cluster.state))
     nodes_by_item: dict[str, set[str]] = {}
     for job in cluster.state.jobs.values():
@@ -77,7 +77,7 @@ def placements(cluster: Cluster) -> dict[str, set[str]]:
     return nodes_by_item
 
 
-def alerts(cluster: Cluster) -> list[Alarm]:
+def alerts(cluster: StateMachineCluster) -> list[Alarm]:
     return [alarm for alarm in all_alarms(cluster.state) if alarm.kind == "jobs_not_starting"]
 
 

@@ -18,7 +18,17 @@ from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Tally
 from tests.support.fleet import Fleet
-from tests.support.state_machine import CONFIG, Cluster, bound, completed, given, item, node, setting, started
+from tests.support.state_machine import (
+    CONFIG,
+    StateMachineCluster,
+    bound,
+    completed,
+    given,
+    item,
+    node,
+    setting,
+    started,
+)
 
 MINUTE = 60_000
 
@@ -28,7 +38,7 @@ def config(**more: object) -> GameConfig:
     return GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), **more)  # type: ignore[arg-type]
 
 
-def two_configs(**more: object) -> Cluster:
+def two_configs(**more: object) -> StateMachineCluster:
     return given(
         RaiseFeatureLevel(2),
         node("a"),

@@ -24,7 +24,7 @@ from statemachine.types import Gpu, Needs
 from tests.support.gangs import gang_item, gang_node, latest_members, ready, start_gang
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     Step,
     bound,
     game_config,
@@ -46,7 +46,7 @@ TIMING = Timing(
 )
 
 
-def fleet(*steps: Step) -> Cluster:
+def fleet(*steps: Step) -> StateMachineCluster:
     return given(RaiseFeatureLevel(4), setting("timing", TIMING), *steps)
 
 
@@ -63,21 +63,21 @@ def busy(work: str, peer: str, work_type: str = "selfplay") -> tuple[Step, ...]:
     return gpu_item(work, work_type), bound(work, peer, ("gpu0",))
 
 
-def schedule(cluster: Cluster) -> None:
+def schedule(cluster: StateMachineCluster) -> None:
     """Apply one scheduling pass, all of whose commands must be valid."""
     cluster.do(*place_work(cluster.state))
 
 
-def finish(cluster: Cluster, job: Job) -> None:
+def finish(cluster: StateMachineCluster, job: Job) -> None:
     outputs = (model_file(job.job),) if job.work_type == "training" else ()
     cluster.do(CompleteJob(job.job, job.fence, {"games": 1}, outputs=outputs))
 
 
-def why(cluster: Cluster, work: str) -> Why:
+def why(cluster: StateMachineCluster, work: str) -> Why:
     return SchedulingExplainer(cluster.state).explain_item(cluster.state.work[work])
 
 
-def codes(cluster: Cluster, work: str) -> set[str]:
+def codes(cluster: StateMachineCluster, work: str) -> set[str]:
     return {reason.code for reason in why(cluster, work).reasons}
 
 

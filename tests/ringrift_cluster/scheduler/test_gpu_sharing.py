@@ -15,13 +15,13 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import as_known_at
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.types import Needs
-from tests.support.state_machine import Cluster, given, node, setting
+from tests.support.state_machine import StateMachineCluster, given, node, setting
 
 GIB = 1 << 30
 CARD = "NVIDIA GeForce RTX 4090"
 
 
-def measured(*speeds: int, work_type: str = "selfplay") -> Cluster:
+def measured(*speeds: int, work_type: str = "selfplay") -> StateMachineCluster:
     """Build a cluster in which each of four configs ran at these speeds with 1, 2, 3, ... jobs on the GPU."""
     cluster = given(RaiseFeatureLevel(2))
     for sharers, speed in enumerate(speeds, 1):

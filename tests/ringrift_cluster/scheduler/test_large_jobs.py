@@ -12,7 +12,7 @@ from ringrift_cluster.scheduler.placement import AGING_PERIOD, STARVATION_THRESH
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.settings import Timing
 from statemachine.types import Needs
-from tests.support.state_machine import Cluster, completed, given, item, node, setting
+from tests.support.state_machine import StateMachineCluster, completed, given, item, node, setting
 
 GIB = 2**30
 SLOT, GPU, SHARE = Needs(), Needs(gpus=1), Needs(gpus=1, vram_bytes=6 * GIB)
@@ -30,7 +30,7 @@ SIZES = {
 }
 
 
-def busy(small: Needs, nodes: int = 1, priority: int = 1) -> Cluster:
+def busy(small: Needs, nodes: int = 1, priority: int = 1) -> StateMachineCluster:
     """A cluster that is full of small jobs, with many more waiting."""
     timing = Timing(
         suspect_after_ms=FOREVER,
@@ -46,15 +46,15 @@ def busy(small: Needs, nodes: int = 1, priority: int = 1) -> Cluster:
     return cluster
 
 
-def running(cluster: Cluster) -> list[str]:
+def running(cluster: StateMachineCluster) -> list[str]:
     return [cluster.state.jobs[job].work for jobs in cluster.state.index.live_jobs.values() for job in jobs]
 
 
-def advance(cluster: Cluster, ms: int) -> None:
+def advance(cluster: StateMachineCluster, ms: int) -> None:
     cluster.state.cluster = replace(cluster.state.cluster, clock_ms=cluster.now_ms + ms)
 
 
-def starts(cluster: Cluster, seed: int, within: int) -> bool:
+def starts(cluster: StateMachineCluster, seed: int, within: int) -> bool:
     """End random jobs one by one, with a placement pass after each, until the item `large` is placed."""
     rng = random.Random(seed)
     for _ in range(within):

@@ -12,7 +12,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.types import Needs
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     Step,
     bound,
     claimed,
@@ -36,12 +36,17 @@ def rules(job_ms: int = 10 * MINUTE) -> Step:
     return setting(f"config/{CONFIG}", GameConfig(stage, selfplay, training, Gate(stage)))
 
 
-def learning(*steps: Step) -> Cluster:
+def learning(*steps: Step) -> StateMachineCluster:
     return given(RaiseFeatureLevel(2), rules(), node("a", slots=8, gpus=2), *steps)
 
 
 def played(
-    cluster: Cluster, work: str, games: int, minutes: int, gpus: tuple[str, ...] = ("gpu0",), ends: bool = True
+    cluster: StateMachineCluster,
+    work: str,
+    games: int,
+    minutes: int,
+    gpus: tuple[str, ...] = ("gpu0",),
+    ends: bool = True,
 ) -> int:
     """Run an item whose number of games depends on the machine, and return the number assigned."""
     cluster.do(item(work, params={"games": "auto"}, needs=SHARED if gpus else None), bound(work, "a", gpus))
@@ -52,7 +57,7 @@ def played(
     return given_games
 
 
-def speed(cluster: Cluster, device: str = "L4", sharers: int = 1) -> int:
+def speed(cluster: StateMachineCluster, device: str = "L4", sharers: int = 1) -> int:
     return speeds.median_games_per_hour(cluster.state.speeds.get(speed_key("selfplay", CONFIG, device, sharers)))
 
 

@@ -18,7 +18,7 @@ from statemachine.types import MatchResult, Tally
 from tests.support.messages import words_in
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     completed,
     digest_of,
@@ -54,7 +54,7 @@ def match(number: int, peer: str, wins: int, losses: int, draws: int = 0) -> Rec
     return RecordMatch(f"m{number}", CONFIG, pairs("heuristic", "random", wins, losses, draws), peer)
 
 
-def fleet(odd_score: float, nodes: int = 5, seed: int = 1) -> Cluster:
+def fleet(odd_score: float, nodes: int = 5, seed: int = 1) -> StateMachineCluster:
     """Build nodes that each report 40 matches of 25 pairs. The last node has a different score."""
     rng = random.Random(seed)
     commands = []
@@ -62,7 +62,7 @@ def fleet(odd_score: float, nodes: int = 5, seed: int = 1) -> Cluster:
         peer = number % nodes
         won = sum(rng.random() < (odd_score if peer == nodes - 1 else 0.6) for _ in range(25))
         commands.append(match(number, f"node{peer}", won, 25 - won))
-    cluster = Cluster()
+    cluster = StateMachineCluster()
     cluster.apply(*commands)
     return cluster
 
@@ -139,7 +139,7 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
     ]
 
 
-def repeated(first: MatchResult, second: MatchResult) -> Cluster:
+def repeated(first: MatchResult, second: MatchResult) -> StateMachineCluster:
     """Build a cluster with an evaluation on node `a` and its audit on node `b`."""
     cluster = given(RaiseFeatureLevel(2), node("a"), node("b"), game_config())
     cluster.do(item("e", "evaluation"), bound("e", "a"), completed("e", match=first))

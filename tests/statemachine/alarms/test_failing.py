@@ -9,7 +9,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     failed,
@@ -24,18 +24,18 @@ from tests.support.state_machine import (
 MINUTE = 60_000
 
 
-def fail(cluster: Cluster, *names: str) -> None:
+def fail(cluster: StateMachineCluster, *names: str) -> None:
     for name in names:
         work = f"selfplay-{CONFIG}-{name}"
         cluster.do(item(work, max_attempts=1), claimed(f"claim-{name}"), failed(work, error="no such flag"))
 
 
-def pause_ms(cluster: Cluster) -> int:
+def pause_ms(cluster: StateMachineCluster) -> int:
     found = failing_selfplay(cluster.state, CONFIG)
     return found.retry_at_ms - cluster.state.now_ms if found else 0
 
 
-def hopeless() -> Cluster:
+def hopeless() -> StateMachineCluster:
     cluster = given(template(), game_config()).after(MINUTE)
     fail(cluster, *"abc")
     return cluster

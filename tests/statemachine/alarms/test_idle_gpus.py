@@ -6,19 +6,29 @@ from statemachine.alarms.idle_gpus import idle_gpu_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.types import Beat, Needs
-from tests.support.state_machine import Cluster, beat, bound, completed, given, item, node, started, template
+from tests.support.state_machine import (
+    StateMachineCluster,
+    beat,
+    bound,
+    completed,
+    given,
+    item,
+    node,
+    started,
+    template,
+)
 
 
 def report(*gpus: str) -> RecordHeartbeats:
     return RecordHeartbeats((Beat("a", 1, idle_gpus=gpus),))
 
 
-def running(level: int = 4) -> Cluster:
+def running(level: int = 4) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(level), template(), node("a", gpus=2, feature_level=4))
     return cluster.when(item("w", needs=Needs(gpus=1)), bound("w", "a", ("gpu0",)), started("w"))
 
 
-def counts(cluster: Cluster) -> list[int]:
+def counts(cluster: StateMachineCluster) -> list[int]:
     return [alarm.count for alarm in idle_gpu_alarms(cluster.state)]
 
 

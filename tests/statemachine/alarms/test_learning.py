@@ -22,7 +22,7 @@ from statemachine.types import Evidence
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -42,7 +42,7 @@ LEARNT = {**GUESSING, "validation_value_loss": "0.58", "validation_policy_loss":
 MINUTE_MS = 60_000
 
 
-def learning(*trainings: dict[str, str]) -> Cluster:
+def learning(*trainings: dict[str, str]) -> StateMachineCluster:
     """Build a cluster with a champion and one trained model for each set of metrics."""
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("first", work_type="initial"))
     cluster.do(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
@@ -51,13 +51,13 @@ def learning(*trainings: dict[str, str]) -> Cluster:
     return cluster
 
 
-def train(cluster: Cluster, name: str, metrics: dict[str, str]) -> None:
+def train(cluster: StateMachineCluster, name: str, metrics: dict[str, str]) -> None:
     work = f"train-{name}"
     cluster.do(item(work, "training"), claimed(f"claim-{work}", "trainer", work_types=("training",)))
     cluster.do(completed(work, counts={}, metrics=metrics, outputs=(model_file(name),)))
 
 
-def reject(cluster: Cluster, name: str) -> None:
+def reject(cluster: StateMachineCluster, name: str) -> None:
     cluster.do(StartGauntlet(name, CONFIG, digest_of(name), participant("first"), floor_games=2))
     row = cluster.state.config(CONFIG)
     assert row is not None
@@ -68,7 +68,7 @@ def reject(cluster: Cluster, name: str) -> None:
     cluster.do(ConcludeGauntlet(name, "rejected", Evidence("gauntlet", name, 18, 9, -3_000, -2_944, 2_944)))
 
 
-def found(cluster: Cluster) -> dict[str, Alarm]:
+def found(cluster: StateMachineCluster) -> dict[str, Alarm]:
     return {alarm.kind: alarm for alarm in learning_alarms(cluster.state)}
 
 

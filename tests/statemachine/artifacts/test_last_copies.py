@@ -17,23 +17,23 @@ from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import PREEMPTED
 from statemachine.settings import Artifacts, Machine, Rental, Rentals, Rented
-from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node, setting
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node, setting
 
 X = digest_of("x")
 STORAGE = ("storage",)
 DRAIN = DrainPeer("w", True)
 
 
-def holding(*steps, kind: str = "model") -> Cluster:
+def holding(*steps, kind: str = "model") -> StateMachineCluster:
     """A cluster in which node `w` has a file of 500 bytes."""
     return given(RaiseFeatureLevel(4), node("w"), RegisterArtifact(X, 500, kind, CONFIG, "w"), *steps)
 
 
-def targets(cluster: Cluster) -> list[str]:
+def targets(cluster: StateMachineCluster) -> list[str]:
     return [copy.target for copy in plan_copies(cluster.state).copies]
 
 
-def alert(cluster: Cluster, kind: str) -> Alarm | None:
+def alert(cluster: StateMachineCluster, kind: str) -> Alarm | None:
     return next((alarm for alarm in active_alarms(cluster.state) if alarm.kind == kind), None)
 
 

@@ -14,7 +14,7 @@ from statemachine.settings.templates import OutputRule
 from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     digest_of,
     game_config,
     games_file,
@@ -29,7 +29,7 @@ from tests.support.state_machine import (
 SGF = replace(games_file("sgf", 10), kind="records")
 
 
-def with_games(level: int = 4) -> Cluster:
+def with_games(level: int = 4) -> StateMachineCluster:
     """Build a cluster with one self-play job that wrote games and records, and one evaluation that wrote games."""
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
     cluster.do(*ran(item("play"), games=10, outputs=(games_file("rows", 10), SGF)))

@@ -16,7 +16,7 @@ from statemachine.types import Format
 from statemachine.work.project_versions import PROJECT
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     completed,
     digest_of,
@@ -41,7 +41,7 @@ def removal(*names: str) -> RemoveArtifacts:
     return RemoveArtifacts("bad", tuple(map(digest_of, names)))
 
 
-def with_games() -> Cluster:
+def with_games() -> StateMachineCluster:
     """Ten played games in `own`, and a hundred imported ones in `old`."""
     cluster = given(RaiseFeatureLevel(4), node("a"), template(), game_config(), *played("own"))
     cluster.do(AddGames(digest_of("old"), 9, CONFIG, "a", 100))

@@ -8,7 +8,7 @@ from statemachine.artifacts import replication
 from statemachine.commands.artifacts import AddHolder, DoubtHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer
-from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node
 
 X, Y, Z = digest_of("x"), digest_of("y"), digest_of("z")
 
@@ -17,11 +17,11 @@ def file(digest: str, peer: str, kind: str = "games") -> RegisterArtifact:
     return RegisterArtifact(digest, 500, kind, CONFIG, peer)
 
 
-def fleet(*storage: str, others: str = "w") -> Cluster:
+def fleet(*storage: str, others: str = "w") -> StateMachineCluster:
     return given(*(node(name, labels=("storage",)) for name in storage), *(node(name) for name in others))
 
 
-def planned(cluster: Cluster) -> list[tuple[str, str]]:
+def planned(cluster: StateMachineCluster) -> list[tuple[str, str]]:
     return [(copy.digest, copy.target) for copy in replication.plan_copies(cluster.state).copies]
 
 
@@ -102,7 +102,7 @@ def test_a_kind_may_want_no_copies_at_all():
 S3 = "store:bucket/ours"
 
 
-def carried(cluster: Cluster) -> list[tuple[str, str, str]]:
+def carried(cluster: StateMachineCluster) -> list[tuple[str, str, str]]:
     return [(copy.digest, copy.target, copy.via) for copy in replication.plan_copies(cluster.state).copies]
 
 

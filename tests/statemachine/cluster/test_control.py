@@ -15,7 +15,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import VoterInfo
 from tests.support.state_machine import (
-    Cluster,
+    StateMachineCluster,
     claimable,
     claimed,
     completed,
@@ -328,7 +328,7 @@ def test_the_memory_for_requests_is_bounded():
 
 
 def test_a_result_and_its_request_id_are_stored_atomically():
-    cluster = Cluster()
+    cluster = StateMachineCluster()
     results = cluster.apply(once(claimable("w1")), once(claimable("w1")), once(claimable("w2")))
     assert isinstance(results[0], Done)
     assert results[0] == results[1] == results[2]

@@ -14,7 +14,7 @@ from statemachine.errors import Code
 from statemachine.feature_levels import REGISTRATION_DEADLINES
 from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
 from statemachine.types import Scope, VoterInfo
-from tests.support.state_machine import Cluster, Step, digest_of, given, node, setting
+from tests.support.state_machine import StateMachineCluster, Step, digest_of, given, node, setting
 
 DEAD_MS = st.Timing().dead_after_ms + 2_000
 SHORT_RETENTION = setting("retention", st.Retention(token_ms=60_000, dead_peer_ms=2 * REGISTRATION_MS))
@@ -29,7 +29,7 @@ def redeem(secret: str = "first", peer: str = "pod") -> RedeemToken:
     return RedeemToken("value", peer, digest_of(secret))
 
 
-def redeemed(join_token: Step, level: int = REGISTRATION_DEADLINES) -> Cluster:
+def redeemed(join_token: Step, level: int = REGISTRATION_DEADLINES) -> StateMachineCluster:
     return given(RaiseFeatureLevel(level), SHORT_RETENTION, join_token, redeem())
 
 

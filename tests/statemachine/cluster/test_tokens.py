@@ -13,7 +13,7 @@ from statemachine.commands.peers import DrainPeer, JoinPeer, RemovePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code, Done
 from statemachine.types import Scope, VoterInfo
-from tests.support.state_machine import Cluster, claimable, digest_of, given, node, setting
+from tests.support.state_machine import StateMachineCluster, claimable, digest_of, given, node, setting
 
 SECRET = digest_of("secret")
 
@@ -134,7 +134,7 @@ def test_a_removed_node_is_shut_out_with_its_tokens_and_a_forgotten_one_is_not()
 # --- whose token it was -----------------------------------------------------------------------------
 
 
-def acts(cluster: Cluster) -> list[tuple[str, dict[str, str]]]:
+def acts(cluster: StateMachineCluster) -> list[tuple[str, dict[str, str]]]:
     return [(e.key, e.detail) for e in cluster.state.events.values() if e.kind == "OperatorActed"]
 
 

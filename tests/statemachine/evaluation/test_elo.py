@@ -42,7 +42,7 @@ from statemachine.types import Evidence, Tally
 from tests.support.messages import integers_in
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -343,7 +343,7 @@ def test_two_players_who_never_met_a_baseline_share_the_error_of_their_differenc
     assert [r.stderr for r in rows] == pytest.approx([SCALE / math.sqrt(100 / 4) / 2] * 2)
 
 
-def promoted_by_test(fresh: int) -> Cluster:
+def promoted_by_test(fresh: int) -> StateMachineCluster:
     """Build a model that was promoted after winning 100 pairs, and then scored 50 % in `fresh` further pairs."""
     cluster = given(RaiseFeatureLevel(2), *trained("old"), *trained("new"))
     old, new = participant("old"), participant("new")

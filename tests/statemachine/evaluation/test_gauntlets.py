@@ -19,7 +19,7 @@ from statemachine.types import Evidence, MatchResult, Tally
 from tests.statemachine.invariants import plain_indexes
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -37,11 +37,11 @@ START = StartGauntlet("g", CONFIG, digest_of("new"), participant("old"), floor_g
 NEW, OLD = participant("new"), participant("old")
 
 
-def gauntlet() -> Cluster:
+def gauntlet() -> StateMachineCluster:
     return given(*trained("old"), *trained("new"), START)
 
 
-def played(cluster: Cluster, work: str, result: MatchResult, gauntlet: str = "g") -> Cluster:
+def played(cluster: StateMachineCluster, work: str, result: MatchResult, gauntlet: str = "g") -> StateMachineCluster:
     """Complete an evaluation of the gauntlet with this result."""
     cluster.do(
         item(work, "evaluation", gauntlet=gauntlet),
@@ -199,7 +199,7 @@ def test_a_superseded_gauntlet_leaves_its_candidate_to_be_tested_anew():
 # --- from feature level 2 on ------------------------------------------------------------------------
 
 
-def gate(floor: int = 10, cap: int = 40) -> Cluster:
+def gate(floor: int = 10, cap: int = 40) -> StateMachineCluster:
     """Build a cluster with a champion, a candidate and its gauntlet, and a gate with these game limits."""
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("old"), *trained("new"))
     config = cluster.state.config(CONFIG)
@@ -210,7 +210,7 @@ def gate(floor: int = 10, cap: int = 40) -> Cluster:
     return cluster
 
 
-def new(cluster: Cluster) -> Model:
+def new(cluster: StateMachineCluster) -> Model:
     return cluster.state.models[digest_of("new")]
 
 

@@ -17,7 +17,7 @@ from statemachine.types import Format, MatchResult, Tally
 from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -32,11 +32,11 @@ A, B = participant("a"), participant("b")
 START = StartPlan("cup", CONFIG, Format.ROUND_ROBIN, (A, B, "random"), 4)
 
 
-def cup() -> Cluster:
+def cup() -> StateMachineCluster:
     return given(*trained("a"), *trained("b"), START)
 
 
-def played(cluster: Cluster, work: str, meeting: str, result: MatchResult) -> Cluster:
+def played(cluster: StateMachineCluster, work: str, meeting: str, result: MatchResult) -> StateMachineCluster:
     cluster.do(
         item(work, "evaluation", gauntlet="cup", params={"meeting": meeting} if meeting else {}),
         claimed(f"claim-{work}", work_types=("evaluation",)),

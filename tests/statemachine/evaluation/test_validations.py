@@ -6,7 +6,7 @@ from statemachine.evaluation.validations import candidates_with_failed_evaluatio
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -23,7 +23,7 @@ from tests.support.state_machine import (
 MODEL = digest_of("m1")
 
 
-def play(cluster: Cluster, outcome: object) -> None:
+def play(cluster: StateMachineCluster, outcome: object) -> None:
     """Run the model's next baseline check with the given outcome."""
     name = validation_items(cluster.state, CONFIG, MODEL)[1]
     cluster.do(item(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))

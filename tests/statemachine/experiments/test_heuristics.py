@@ -10,7 +10,7 @@ from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.errors import Code
 from statemachine.experiments.heuristics import selfplay_weights_digest, weights_player_name, weights_test_name
 from statemachine.types import Format
-from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node
 
 UPGRADED = (RaiseFeatureLevel(3), node("worker", feature_level=3))
 NEW, NEWER = digest_of("new"), digest_of("newer")
@@ -24,7 +24,7 @@ def meeting(digest: str, opponent: str = "heuristic") -> StartPlan:
     return StartPlan(weights_test_name(digest), CONFIG, Format.SEQUENTIAL, (weights_player_name(digest), opponent), 100)
 
 
-def settle(cluster: Cluster, digest: str, winner: str) -> None:
+def settle(cluster: StateMachineCluster, digest: str, winner: str) -> None:
     cluster.do(file(digest), meeting(digest), EndPlan(weights_test_name(digest), "completed", winner=winner))
 
 

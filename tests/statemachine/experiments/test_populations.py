@@ -16,7 +16,17 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.work.window import select_training_window, totals_with_shared_games
 from tests.statemachine.experiments.test_branches import RATE, learning, names, played, promoted, spec
-from tests.support.state_machine import CONFIG, Cluster, bound, digest_of, failed, item, participant, started, trained
+from tests.support.state_machine import (
+    CONFIG,
+    StateMachineCluster,
+    bound,
+    digest_of,
+    failed,
+    item,
+    participant,
+    started,
+    trained,
+)
 
 NAME = f"{CONFIG}.p"
 WEAK, STRONG, THIRD = (f"{NAME}-{n}" for n in (1, 2, 3))
@@ -25,7 +35,7 @@ START = StartPopulation(MEMBERS, {RATE: "1e-4..1e-2,log"}, 9, 7)
 FASTER = {RATE: '"6e-4"'}
 
 
-def population() -> Cluster:
+def population() -> StateMachineCluster:
     cluster = learning()
     cluster.do(START)
     return cluster

@@ -9,7 +9,7 @@ from statemachine.errors import Code
 from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.types import Dimension
-from tests.support.state_machine import Cluster, bound, completed, given, item, node, pairs, template
+from tests.support.state_machine import StateMachineCluster, bound, completed, given, item, node, pairs, template
 
 RATE = Dimension("rate", "0.001", "1", log=True)
 ENGINE = Dimension("engine", choices=("a", "b"))
@@ -28,11 +28,11 @@ def tell(candidate: int, value: str = "", failure: str = "", at: int = 1) -> Tel
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> StateMachineCluster:
     return given(search(), generation(1, "0.1", "0.2"))
 
 
-def test_a_search_keeps_its_best_candidate_and_where_its_value_comes_from(cluster: Cluster):
+def test_a_search_keeps_its_best_candidate_and_where_its_value_comes_from(cluster: StateMachineCluster):
     cluster.do(tell(1, "10"), tell(0, "9.5"), generation(2, "0.3", "0.4"), tell(0, "11", at=2))
     row = cluster.state.searches["s"]
     assert (row.best.value, row.best.candidate, row.best.generation, row.best.source) == (
@@ -49,7 +49,7 @@ def test_a_search_may_look_for_the_highest_value():
     assert cluster.state.searches["s"].best.value == "1e-3"
 
 
-def test_a_value_counts_once(cluster: Cluster):
+def test_a_value_counts_once(cluster: StateMachineCluster):
     cluster.do(tell(0, "1"))
     assert cluster.do(tell(0, "1")) == {"search": "s", "best": "1", "repeat": True}
     assert cluster.state.searches["s"].evaluations == 1
@@ -65,7 +65,7 @@ def test_values_cannot_be_reported_before_candidates_exist():
     given(search()).refuses(tell(0, "1", at=0), Code.CONFLICT, "'s'")
 
 
-def test_a_failed_candidate_has_no_value_and_says_why(cluster: Cluster):
+def test_a_failed_candidate_has_no_value_and_says_why(cluster: StateMachineCluster):
     assert cluster.do(tell(0, failure="it broke")) == {"search": "s", "best": ""}
     assert cluster.do(tell(0, failure="it broke")) == {"search": "s", "best": "", "repeat": True}
     cluster.do(tell(1, "4"))
@@ -73,13 +73,13 @@ def test_a_failed_candidate_has_no_value_and_says_why(cluster: Cluster):
     assert (row.values, row.failures, row.evaluations, row.reason) == ((FAILED, "4"), 1, 1, "it broke")
 
 
-def test_generations_follow_each_other(cluster: Cluster):
+def test_generations_follow_each_other(cluster: StateMachineCluster):
     cluster.refuses(generation(1, "0.1"), Code.CONFLICT, 1)
     cluster.refuses(generation(3, "0.1"), Code.CONFLICT, 1, 3)
     cluster.refuses(BeginGeneration("s", 2, (("0.1",),), ""), Code.INVALID, 2)
 
 
-def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: Cluster):
+def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: StateMachineCluster):
     first, second = (evaluation_name("s", 1, number) for number in (0, 1))
     cluster.do(node("a"), item(first, "search"), item(second, "search"), bound(second, "a"), generation(2, "0.1", "1"))
     assert (cluster.status(first), cluster.status(second)) == ("cancelled", "cancelled")
@@ -88,7 +88,7 @@ def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: Cluster):
     assert cluster.status(late) == "cancelled"
 
 
-def test_a_search_ends_once_and_keeps_its_best(cluster: Cluster):
+def test_a_search_ends_once_and_keeps_its_best(cluster: StateMachineCluster):
     cluster.refuses(EndSearch("s", "running", ""), Code.INVALID, "'running'")
     cluster.refuses(EndSearch("s", "lost", ""), Code.INVALID, "'lost'")
     cluster.do(tell(0, "3"))
@@ -105,7 +105,7 @@ def test_a_search_that_ends_before_its_first_value_has_no_best():
     assert cluster.state.searches["s"].best is None
 
 
-def test_the_same_search_is_started_once(cluster: Cluster):
+def test_the_same_search_is_started_once(cluster: StateMachineCluster):
     assert cluster.do(search()) == {"search": "s", "status": "running", "repeat": True}
     cluster.refuses(search(RATE), Code.CONFLICT, "'s'")
 
@@ -138,7 +138,7 @@ def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
     cluster.do(search(Dimension("x", "1", "9e200", integer=True, start="3"), evaluation=item("w"), measure="loss"))
 
 
-def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: Cluster):
+def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: StateMachineCluster):
     name = evaluation_name("s", 1, 0)
     cluster.do(node("a"), item(name, "evaluation"), bound(name, "a"))
     cluster.do(completed(name, match=pairs("tuned", "random", 3)))

@@ -28,7 +28,7 @@ from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.gangs import ADDRESS, PORT, gang_item, gang_node, latest_members, placed, ready, start_gang
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     Step,
     beat,
     bound,
@@ -50,12 +50,12 @@ TIMING = Timing(
 )
 
 
-def queued(*steps: Step) -> Cluster:
+def queued(*steps: Step) -> StateMachineCluster:
     nodes = (gang_node(name, gpus=1) for name in NODES)
     return given(RaiseFeatureLevel(4), setting("timing", TIMING), *nodes, gang_item("w"), *steps)
 
 
-def running() -> tuple[Cluster, Job, Job]:
+def running() -> tuple[StateMachineCluster, Job, Job]:
     cluster = queued(placed("w", "a", "b"))
     first, second = start_gang(cluster, "w")
     return cluster, first, second
@@ -69,15 +69,15 @@ def succeeds(job: Job) -> CompleteJob:
     return CompleteJob(job.job, job.fence, outputs=(model_file(job.job),))
 
 
-def not_ready(cluster: Cluster, peer: str, reason: str) -> RecordHeartbeats:
+def not_ready(cluster: StateMachineCluster, peer: str, reason: str) -> RecordHeartbeats:
     return RecordHeartbeats((Beat(peer, 1, replace(cluster.state.peers[peer].facts, not_ready=reason)),))
 
 
-def desired_states(cluster: Cluster) -> list[str]:
+def desired_states(cluster: StateMachineCluster) -> list[str]:
     return [member.desired for member in latest_members(cluster, "w")]
 
 
-def blamed_nodes(cluster: Cluster) -> set[str]:
+def blamed_nodes(cluster: StateMachineCluster) -> set[str]:
     return {name for name, peer in cluster.state.peers.items() if peer.failures}
 
 
@@ -304,7 +304,7 @@ def test_a_cancelled_gang_can_be_retried_only_after_all_members_end_and_is_delet
     assert not cluster.state.jobs
 
 
-def branch(changes: dict[str, str], level: int) -> tuple[Cluster, StartBranches]:
+def branch(changes: dict[str, str], level: int) -> tuple[StateMachineCluster, StartBranches]:
     promotion = PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
     cluster = given(RaiseFeatureLevel(level), game_config(), *trained("m"), promotion)
     return cluster, StartBranches((BranchSpec(f"{CONFIG}.x", CONFIG, "x", changes),))
@@ -323,7 +323,7 @@ def test_a_branch_can_end_while_a_member_of_its_completed_gang_is_exiting() -> N
     assert cluster.status("w") == "completed"
 
 
-def random_command(cluster: Cluster, rng: random.Random) -> Command:
+def random_command(cluster: StateMachineCluster, rng: random.Random) -> Command:
     state, work, peer = cluster.state, f"w{rng.randrange(10)}", rng.choice(NODES)
     live = [job for job in state.jobs.values() if job.actual in LIVE_JOB]
     if not live or rng.random() < 0.3:

@@ -13,7 +13,18 @@ from statemachine.schema.figures import Pace
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
-from tests.support.state_machine import CONFIG, Cluster, bound, claimed, completed, given, item, node, setting, started
+from tests.support.state_machine import (
+    CONFIG,
+    StateMachineCluster,
+    bound,
+    claimed,
+    completed,
+    given,
+    item,
+    node,
+    setting,
+    started,
+)
 
 KIND = f"selfplay {CONFIG}"
 numbers = count()
@@ -35,16 +46,16 @@ def test_the_limit_is_three_times_the_median_and_at_least_the_floor(silences, fl
     assert hung_jobs.hang_timeout_ms(row, floor) == limit
 
 
-def told(cluster: Cluster, work: str, games: int) -> RecordHeartbeats:
+def told(cluster: StateMachineCluster, work: str, games: int) -> RecordHeartbeats:
     job = cluster.job(work)
     return RecordHeartbeats((Beat(job.peer, 1, progress=(JobProgress(job.job, job.fence, {"games": games}),)),))
 
 
-def fleet(floor_ms: int = 60_000) -> Cluster:
+def fleet(floor_ms: int = 60_000) -> StateMachineCluster:
     return given(setting("timing", Timing(hung_floor_ms=floor_ms)), node("a", slots=8))
 
 
-def run_well(cluster: Cluster, silence_ms: int) -> None:
+def run_well(cluster: StateMachineCluster, silence_ms: int) -> None:
     name = f"well-{next(numbers)}"
     cluster.do(item(name), bound(name, "a"), started(name))
     cluster.after(silence_ms, beating=("a",))

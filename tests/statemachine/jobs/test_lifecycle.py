@@ -15,7 +15,7 @@ from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
 from tests.support.state_machine import (
-    Cluster,
+    StateMachineCluster,
     bound,
     claimed,
     completed,
@@ -32,7 +32,7 @@ from tests.support.state_machine import (
 )
 
 
-def one_job(**more) -> Cluster:
+def one_job(**more) -> StateMachineCluster:
     """An item w1 bound to the agent of node a as job w1.1 under fence 1."""
     return given(node("a"), node("b"), item("w1", **more), bound("w1", "a"))
 
@@ -176,7 +176,7 @@ def test_an_evaluation_without_a_match_is_no_success():
 
 
 def test_only_an_evaluation_of_two_participants_needs_a_match_from_level_3_on():
-    def running(params: dict[str, str]) -> Cluster:
+    def running(params: dict[str, str]) -> StateMachineCluster:
         work = item("w1", "evaluation", params=params)
         return given(RaiseFeatureLevel(3), node("a"), work, bound("w1", "a"), started("w1"))
 

@@ -17,18 +17,18 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
-from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, started
+from tests.support.state_machine import StateMachineCluster, bound, completed, failed, given, item, node, started
 
 
 def restarted(count: int = 1, error_class: str = "cuda", error: str = "CUDA error: lost") -> RestartJob:
     return RestartJob("w.1", 1, count, error_class, error)
 
 
-def running() -> Cluster:
+def running() -> StateMachineCluster:
     return given(node("a"), node("b"), item("w"), bound("w", "a"), started("w"))
 
 
-def told(cluster: Cluster, counts: dict[str, int], total: dict[str, int] | None = None) -> None:
+def told(cluster: StateMachineCluster, counts: dict[str, int], total: dict[str, int] | None = None) -> None:
     beat = Beat("a", cluster.state.peers["a"].incarnation, None, (JobProgress("w.1", 1, counts, total or {}),))
     cluster.do(RecordHeartbeats((beat,)))
 

@@ -16,7 +16,7 @@ from statemachine.types import Beat
 from tests.statemachine.invariants import check_indexes
 from tests.support.gangs import gang_item, gang_node, latest_members, placed, ready
 from tests.support.state_machine import (
-    Cluster,
+    StateMachineCluster,
     Step,
     bound,
     claimable,
@@ -37,14 +37,14 @@ WINDOW_MS = 10_000
 TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, lease_ms={"default": WINDOW_MS})
 
 
-def cluster_with(*steps: Step, level: int = 5) -> Cluster:
+def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
     settings = setting("timing", TIMING), setting("limits", Limits(failures_before_hold=1_000))
     cluster = given(RaiseFeatureLevel(level), *settings, *map(gang_node, NODES)).after(1)
     cluster.do(*steps)
     return cluster
 
 
-def counts(cluster: Cluster, name: str = "a") -> dict[str, int]:
+def counts(cluster: StateMachineCluster, name: str = "a") -> dict[str, int]:
     records = start_failures.relevant_failures(cluster.state.peers[name], cluster.now_ms)
     return {failures.work_type: failures.count for failures in records}
 

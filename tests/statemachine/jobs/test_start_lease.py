@@ -10,19 +10,29 @@ from statemachine.commands.jobs import ReleaseJob, RenewJobs, StopJob
 from statemachine.settings import Timing
 from statemachine.types import JobProgress
 from tests.support.gangs import gang_item, gang_node, latest_members, placed, start_gang
-from tests.support.state_machine import Cluster, Step, bound, claimable, claimed, given, item, setting, started
+from tests.support.state_machine import (
+    StateMachineCluster,
+    Step,
+    bound,
+    claimable,
+    claimed,
+    given,
+    item,
+    setting,
+    started,
+)
 
 WINDOW_MS, LEASE_MS = 10_000, 60_000
 TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})
 RENEWAL = RenewJobs((JobProgress("w.1", 1),))
 
 
-def cluster_with(*steps: Step, level: int = 5, timing: Timing = TIMING) -> Cluster:
+def cluster_with(*steps: Step, level: int = 5, timing: Timing = TIMING) -> StateMachineCluster:
     nodes = (gang_node(name, feature_level=5) for name in "ab")
     return given(RaiseFeatureLevel(level), setting("timing", timing), *nodes, *steps)
 
 
-def assert_requeued_after(cluster: Cluster, wait_ms: int) -> None:
+def assert_requeued_after(cluster: StateMachineCluster, wait_ms: int) -> None:
     assert cluster.after(wait_ms - 1).status("w") != "pending"
     assert cluster.after(1).status("w") == "pending"
 

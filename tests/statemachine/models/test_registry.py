@@ -14,7 +14,7 @@ from statemachine.schema.models import ModelStatus
 from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -33,14 +33,14 @@ def promoted(name, previous="", evidence=INITIAL, config=CONFIG) -> PromoteModel
     return PromoteModel(config, digest_of(name), digest_of(previous) if previous else "", evidence)
 
 
-def crowned(*names: str) -> Cluster:
+def crowned(*names: str) -> StateMachineCluster:
     """A cluster whose first model is the champion; the others are candidates."""
     cluster = given(*(step for name in names for step in trained(name)))
     cluster.do(promoted(names[0]))
     return cluster
 
 
-def passed(cluster: Cluster, gauntlet: str, candidate: str, against: str, pairs_won: int = 60) -> Evidence:
+def passed(cluster: StateMachineCluster, gauntlet: str, candidate: str, against: str, pairs_won: int = 60) -> Evidence:
     """Play a gauntlet until it accepts the candidate, and return the evidence for the promotion."""
     work = f"eval-{gauntlet}"
     cluster.do(
@@ -54,7 +54,7 @@ def passed(cluster: Cluster, gauntlet: str, candidate: str, against: str, pairs_
     return evidence
 
 
-def status(cluster: Cluster, name: str) -> ModelStatus:
+def status(cluster: StateMachineCluster, name: str) -> ModelStatus:
     return cluster.state.models[digest_of(name)].status
 
 

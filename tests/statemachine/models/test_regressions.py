@@ -13,7 +13,7 @@ from statemachine.models.regressions import review_ungated_champions
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     digest_of,
     game_config,
     given,
@@ -29,13 +29,13 @@ def promotion(name: str, previous: str) -> PromoteModel:
     return PromoteModel(CONFIG, digest_of(name), digest_of(previous), Evidence("ungated"))
 
 
-def with_candidates(level: int = 4) -> Cluster:
+def with_candidates(level: int = 4) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), *trained("a"))
     cluster.do(PromoteModel(CONFIG, digest_of("a"), "", Evidence("initial")), *trained("b"), *trained("c"))
     return cluster
 
 
-def ungated() -> Cluster:
+def ungated() -> StateMachineCluster:
     cluster = with_candidates()
     config = cluster.state.configs()[CONFIG]
     cluster.do(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote="always"))))
@@ -43,12 +43,12 @@ def ungated() -> Cluster:
     return cluster
 
 
-def record(cluster: Cluster, model: str, opponent: str, wins: int, losses: int) -> None:
+def record(cluster: StateMachineCluster, model: str, opponent: str, wins: int, losses: int) -> None:
     result = pairs(participant(model), participant(opponent), wins, losses)
     cluster.do(RecordMatch(f"match-{cluster.index}", CONFIG, result))
 
 
-def has_alert(cluster: Cluster) -> bool:
+def has_alert(cluster: StateMachineCluster) -> bool:
     return any(alarm.kind == "regression" for alarm in active_alarms(cluster.state))
 
 

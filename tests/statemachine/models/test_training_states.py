@@ -26,7 +26,7 @@ from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
 from tests.statemachine.test_recovery import anew
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     Step,
     bound,
     completed,
@@ -44,7 +44,7 @@ BRANCH, OTHER_CONFIG = f"{CONFIG}.fork", "hex8_2p"
 START_BRANCH = StartBranches((BranchSpec(BRANCH, CONFIG, "fork"),))
 
 
-def new_cluster(*steps: Step, level: int = 5) -> Cluster:
+def new_cluster(*steps: Step, level: int = 5) -> StateMachineCluster:
     return given(RaiseFeatureLevel(level), template(state=True), game_config(), node("a"), *steps)
 
 
@@ -70,7 +70,7 @@ def promotion(number: int, config: str = CONFIG) -> Step:
     )
 
 
-def continued(cluster: Cluster, config: str = CONFIG) -> tuple[str, str] | None:
+def continued(cluster: StateMachineCluster, config: str = CONFIG) -> tuple[str, str] | None:
     stored = state_to_continue(cluster.state, config)
     return (stored.digest, stored.model) if stored is not None else None
 
@@ -79,7 +79,7 @@ def pair(state: int, model: int) -> tuple[str, str]:
     return state_digest(state), digest_of(str(model))
 
 
-def waiting_count(cluster: Cluster) -> int:
+def waiting_count(cluster: StateMachineCluster) -> int:
     return sum(alarm.count for alarm in active_alarms(cluster.state) if alarm.kind == "training_state_unavailable")
 
 

@@ -23,7 +23,17 @@ from statemachine.errors import Code
 from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
 from statemachine.schema.peers import PREEMPTED, STOPPING
 from statemachine.types import Scope, VoterInfo
-from tests.support.state_machine import Cluster, bound, digest_of, facts, given, item, node, setting, started
+from tests.support.state_machine import (
+    StateMachineCluster,
+    bound,
+    digest_of,
+    facts,
+    given,
+    item,
+    node,
+    setting,
+    started,
+)
 
 DEAD_MS = st.Timing().dead_after_ms + 2_000
 
@@ -44,7 +54,7 @@ def redeem(secret: str, peer: str = "pod", join: str = "value") -> RedeemToken:
     return RedeemToken(join, peer, digest_of(secret))
 
 
-def with_pod(token: CreateToken | CreateEphemeralJoinToken | None = None) -> Cluster:
+def with_pod(token: CreateToken | CreateEphemeralJoinToken | None = None) -> StateMachineCluster:
     return given(RaiseFeatureLevel(4), token or join_value(), redeem("first"), ephemeral(node("pod")))
 
 

@@ -17,14 +17,25 @@ from statemachine.settings.cluster import MachineFailure, MachineReport, Machine
 from statemachine.types import VoterInfo
 from tests.statemachine.invariants import check_indexes
 from tests.support.messages import mentions, numbers_in
-from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, setting, started, template
+from tests.support.state_machine import (
+    StateMachineCluster,
+    bound,
+    completed,
+    failed,
+    given,
+    item,
+    node,
+    setting,
+    started,
+    template,
+)
 
 NAME, MINUTE_MS = "rented-5c0e1f7a-0badcafe", 60_000
 RENTED, RENTAL = Rented("l4", 60), Rental("l4", 60, 0, "joined")
 OFFERED = MachineSize(4, 16 << 30, 1 << 50, 1, 24 << 30, ("fast",))
 
 
-def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> Cluster:
+def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> StateMachineCluster:
     records = (
         setting(f"machine/{NAME}", Machine(rented=RENTED)),
         setting("rentals", Rentals({NAME: rental}, types=types)),
@@ -32,7 +43,7 @@ def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> Clust
     return given(RaiseFeatureLevel(5), template(), node(NAME), item("x"), *records)
 
 
-def alerts(cluster: Cluster) -> dict[str, Alarm]:
+def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
     return {alarm.kind: alarm for alarm in active_alarms(cluster.state)}
 
 

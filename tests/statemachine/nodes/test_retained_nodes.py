@@ -13,7 +13,7 @@ from statemachine.nodes import peers
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Retention
 from statemachine.types import VoterInfo
-from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node, setting, template
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node, setting, template
 
 FILE = digest_of("file")
 RETENTION_MS = 200_000
@@ -24,7 +24,7 @@ def _check_often(monkeypatch):
     monkeypatch.setattr(peers, "RETAINED_NODE_CHECK_MS", 10_000)
 
 
-def after_outage(kind: str, level: int = 5) -> Cluster:
+def after_outage(kind: str, level: int = 5) -> StateMachineCluster:
     """Return a cluster in which the only holder of a file has been silent for longer than the retention period."""
     retention = setting("retention", Retention(dead_peer_ms=RETENTION_MS))
     cluster = given(RaiseFeatureLevel(level), retention, node("nas"), node("gpu"))

@@ -15,7 +15,7 @@ from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimable,
     claimed,
     completed,
@@ -33,7 +33,7 @@ def done(work: str, work_type: str = "selfplay") -> tuple:
     return claimed(f"c-{work}", work_types=(work_type,)), completed(work, outputs=(games_file("g", 10),))
 
 
-def check(cluster: Cluster) -> None:
+def check(cluster: StateMachineCluster) -> None:
     check_rows(cluster.state)
     check_indexes(cluster.state)
 

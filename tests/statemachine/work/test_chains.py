@@ -16,7 +16,7 @@ from statemachine.types import Input, Output, Take, is_valid_id
 from statemachine.work.chains import MAX_INPUTS, NEXT_ITEM, TRAINING_ITEM
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     completed,
     digest_of,
@@ -36,11 +36,11 @@ def output(path: str, kind: str = "dataset") -> Output:
     return Output(path, digest_of(path), 100, kind)
 
 
-def new_cluster(level: int = 4) -> Cluster:
+def new_cluster(level: int = 4) -> StateMachineCluster:
     return given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
 
 
-def inputs_of(cluster: Cluster, work: str) -> dict[str, str]:
+def inputs_of(cluster: StateMachineCluster, work: str) -> dict[str, str]:
     return {file.name: file.digest for file in cluster.state.work[work].spec.inputs}
 
 
@@ -79,7 +79,7 @@ def test_an_item_that_would_have_too_many_inputs_is_cancelled() -> None:
     assert cluster.restored().status("reader") == "cancelled"
 
 
-def trained_with_export(level: int = 4) -> Cluster:
+def trained_with_export(level: int = 4) -> StateMachineCluster:
     """Build a cluster whose training has left weights and state, and whose export is assigned to a node."""
     cluster = new_cluster(level)
     cluster.do(*played("games"), *ran(item("earlier", "other"), outputs=(output("old state", TRAINING_STATE),)))
@@ -95,7 +95,7 @@ def trained_with_export(level: int = 4) -> Cluster:
     return cluster
 
 
-def exported() -> Cluster:
+def exported() -> StateMachineCluster:
     cluster = trained_with_export()
     cluster.do(completed("export", counts={}, outputs=(model_file("net"),)))
     return cluster

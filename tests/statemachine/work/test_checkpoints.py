@@ -19,7 +19,7 @@ from statemachine.settings import Artifacts, Retention
 from statemachine.types import Output
 from statemachine.work import checkpoints
 from tests.support.state_machine import (
-    Cluster,
+    StateMachineCluster,
     bound,
     completed,
     digest_of,
@@ -36,15 +36,15 @@ from tests.support.state_machine import (
 ONE, TWO = digest_of("one"), digest_of("two")
 
 
-def saved(work: str, digest: str = ONE) -> Callable[[Cluster], Command]:
-    def build(cluster: Cluster) -> Command:
+def saved(work: str, digest: str = ONE) -> Callable[[StateMachineCluster], Command]:
+    def build(cluster: StateMachineCluster) -> Command:
         job = cluster.job(work)
         return SaveCheckpoint(job.job, job.fence, digest, 500)
 
     return build
 
 
-def running(*more: object) -> Cluster:
+def running(*more: object) -> StateMachineCluster:
     steps = (
         template(),
         node("a", feature_level=4),
@@ -139,7 +139,7 @@ THREE, FOUR, FIVE = digest_of("three"), digest_of("four"), digest_of("five")
 LEVEL_4 = RaiseFeatureLevel(4)
 
 
-def kept(cluster: Cluster) -> list[str]:
+def kept(cluster: StateMachineCluster) -> list[str]:
     return [row.digest for row in checkpoints.retained_checkpoints(cluster.state, cluster.state.work["w"])]
 
 
@@ -251,7 +251,7 @@ def joined(name: str, role: str, *labels: str, address: str = "") -> JoinPeer:
     return JoinPeer(name, 1, "boot", role, address or f"http://{name}:1", facts(labels=labels, feature_level=4))
 
 
-def targets(cluster: Cluster) -> list[str]:
+def targets(cluster: StateMachineCluster) -> list[str]:
     return [peer.peer for peer in checkpoints.upload_targets(cluster.state, ONE)]
 
 

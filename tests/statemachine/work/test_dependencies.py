@@ -20,7 +20,7 @@ from statemachine.types import Input, Take
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.messages import mentions
 from tests.support.state_machine import (
-    Cluster,
+    StateMachineCluster,
     beat,
     claimable,
     claimed,
@@ -34,8 +34,8 @@ from tests.support.state_machine import (
 KEPT_MS = 60_000
 
 
-def at_level(level: int, *steps: Any) -> Cluster:
-    cluster = Cluster()
+def at_level(level: int, *steps: Any) -> StateMachineCluster:
+    cluster = StateMachineCluster()
     cluster.do(RaiseFeatureLevel(level), setting("retention", Retention(work_ms=KEPT_MS)), *steps)
     return cluster
 

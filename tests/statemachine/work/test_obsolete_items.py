@@ -22,7 +22,7 @@ from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
-    Cluster,
+    StateMachineCluster,
     Step,
     bound,
     claimable,
@@ -49,7 +49,7 @@ POPULATION = StartPopulation(
 )
 
 
-def cluster_with(*steps: Step, level: int = 5) -> Cluster:
+def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
     champion = *trained("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
     templates = template(), template("stateful", state=True)
     return given(RaiseFeatureLevel(level), *templates, game_config(), *map(gang_node, "ab"), *champion, *steps)

@@ -15,7 +15,7 @@ from statemachine.types import Needs
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     claimable,
     claimed,
@@ -176,7 +176,7 @@ def test_finished_items_are_kept_for_their_retention_and_go_with_all_their_jobs(
 
 
 def test_an_item_that_ended_before_the_clock_moved_is_dropped_too():
-    cluster = Cluster(clock_ms=0)
+    cluster = StateMachineCluster(clock_ms=0)
     cluster.do(setting("retention", Retention(work_ms=1_000)), item("w1"), CancelWork("w1"))
     assert cluster.now_ms == 0
     cluster.after(2_000)

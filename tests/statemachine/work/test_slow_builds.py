@@ -9,12 +9,12 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
 from statemachine.work.project_versions import describe_build
-from tests.support.state_machine import TEMPLATE, Cluster, bound, given, item, node, setting
+from tests.support.state_machine import TEMPLATE, StateMachineCluster, bound, given, item, node, setting
 
 VERSION = ProjectVersion("b" * 64)
 
 
-def building(level: int = 3) -> Cluster:
+def building(level: int = 3) -> StateMachineCluster:
     """Return a cluster whose job for w1 is starting on a node that has not built its version."""
     cluster = given(RaiseFeatureLevel(level), node("a"))
     cluster.do(setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))

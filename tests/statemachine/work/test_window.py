@@ -12,12 +12,22 @@ from statemachine.types import Input
 from statemachine.work import availability
 from statemachine.work.eligibility import input_obstacle
 from statemachine.work.window import name_window_inputs
-from tests.support.state_machine import CONFIG, Cluster, bound, claimed, digest_of, given, learnt, node, template
+from tests.support.state_machine import (
+    CONFIG,
+    StateMachineCluster,
+    bound,
+    claimed,
+    digest_of,
+    given,
+    learnt,
+    node,
+    template,
+)
 
 INIT = Input("init", digest_of("init"))
 
 
-def with_files(count: int) -> Cluster:
+def with_files(count: int) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(4), node("a"), node("b"), template())
     cluster.apply(*(AddGames(digest_of(f"g{n}"), n, CONFIG, "ab"[n % 2], 1, "old.db") for n in range(count)))
     return cluster

@@ -33,7 +33,17 @@ from statemachine.types import Beat, Gpu, JobProgress, Needs, PeerFacts
 from tests.executors.agents import node as agent
 from tests.executors.agents import program
 from tests.executors.nvml import Driver
-from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, started, template
+from tests.support.state_machine import (
+    StateMachineCluster,
+    bound,
+    completed,
+    failed,
+    given,
+    item,
+    node,
+    started,
+    template,
+)
 from tests.support.waiting import wait_until_async
 
 
@@ -125,15 +135,15 @@ def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> 
     assert not suspects.failures_to_check()
 
 
-def fleet() -> Cluster:
+def fleet() -> StateMachineCluster:
     return given(template("run"), template("other"), node("a", gpus=2), node("b", gpus=1))
 
 
-def on_gpu(cluster: Cluster, work: str, peer: str, gpu: str, program: str = "run") -> None:
+def on_gpu(cluster: StateMachineCluster, work: str, peer: str, gpu: str, program: str = "run") -> None:
     cluster.do(item(work, template=program, needs=Needs(gpus=1)), bound(work, peer, gpus=(gpu,)), started(work))
 
 
-def blamed(cluster: Cluster, *templates: str) -> dict[str, str]:
+def blamed(cluster: StateMachineCluster, *templates: str) -> dict[str, str]:
     failures = tuple(GpuFailure(f"f{n}", name, 1_000) for n, name in enumerate(templates))
     return devices_to_blame(cluster.state, "a", {"gpu0": failures})
 

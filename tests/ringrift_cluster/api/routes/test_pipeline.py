@@ -17,7 +17,7 @@ from statemachine.types import Evidence
 from tests.ringrift_cluster.api.refusals import assert_mentions
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -32,14 +32,14 @@ from tests.support.state_machine import (
 )
 
 
-def states(cluster: Cluster) -> dict[str, str]:
+def states(cluster: StateMachineCluster) -> dict[str, str]:
     found = build_pipeline_status(
         cluster.state, CONFIG, cluster.state.configs()[CONFIG], SchedulingExplainer(cluster.state)
     )
     return {stage.stage: stage.state for stage in found.stages}
 
 
-def with_export() -> Cluster:
+def with_export() -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
     config: GameConfig = cluster.state.configs()[CONFIG]
     cluster.do(setting(f"config/{CONFIG}", replace(config, steps=(Step("export", config.initial),))))
@@ -60,7 +60,7 @@ def test_a_first_model_is_validated_before_the_loop_plays_with_it() -> None:
     assert "random" in states(cluster)["initial"]
 
 
-def exporting() -> Cluster:
+def exporting() -> StateMachineCluster:
     """Return a cluster in which a training job waits for a running export."""
     cluster = with_export()
     cluster.do(

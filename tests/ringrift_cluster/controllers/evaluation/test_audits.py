@@ -10,7 +10,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     completed,
     game_config,
@@ -22,7 +22,7 @@ from tests.support.state_machine import (
 )
 
 
-def evaluated(permille: int = 1000, level: int = 2) -> Cluster:
+def evaluated(permille: int = 1000, level: int = 2) -> StateMachineCluster:
     """Build a cluster with two nodes and an evaluation that node `a` completed."""
     cluster = given(RaiseFeatureLevel(level), node("a"), node("b"), game_config())
     if level > 1:

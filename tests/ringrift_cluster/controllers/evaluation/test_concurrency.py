@@ -29,7 +29,7 @@ from statemachine.tallies import total_games
 from statemachine.types import Format, MatchResult, Needs, Tally
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     digest_of,
     game_config,
     given,
@@ -53,7 +53,7 @@ class Arena:
 
     def __init__(self, *, nodes: int = 10, slots: int = 20, seed: int = 0) -> None:
         self.nodes = [f"n{number}" for number in range(nodes)]
-        self.cluster: Cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
+        self.cluster: StateMachineCluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
         self.cluster.do(*(node(name, slots, feature_level=4) for name in self.nodes))
         self.cluster.do(AddHolder(digest_of("new"), "n0"), DropHolder(digest_of("new"), "trainer"))
         self.rng = Random(seed)

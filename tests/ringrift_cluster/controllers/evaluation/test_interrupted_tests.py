@@ -23,7 +23,7 @@ from statemachine.types import Dimension, Evidence, Format, Input, MatchResult, 
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     Step,
     bound,
     completed,
@@ -52,7 +52,7 @@ INTERRUPTIONS: dict[str, tuple[Step, ...]] = {
 }
 
 
-def cluster_with(*steps: Step) -> Cluster:
+def cluster_with(*steps: Step) -> StateMachineCluster:
     champion = *trained("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
     return given(
         RaiseFeatureLevel(4),
@@ -65,13 +65,13 @@ def cluster_with(*steps: Step) -> Cluster:
     )
 
 
-def run_controllers(cluster: Cluster) -> Cluster:
+def run_controllers(cluster: StateMachineCluster) -> StateMachineCluster:
     for controller in (advance_match_plans, run_gauntlets, run_searches, run_populations) * 2:
         cluster.do(*controller(cluster.state))
     return cluster.after(1)
 
 
-def open_items(cluster: Cluster) -> list[str]:
+def open_items(cluster: StateMachineCluster) -> list[str]:
     return [work.work for work in cluster.state.work.values() if work.status in OPEN_WORK]
 
 
@@ -121,7 +121,7 @@ def test_a_population_ends_when_all_of_its_branches_have_ended() -> None:
     assert cluster.state.populations[POPULATION.population].is_over
 
 
-def searching(*steps: Step, inputs: tuple[Input, ...] = ()) -> Cluster:
+def searching(*steps: Step, inputs: tuple[Input, ...] = ()) -> StateMachineCluster:
     evaluation = item("candidate", "search", BRANCH, inputs=inputs)
     search = StartSearch("s", (Dimension("x", "0", "1"),), evaluation=evaluation, measure="score")
     return run_controllers(cluster_with(*steps, search, BeginGeneration("s", 1, (("0",), ("1",)), "state")))

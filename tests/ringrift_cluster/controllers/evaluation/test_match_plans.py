@@ -19,7 +19,7 @@ from statemachine.evaluation.progress import plan_results, read
 from statemachine.types import Evidence, Format, MatchResult
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     completed,
     digest_of,
@@ -40,7 +40,7 @@ MODELS = ("m0", "m1", "m2", "m3")
 PLAYERS = tuple(participant(name) for name in MODELS)
 
 
-def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS, games: int = 4) -> Cluster:
+def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS, games: int = 4) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a", slots=64))
     for name in MODELS:
         cluster.do(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a"))
@@ -48,13 +48,13 @@ def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS,
     return cluster
 
 
-def decided(cluster: Cluster) -> Cluster:
+def decided(cluster: StateMachineCluster) -> StateMachineCluster:
     while commands := advance_match_plans(cluster.state):
         cluster.do(*commands)
     return cluster
 
 
-def waiting(cluster: Cluster) -> list[AddWork]:
+def waiting(cluster: StateMachineCluster) -> list[AddWork]:
     return [row.spec for row in cluster.state.work.values() if row.spec.gauntlet and row.status == "pending"]
 
 
@@ -64,7 +64,7 @@ def first_named_wins(spec: AddWork) -> MatchResult:
     return pairs(ours, theirs, wins=int(spec.params["groups"]))
 
 
-def play(cluster: Cluster, result: Callable[[AddWork], MatchResult] = first_named_wins) -> int:
+def play(cluster: StateMachineCluster, result: Callable[[AddWork], MatchResult] = first_named_wins) -> int:
     """Play pending evaluations until none remain, and return their number."""
     count = 0
     while found := waiting(decided(cluster)):
@@ -130,7 +130,7 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
     assert cluster.state.plans["cup"].winner == PLAYERS[0]
 
 
-def give_up(cluster: Cluster, work: str, error: str) -> None:
+def give_up(cluster: StateMachineCluster, work: str, error: str) -> None:
     """Fail the evaluation on three nodes."""
     for number in range(3):
         name = f"bad{number}"

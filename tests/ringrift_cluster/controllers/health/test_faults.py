@@ -8,10 +8,20 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.settings import Limits, Timing
-from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, setting, started
+from tests.support.state_machine import (
+    StateMachineCluster,
+    bound,
+    completed,
+    failed,
+    given,
+    item,
+    node,
+    setting,
+    started,
+)
 
 
-def silent_jobs(count: int) -> Cluster:
+def silent_jobs(count: int) -> StateMachineCluster:
     cluster = given(setting("timing", Timing(hung_floor_ms=60_000)), node("a", slots=16))
     for n in range(3):
         cluster.do(item(f"ok{n}"), bound(f"ok{n}", "a"), started(f"ok{n}"))
@@ -38,13 +48,13 @@ def test_a_pass_stops_a_bounded_number(monkeypatch) -> None:
     assert len(stop_hung_jobs(cluster.state)) == 2
 
 
-def fail_on(cluster: Cluster, *peers: str) -> None:
+def fail_on(cluster: StateMachineCluster, *peers: str) -> None:
     for peer in peers:
         work = f"{peer}-{cluster.index}"
         cluster.do(item(work, config=work), bound(work, peer), failed(work))
 
 
-def lifted(cluster: Cluster) -> list[str]:
+def lifted(cluster: StateMachineCluster) -> list[str]:
     return [command.peer for command in release_quarantined_nodes(cluster.state) if isinstance(command, DrainPeer)]
 
 

@@ -28,7 +28,7 @@ from statemachine.types import Evidence
 from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -47,7 +47,7 @@ from tests.support.state_machine import (
 OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("candidate")
 
 
-def league() -> Cluster:
+def league() -> StateMachineCluster:
     """Build a cluster with a former champion on node `a`, the champion on `b`, and a candidate on `c`."""
     cluster = given(template(), game_config(), node("a"), node("b"), node("c"))
     for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
@@ -57,18 +57,18 @@ def league() -> Cluster:
     return cluster
 
 
-def decided(cluster: Cluster) -> Cluster:
+def decided(cluster: StateMachineCluster) -> StateMachineCluster:
     """Run the controller until it proposes no more commands."""
     while commands := run_gauntlets(cluster.state):
         cluster.do(*commands)
     return cluster
 
 
-def waiting(cluster: Cluster) -> list[AddWork]:
+def waiting(cluster: StateMachineCluster) -> list[AddWork]:
     return [row.spec for row in cluster.state.work.values() if row.spec.gauntlet and row.status == "pending"]
 
 
-def verdicts(cluster: Cluster) -> list[str]:
+def verdicts(cluster: StateMachineCluster) -> list[str]:
     return [str(row.status) for row in cluster.state.gauntlets.values()]
 
 
@@ -140,7 +140,7 @@ def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
 # --- tests that fail, at feature level 2 ------------------------------------------------------------
 
 
-def league_of(*candidates: str) -> Cluster:
+def league_of(*candidates: str) -> StateMachineCluster:
     """Build a cluster with a champion and candidates, all stored on node `a`."""
     quick = setting("timing", st.Timing(backoff_ms=1_000, backoff_cap_ms=1_000))
     cluster = given(RaiseFeatureLevel(2), quick, template(), game_config(), node("a"))
@@ -151,7 +151,7 @@ def league_of(*candidates: str) -> Cluster:
     return cluster
 
 
-def fail_all(cluster: Cluster, error: str = "no such option --bord") -> str:
+def fail_all(cluster: StateMachineCluster, error: str = "no such option --bord") -> str:
     """Fail every evaluation until a gating match is abandoned, and return its candidate."""
     running = next(row.spec for row in cluster.state.gauntlets.values() if row.status == "running")
     while cluster.state.gauntlets[running.gauntlet].status == "running":
@@ -165,7 +165,7 @@ def fail_all(cluster: Cluster, error: str = "no such option --bord") -> str:
     return running.candidate
 
 
-def running(cluster: Cluster) -> list[str]:
+def running(cluster: StateMachineCluster) -> list[str]:
     return [row.spec.candidate for row in cluster.state.gauntlets.values() if row.status == "running"]
 
 

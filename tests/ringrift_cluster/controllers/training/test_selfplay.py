@@ -23,7 +23,7 @@ from statemachine.types import Evidence, Input
 from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     claimed,
     completed,
     digest_of,
@@ -43,7 +43,7 @@ OLD, NEW = digest_of("old"), digest_of("new")
 BY_HAND = Evidence("operator", note="by hand")
 
 
-def promoted() -> Cluster:
+def promoted() -> StateMachineCluster:
     """Build a cluster with the champion `new` and the former champion `old`, stored separately on nodes `a` and `b`."""
     cluster = given(template(), game_config(), node("a"), node("b"), *trained("old"), *trained("new"))
     for digest, holder in ((OLD, "a"), (NEW, "b")):
@@ -66,7 +66,7 @@ def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(targ
     assert [*queue_selfplay(cluster.restored().state)] == [*queue_selfplay(cluster.state)]
 
 
-def models_of_the_stock(cluster: Cluster) -> list[str]:
+def models_of_the_stock(cluster: StateMachineCluster) -> list[str]:
     """Run the controller once, and return the models of its pending items."""
     for command in queue_selfplay(cluster.state):
         cluster.do(command)

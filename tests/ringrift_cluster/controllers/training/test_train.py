@@ -23,7 +23,7 @@ from statemachine.settings.game_configs import Stage, Step, Training
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
-    Cluster,
+    StateMachineCluster,
     bound,
     claimed,
     completed,
@@ -50,7 +50,7 @@ def moved(name: str, to: str) -> list[Command]:
     return [DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), to)]
 
 
-def played(*shards: tuple[str, str], level: int = 2) -> Cluster:
+def played(*shards: tuple[str, str], level: int = 2) -> StateMachineCluster:
     """Build a cluster with the champion `m` on node `a`, and files of 600 games, each stored on the node that produced
     it.
     """
@@ -63,7 +63,7 @@ def played(*shards: tuple[str, str], level: int = 2) -> Cluster:
     return cluster
 
 
-def wanted(cluster: Cluster) -> AddWork:
+def wanted(cluster: StateMachineCluster) -> AddWork:
     (command,) = queue_training(cluster.state)
     assert isinstance(command, AddWork)
     return command

@@ -19,7 +19,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from statemachine.work import checkpoints
 from tests.executors.agent.runner.steps.test_checkpoints import ready, two_nodes
-from tests.executors.agents import OPTIONS, WAIT, Node, node
+from tests.executors.agents import OPTIONS, WAIT, AgentNode, node
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -57,7 +57,7 @@ async def save(cluster: MemoryCluster, directory: Path, step: str) -> str:
     return kept(cluster)[0]
 
 
-def record_snapshots(worker: Node) -> list[CheckpointSnapshot]:
+def record_snapshots(worker: AgentNode) -> list[CheckpointSnapshot]:
     driver, snapshots = worker.agent.context.driver, []
     original = driver.snapshot_checkpoint
 
@@ -114,7 +114,7 @@ async def test_replication_is_off_until_the_level_and_the_setting_allow_it(
 async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
     tmp_path: Path, damage: str, step: str | None
 ) -> None:
-    async def scenario(cluster: MemoryCluster, first: Node, second: Node) -> None:
+    async def scenario(cluster: MemoryCluster, first: AgentNode, second: AgentNode) -> None:
         enable(cluster)
         job, blobs = await first.runs(RESUMES), first.agent.context.blobs
         digests = [await save(cluster, first.data_dir / "checkpoints/w", "1")]

@@ -24,7 +24,7 @@ from statemachine.replica import Proposed
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import codec as settings_codec
-from tests.executors.agents import Node, node, program, run
+from tests.executors.agents import AgentNode, node, program, run
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -105,7 +105,9 @@ def test_an_archive_that_reaches_out_of_its_folder_is_refused_and_changes_nothin
     assert (here.path / "net").read_text() == "weights"
 
 
-async def two_nodes(tmp_path: Path, test: Callable[[MemoryCluster, Node, Node], Awaitable[None]], **agent: Any) -> None:
+async def two_nodes(
+    tmp_path: Path, test: Callable[[MemoryCluster, AgentNode, AgentNode], Awaitable[None]], **agent: Any
+) -> None:
     """Nodes n1 and n2 that fetch each other's files."""
     stores = {"n1": blobs_of(tmp_path / "n1"), "n2": blobs_of(tmp_path / "n2")}
 
@@ -117,7 +119,7 @@ async def two_nodes(tmp_path: Path, test: Callable[[MemoryCluster, Node, Node], 
         httpx.AsyncClient(transport=httpx.MockTransport(serve)) as http,
         node(tmp_path / "n1", http=http, **agent) as one,
     ):
-        other = Node(one.cluster, tmp_path / "n2", peer="n2", address="http://n2:1", http=http, **agent)
+        other = AgentNode(one.cluster, tmp_path / "n2", peer="n2", address="http://n2:1", http=http, **agent)
         await other.joined()
         try:
             await test(one.cluster, one, other)
@@ -131,7 +133,7 @@ def ready(cluster: MemoryCluster) -> bool:
 
 
 def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
-    async def go(cluster: MemoryCluster, one: Node, other: Node) -> None:
+    async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
         cluster.setting("template/t", program(COUNTS))
         cluster.add("w", "t")
         for peer, at in (("n1", one), ("n2", other)):
@@ -151,7 +153,7 @@ def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
 
 
 def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> None:
-    async def go(cluster: MemoryCluster, one: Node, _: Node) -> None:
+    async def go(cluster: MemoryCluster, one: AgentNode, _: AgentNode) -> None:
         cluster.setting("template/t", program(COUNTS))
         cluster.add("w", "t")
         job = cluster.place("w", "n1")
@@ -165,7 +167,7 @@ def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> Non
 
 
 def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
-    async def go(cluster: MemoryCluster, one: Node, other: Node) -> None:
+    async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
         cluster.setting("template/t", program(COUNTS))
         cluster.add("w", "t")
         job = cluster.place("w", "n1")

@@ -21,7 +21,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.settings.templates import Restart, Template
 from statemachine.types import Needs
 from statemachine.work.gang_members import gang_network
-from tests.executors.agents import OPTIONS, Node, node, program, run
+from tests.executors.agents import OPTIONS, AgentNode, node, program, run
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -58,14 +58,14 @@ sys.exit(1)
 
 
 @asynccontextmanager
-async def pair(folder: Path, template: Template) -> AsyncIterator[tuple[MemoryCluster, Node, Node]]:
+async def pair(folder: Path, template: Template) -> AsyncIterator[tuple[MemoryCluster, AgentNode, AgentNode]]:
     """Start two agents on one gang network and queue the item `w`. They share a store, so they transfer no files."""
     cluster, blobs = MemoryCluster(), BlobStore(folder / "artifacts")
     cluster.must(RaiseFeatureLevel(4))
     cluster.setting("timing", QUICK)
     cluster.setting("template/t", template)
     cluster.add("w", "t", needs=Needs(nodes=2))
-    nodes = [Node(cluster, folder / name, peer=name, options=MEMBER, blobs=blobs) for name in ("a", "b")]
+    nodes = [AgentNode(cluster, folder / name, peer=name, options=MEMBER, blobs=blobs) for name in ("a", "b")]
     try:
         for member in nodes:
             await member.joined()

@@ -22,7 +22,7 @@ from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Restart
 from statemachine.types import Needs
-from tests.executors.agents import WAIT, Node, node, program
+from tests.executors.agents import WAIT, AgentNode, node, program
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.executors.restarting import FLAKY, LATER, SOON, end_wait, place, restarting, starts
 from tests.support.waiting import wait_until_async
@@ -141,7 +141,7 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
         assert "GPU-0" in one.cluster.state.jobs["w.1"].error
 
 
-def fail_others(one: Node, job: Job) -> None:
+def fail_others(one: AgentNode, job: Job) -> None:
     """Fail enough jobs on the node that it is put on hold."""
     one.cluster.must(ChangeSetting("limits", '{"failures_before_hold":1}'))
     one.cluster.add("other", "t")

@@ -28,7 +28,7 @@ from tests.support.waiting import wait_until_async
 WINDOW_MS, LEASE_MS = 100_000, 900_000
 
 
-def preparing_runner() -> tuple[state_machine.Cluster, Any]:
+def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
     """Return a cluster and the part of a runner that the lease steps use, for a job with a start lease."""
     cluster = state_machine.given(
         RaiseFeatureLevel(5),
