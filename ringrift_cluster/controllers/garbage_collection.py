@@ -61,11 +61,14 @@ def expired_artifacts(state: State) -> Iterator[Expiry]:
     games, models and code), the outputs of user-submitted work items (except games and records), or the checkpoints of
     unfinished work items.
     """
-    listed = {version.digest for project in state.projects().values() for version in project.versions}
-    in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed)
-    for digest, reason in _artifacts_past_lifetime(state):
-        is_used = any(digest in users for users in in_use)
-        if not is_used and not _is_recently_recovered(state, state.artifacts[digest]):
+    listed_versions: set[str] = set()
+    for project in state.projects().values():
+        listed_versions.update(version.digest for version in project.versions)
+    digests_in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed_versions)
+    for digest, reason in _find_artifacts_past_lifetime(state):
+        if any(digest in digests for digests in digests_in_use):
+            continue
+        if not _is_recently_recovered(state, state.artifacts[digest]):
             yield digest, reason
 
 
@@ -78,38 +81,42 @@ def _is_recently_recovered(state: State, artifact: Artifact) -> bool:
     return not state.index.with_orphans.isdisjoint(artifact.holders)
 
 
-def _artifacts_past_lifetime(state: State) -> Iterator[Expiry]:
+def _find_artifacts_past_lifetime(state: State) -> Iterator[Expiry]:
     for game in state.configs():
         if state.index.root_config(game) == game:
-            yield from _expired_games_and_models(state, game)
-    yield from _expired_states(state)
-    since = state.now_ms - state.retention.work_ms
+            yield from _find_expired_games_and_models(state, game)
+    yield from _find_expired_training_states(state)
+    cutoff_ms = state.now_ms - state.retention.work_ms
     for (kind, key), files in state.index.artifacts.items():
         if kind == PROJECT:
-            old = (digest for _, digest in files if state.artifacts[digest].created_at_ms < since)
-            yield from ((digest, "no project lists this code version any more") for digest in old)
+            for _, digest in files:
+                if state.artifacts[digest].created_at_ms < cutoff_ms:
+                    yield digest, "no project lists this code version any more"
         elif kind not in KINDS_WITH_OWN_RULES and key and state.cluster.supports(OUTPUT_EXPIRY):
-            yield from _expired_pipeline_outputs(state, kind, key)
+            yield from _find_expired_pipeline_outputs(state, kind, key)
 
 
-def _expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
+def _find_expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
     """Yield the expired games and models of a config and its experiment branches, which share game files."""
     branches = state.index.branches.get(game, {})
-    since = state.now_ms - state.retention.work_ms
+    cutoff_ms = state.now_ms - state.retention.work_ms
     old_games: dict[str, Iterable[str]] = {}
     borrowed: set[str] = set()
     for key in (game, *branches):
-        if (config := state.config(key)) is not None:
-            limit = _retained_game_count(state, key, config.training)
-            old_games[key] = _expired_game_files(state, key, trainable_game_files(state, key), limit, borrowed)
-        elif 0 < branches[key].finished_at_ms < since:
+        config = state.config(key)
+        if config is not None:
+            limit = _count_games_to_retain(state, key, config.training)
+            old_games[key] = _find_expired_game_files(state, key, trainable_game_files(state, key), limit, borrowed)
+        elif 0 < branches[key].finished_at_ms < cutoff_ms:
             # A finished branch keeps its games for the retention period, during which its parent may still take it
             # over.
             old_games[key] = (digest for _, digest in state.index.artifacts.get(("games", key), ()))
     borrowed |= _games_for_rollback(state, game)
     for key, digests in old_games.items():
-        yield from ((digest, "older than every training window") for digest in digests if digest not in borrowed)
-        yield from _expired_models(state, key)
+        for digest in digests:
+            if digest not in borrowed:
+                yield digest, "older than every training window"
+        yield from _find_expired_models(state, key)
 
 
 def _games_for_rollback(state: State, game: str) -> set[str]:
@@ -117,35 +124,44 @@ def _games_for_rollback(state: State, game: str) -> set[str]:
 
     A promotion can shrink the window, and the games of the branch displace the config's own games.
     """
-    since = state.now_ms - state.retention.work_ms
-    takeovers = {key: branch.taken_over for key, branch in state.index.branches.get(game, {}).items()}
-    recent = {key: takeover for key, takeover in takeovers.items() if takeover and takeover.at_ms >= since}
+    cutoff_ms = state.now_ms - state.retention.work_ms
+    recent_takeovers = {}
+    for key, branch in state.index.branches.get(game, {}).items():
+        if branch.taken_over and branch.taken_over.at_ms >= cutoff_ms:
+            recent_takeovers[key] = branch.taken_over
     config = state.config(game)
-    if not recent or config is None:
+    if not recent_takeovers or config is None:
         return set()
-    name = f"config/{game}"
-    earlier_texts = [takeover.settings[name][0] for takeover in recent.values() if name in takeover.settings]
-    earlier_configs = [cast(GameConfig, settings_codec.decode(name, text)) for text in earlier_texts]
-    limit = max(_retained_game_count(state, game, settings.training) for settings in (config, *earlier_configs))
+
+    setting_name = f"config/{game}"
+    limit = _count_games_to_retain(state, game, config.training)
+    for takeover in recent_takeovers.values():
+        if setting_name in takeover.settings:
+            earlier_text = takeover.settings[setting_name][0]
+            earlier_config = cast(GameConfig, settings_codec.decode(setting_name, earlier_text))
+            limit = max(limit, _count_games_to_retain(state, game, earlier_config.training))
+
     files: list[GamesEntry] = []
+    own_digests = set()
     for file in trainable_game_files(state, game):
-        _, _, owner, *_ = file
-        if owner not in recent:
+        _, digest, owner, *_ = file
+        if owner not in recent_takeovers:
             files.append(file)
+        if owner == game:
+            own_digests.add(digest)
     borrowed: set[str] = set()
-    expired = _expired_game_files(state, game, files, limit, borrowed)
-    own_digests = {digest for _, digest, owner, *_ in files if owner == game}
+    expired = _find_expired_game_files(state, game, files, limit, borrowed)
     return own_digests.difference(expired) | borrowed
 
 
-def _retained_game_count(state: State, key: str, training: Training) -> int:
+def _count_games_to_retain(state: State, key: str, training: Training) -> int:
     """Return the number of games in `window_multiple` training windows of a config."""
     totals = totals_with_shared_games(state, key)
     window = window_size_in_games(training, totals.champion_game_count if totals else 0)
     return window * state.retention.window_multiple
 
 
-def _expired_game_files(
+def _find_expired_game_files(
     state: State, key: str, files: Iterable[GamesEntry], limit: int, borrowed: set[str]
 ) -> list[str]:
     """Return a config's own files that are older than the newest `limit` games of `files`, oldest first.
@@ -154,53 +170,57 @@ def _expired_game_files(
     self-play games, of which the user has no other copy. Files that no node can serve displace nothing, because
     training reads older files instead.
     """
-    old = []
-    served: dict[str, bool] = {}
-    newer = newer_played = 0
-    for _, digest, config, games, imported, holders in files:
-        if (newer if imported else newer_played) >= limit:
-            if config == key:
-                old.append(digest)
+    expired = []
+    is_served_by: dict[str, bool] = {}
+    newer_games = newer_selfplay_games = 0
+    for _, digest, owner, games, is_imported, holders in files:
+        displacing_games = newer_games if is_imported else newer_selfplay_games
+        if displacing_games >= limit:
+            if owner == key:
+                expired.append(digest)
             continue
-        if config != key:
+        if owner != key:
             borrowed.add(digest)
-        if holders not in served:
-            served[holders] = not availability.is_artifact_unavailable(state, digest)
-        if served[holders]:
-            newer += games
-            if not imported:
-                newer_played += games
-    return old[::-1]
+        if holders not in is_served_by:
+            is_served_by[holders] = not availability.is_artifact_unavailable(state, digest)
+        if is_served_by[holders]:
+            newer_games += games
+            if not is_imported:
+                newer_selfplay_games += games
+    return expired[::-1]
 
 
-def _expired_models(state: State, key: str) -> Iterator[Expiry]:
+def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
     for _, digest in state.index.artifacts.get(("model", key), ()):
         if digest not in state.models and state.artifacts[digest].job not in state.jobs:
             yield digest, "the work item that reproduced this model has been deleted"
-    deletable = model_registry.deletable_models(state, key)
     champion = state.models.get(queries.champion_digest(state, key))
     # A candidate that could not be evaluated may be the best model, so keep it until a later model wins a gating match.
-    since = champion.seq if champion and not model_registry.is_initial_champion(champion) else 0
-    rejected = [
-        model.digest
-        for model in deletable
-        if model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < since)
-    ]
-    former = [model.digest for model in deletable if model.status is _FORMER]
+    last_winner_seq = 0
+    if champion and not model_registry.is_initial_champion(champion):
+        last_winner_seq = champion.seq
+    rejected = []
+    former = []
+    for model in model_registry.deletable_models(state, key):
+        if model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < last_winner_seq):
+            rejected.append(model.digest)
+        elif model.status is _FORMER:
+            former.append(model.digest)
+
     max_rejected = state.retention.rejected_models
+    excess_count = max(len(rejected) - max_rejected, 0)
     # Training that continues from a state also needs the weights of the same training job.
     resumable = set(models_by_stored_state(state, key).values())
     for digests, reason in (
-        (
-            rejected[: max(len(rejected) - max_rejected, 0)],
-            f"never promoted, and beyond the limit of {max_rejected} rejected models",
-        ),
+        (rejected[:excess_count], f"never promoted, and beyond the limit of {max_rejected} rejected models"),
         (former, f"beyond the limit of {state.retention.former_models} former champions"),
     ):
-        yield from ((digest, reason) for digest in digests if digest in state.artifacts and digest not in resumable)
+        for digest in digests:
+            if digest in state.artifacts and digest not in resumable:
+                yield digest, reason
 
 
-def _expired_states(state: State) -> Iterator[Expiry]:
+def _find_expired_training_states(state: State) -> Iterator[Expiry]:
     """Yield the training states that newer ones have superseded.
 
     A state that belongs to no model yet may still get one from a stage after training, as long as its job exists.
@@ -210,14 +230,16 @@ def _expired_states(state: State) -> Iterator[Expiry]:
         return
     retained = retained_states(state)
     for key in keys:
-        owned = {state.models[digest].state for _, digest in state.index.models.get(key, ())}
+        states_of_models = {state.models[digest].state for _, digest in state.index.models.get(key, ())}
         for _, digest in state.index.artifacts[TRAINING_STATE, key]:
             job = state.artifacts[digest].job
-            if job and digest not in retained and (digest in owned or job not in state.jobs):
+            if not job or digest in retained:
+                continue
+            if digest in states_of_models or job not in state.jobs:
                 yield digest, "newer training state has superseded this one"
 
 
-def _expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
+def _find_expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
     """Yield the expired outputs that one stage passes to the next, and by-products of other pipeline jobs."""
     artifacts, jobs = state.artifacts, state.jobs
     match_job = re.compile(_PIPELINE_JOB_PATTERN.format(key=re.escape(key))).fullmatch
@@ -227,22 +249,26 @@ def _expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterator[Exp
     newest_jobs: dict[str, str] = {}
     for _, digest in reversed(state.index.artifacts[kind, key]):
         job = artifacts[digest].job
-        if kind == RECORDS and job and job not in jobs and digest not in state.models:
+        if digest in state.models:
+            continue
+        if kind == RECORDS and job and job not in jobs:
             yield digest, "the work item that produced these records has been deleted"
             continue
-        if (match := match_job(job)) is None or digest in state.models:
-            continue
-        if checkpoints.is_deletable_checkpoint(state, artifacts[digest]):
+        match = match_job(job)
+        if match is None or checkpoints.is_deletable_checkpoint(state, artifacts[digest]):
             continue
         step = match["step"]
-        work = state.work.get(job.rpartition(".")[0])
-        if step is None and (work is None or not chains.is_continued(state, work)):
+        work_name, _, _ = job.rpartition(".")
+        work = state.work.get(work_name)
+        is_by_product = step is None and (work is None or not chains.is_continued(state, work))
+        if is_by_product:
             if job not in jobs and job not in model_jobs:
                 yield digest, "the work item that produced this by-product has been deleted"
             continue
         # Recent outputs are kept for `work retry`, `models keep` and `models reproduce`, as long as their work items
         # exist, because these commands need both.
         is_newest = newest_jobs.setdefault(step or "training", job) == job
-        training = job[: match.start("step") - 1] if step else job.rpartition(".")[0]
-        if job not in jobs or not (is_newest or training in training_items):
+        training_name = job[: match.start("step") - 1] if step else work_name
+        is_recent = is_newest or training_name in training_items
+        if job not in jobs or not is_recent:
             yield digest, "no training job needs this intermediate output any more"

@@ -32,11 +32,12 @@ def is_artifact_lost(state: State, digest: str) -> bool:
     artifact = state.artifacts.get(digest)
     if artifact is None:
         return True
-    holders = [state.peers.get(holder) for holder in artifact.holders]
-    since = state.now_ms - LOST_AFTER_MS
-    return all(
-        peer is not None and peer.status not in availability.REACHABLE and peer.heard_at_ms <= since for peer in holders
-    )
+    cutoff_ms = state.now_ms - LOST_AFTER_MS
+    for holder in artifact.holders:
+        peer = state.peers.get(holder)
+        if peer is None or peer.status in availability.REACHABLE or peer.heard_at_ms > cutoff_ms:
+            return False
+    return True
 
 
 def is_available(state: State, digest: str) -> bool:
@@ -60,30 +61,34 @@ def _any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
     return any(is_artifact_lost(state, digest) for digest in by_holders.values())
 
 
-def models_in_use(state: State, key: str, wanted: Callable[[State, str], bool]) -> set[str]:
-    """Return the models and heuristic weights of a config that unfinished work items read and that satisfy `wanted`.
+def models_in_use(state: State, key: str, predicate: Callable[[State, str], bool]) -> set[str]:
+    """Return the models and heuristic weights of a config that unfinished work items read and `predicate` accepts.
 
     The result is small regardless of the number of pending items.
     """
     entries = chain(state.index.models.get(key, ()), state.index.artifacts.get((HEURISTIC, key), ()))
-    return {digest for _, digest in entries if digest in state.index.readers and wanted(state, digest)}
+    return {digest for _, digest in entries if digest in state.index.readers and predicate(state, digest)}
 
 
 def transitive_dependencies(state: State, item: Work) -> list[Work]:
     """Return the direct and transitive dependencies of a work item."""
-    dependencies = [dependency for name in item.spec.depends_on if (dependency := state.work.get(name)) is not None]
-    return [
-        *dependencies,
-        *(indirect for dependency in dependencies for indirect in transitive_dependencies(state, dependency)),
-    ]
+    direct = [state.work[name] for name in item.spec.depends_on if name in state.work]
+    indirect: list[Work] = []
+    for dependency in direct:
+        indirect += transitive_dependencies(state, dependency)
+    return direct + indirect
 
 
 def dependency_failure(state: State, item: Work) -> str:
     """Describe the first dependency of a pending work item that ended without a result. Return "" if there is none."""
-    for name in item.spec.depends_on if item.status is WorkStatus.PENDING else ():
+    if item.status is not WorkStatus.PENDING:
+        return ""
+    for name in item.spec.depends_on:
         dependency = state.work.get(name)
-        if dependency is None or dependency.status not in OPEN_WORK | {WorkStatus.COMPLETED}:
-            return f"{name} is {dependency.status}: {dependency.reason}" if dependency else f"{name} no longer exists"
+        if dependency is None:
+            return f"{name} no longer exists"
+        if dependency.status not in OPEN_WORK | {WorkStatus.COMPLETED}:
+            return f"{name} is {dependency.status}: {dependency.reason}"
     return ""
 
 
@@ -103,9 +108,12 @@ def next_item_name(state: State, stem: str) -> str | None:
     available files.
     """
     items, (name,) = numbered_items(state, stem)
-    if items and items[-1].status is WorkStatus.CANCELLED and items[-1].reason == LOST_INPUT_REASON:
+    if not items:
         return name
-    if items and (items[-1].status in OPEN_WORK or state.now_ms < again_at_ms(state, items[-1])):
+    previous = items[-1]
+    if previous.status is WorkStatus.CANCELLED and previous.reason == LOST_INPUT_REASON:
+        return name
+    if previous.status in OPEN_WORK or state.now_ms < again_at_ms(state, previous):
         return None
     return name
 
@@ -113,8 +121,10 @@ def next_item_name(state: State, stem: str) -> str | None:
 def again_at_ms(state: State, item: Work) -> int:
     """Return when a finished work item may be replaced, or 0 if its experiment branch has been restarted since."""
     branch = state.branches.get(item.spec.config)
-    since = branch.started_at_ms if branch is not None else 0
-    return item.finished_at_ms + RETRY_AFTER_MS if item.finished_at_ms > since else 0
+    branch_started_at_ms = branch.started_at_ms if branch is not None else 0
+    if item.finished_at_ms <= branch_started_at_ms:
+        return 0
+    return item.finished_at_ms + RETRY_AFTER_MS
 
 
 def scheduled_params_at(schedule: ParamsByGames, games: int) -> dict[str, str]:
@@ -162,5 +172,8 @@ def build_stage_item(
 def with_upstream_inputs(command: AddWork, *takes: Take) -> AddWork2:
     """Return the work item with additional inputs that other items produce, and with dependencies on those items."""
     existing_takes = command.takes if isinstance(command, AddWork2) else ()
-    depends_on = tuple(dict.fromkeys((*command.depends_on, *(take.work for take in takes))))
-    return AddWork2(**{**structs.asdict(command), "depends_on": depends_on, "takes": (*existing_takes, *takes)})
+    producers = [take.work for take in takes]
+    fields = structs.asdict(command)
+    fields["depends_on"] = tuple(dict.fromkeys([*command.depends_on, *producers]))
+    fields["takes"] = (*existing_takes, *takes)
+    return AddWork2(**fields)

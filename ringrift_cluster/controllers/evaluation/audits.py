@@ -35,26 +35,33 @@ def queue_audits(state: State) -> list[Command]:
     """Queue audits for a sample of the most recent evaluation jobs."""
     if not state.cluster.supports(MATCH_AUDITS):
         return []
-    latest = islice(reversed(state.matches.values()), MAX_RECENT_MATCHES)
-    return [command for match in latest if (command := _build_audit_item(state, match)) is not None]
+    commands: list[Command] = []
+    for match in islice(reversed(state.matches.values()), MAX_RECENT_MATCHES):
+        audit_item = _build_audit_item(state, match)
+        if audit_item is not None:
+            commands.append(audit_item)
+    return commands
 
 
 def _build_audit_item(state: State, match: Match) -> AddWork | None:
     config = state.config(match.config)
     if config is None or crc32(match.match.encode()) % 1000 >= config.gate.audit_permille:
         return None
-    job = state.jobs.get(match.match.rpartition("@")[0])
-    original = state.work.get(job.work) if job is not None else None
-    audit_name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
-    if original is None or match.voided or audit_name in state.work or match.match in state.index.audits:
+    job_name, _, _ = match.match.rpartition("@")
+    job = state.jobs.get(job_name)
+    if job is None or job.work not in state.work or match.voided:
         return None
-    spec, needs = original.spec, state.resource_needs(original.spec)
-    other_nodes = [
-        peer.peer
-        for peer in state.peers.values()
-        if peer.status in REACHABLE and peer.peer != match.peer and peer.role != SSH
-    ]
-    other_nodes = [peer for peer in other_nodes if not needs.peers or peer in needs.peers][:MAX_PEERS]
+    audit_name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
+    if audit_name in state.work or match.match in state.index.audits:
+        return None
+    spec = state.work[job.work].spec
+    needs = state.resource_needs(spec)
+    other_nodes = []
+    for peer in state.peers.values():
+        if peer.status not in REACHABLE or peer.peer == match.peer or peer.role == SSH:
+            continue
+        if not needs.peers or peer.peer in needs.peers:
+            other_nodes.append(peer.peer)
     if not spec.template or not other_nodes:
         return None
     return AddWork(
@@ -65,7 +72,7 @@ def _build_audit_item(state: State, match: Match) -> AddWork | None:
         template=spec.template,
         params={"seed": str(seed_for_work(spec.work)), **spec.params, AUDITED: match.match},
         inputs=spec.inputs,
-        needs=replace(needs, peers=tuple(other_nodes)),
+        needs=replace(needs, peers=tuple(other_nodes[:MAX_PEERS])),
         max_attempts=1,
         ttl_ms=TTL_MS,
     )

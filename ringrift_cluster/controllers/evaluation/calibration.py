@@ -33,47 +33,58 @@ IN_FLIGHT = 2
 class Calibration(Struct, frozen=True):
     """A player's results against itself, and the evaluation work items that produced them."""
 
-    equal: ScoreSample
+    self_play_sample: ScoreSample
     #: Number of calibration games that must still be played before the gating match can continue.
-    missing: int
+    missing_games: int
+    #: The prefix of the names of `items`.
     stem: str
-    rows: tuple[Work, ...]
+    items: tuple[Work, ...]
 
     @property
-    def failures(self) -> list[str]:
+    def error_messages(self) -> list[str]:
         """The error messages of the calibration work items that produced no result."""
-        return [error for item in self.rows if (error := _failure_reason(item))]
+        explanations = map(_explain_missing_result, self.items)
+        return [explanation for explanation in explanations if explanation]
 
 
 def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None:
     """Return the calibration of a gating match, or None if the match does not need calibration."""
     template_name = config.gate.stage.template
     template = state.template(template_name)
-    seats_known = not state.cluster.supports(SEAT_COUNTS) or template is None or template.seats_a is not None
-    in_groups = len(test.histogram) > 3
-    if seats_known or in_groups or not test.tally:
+    if not state.cluster.supports(SEAT_COUNTS) or template is None or template.seats_a is not None:
         return None
+    reports_groups = len(test.histogram) > 3
+    if reports_groups or not test.tally:
+        return None
+
     # The name includes the template version, because a changed template may assign seats differently.
-    version = row.version if (row := state.settings.get(f"template/{template_name}")) else 0
+    setting = state.settings.get(f"template/{template_name}")
+    version = setting.version if setting else 0
     player, _, harness = test.spec.opponent.partition("@")
     stem = f"{CALIBRATION_PREFIX}{test.spec.config}-{player[:12]}-{harness}-v{version}"
     items, _ = numbered_items(state, stem)
-    scores = [score_of_counts(row.counts) for row in items if row.status is WorkStatus.COMPLETED]
-    won, drawn, lost = (sum(column) for column in zip((0, 0, 0), *scores, strict=True))
-    equal = build_sample((Tally(1, config.players - 1, won, lost, drawn),), ())
-    missing = max(MIN_GAMES, total_games(test.tally)) - equal.count
-    return Calibration(equal, max(missing, 0), stem, tuple(items))
+    wins = draws = losses = 0
+    for item in items:
+        if item.status is WorkStatus.COMPLETED:
+            item_wins, item_draws, item_losses = score_of_counts(item.counts)
+            wins += item_wins
+            draws += item_draws
+            losses += item_losses
+    sample = build_sample((Tally(1, config.players - 1, wins, losses, draws),), ())
+    required_games = max(MIN_GAMES, total_games(test.tally))
+    return Calibration(sample, max(required_games - sample.count, 0), stem, tuple(items))
 
 
-def next_calibration_evaluations(state: State, test: Gauntlet, calibration: Calibration) -> list[AddWork]:
+def build_calibration_evaluations(state: State, test: Gauntlet, calibration: Calibration) -> list[AddWork]:
     """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
-    unfinished = [item for item in calibration.rows if item.finished_at_ms == 0]
+    unfinished = [item for item in calibration.items if item.finished_at_ms == 0]
     _, names = numbered_items(state, calibration.stem, IN_FLIGHT - len(unfinished))
-    return next_evaluations(state, Pairing(test.spec.config, player, player, calibration.missing), names, unfinished)
+    pairing = Pairing(test.spec.config, player, player, calibration.missing_games)
+    return next_evaluations(state, pairing, names, unfinished)
 
 
-def _failure_reason(item: Work) -> str:
+def _explain_missing_result(item: Work) -> str:
     """Explain why an evaluation produced no result. Return "" if it has a result or has not finished."""
     if item.status in (WorkStatus.FAILED, WorkStatus.CANCELLED):
         return f"{item.work} is {item.status}: {item.reason or 'no reason was given'}"

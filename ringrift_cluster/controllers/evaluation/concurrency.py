@@ -7,6 +7,7 @@ scheduler's fair shares decide how many run, and a long test does not delay the 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group, unfinished_group_count
@@ -56,31 +57,38 @@ def groups_per_job(state: State, key: str, config: GameConfig, games_in_flight: 
     nodes = node_cache_for(state)
     nodes.refresh(state)
     slots = nodes.target_jobs(state, needs)
-    jobs = max(slots + slots // RUNNING_PER_PENDING, 1)
-    min_games = _games_per_hour(state, key) * MIN_JOB_MS // speeds.HOUR_MS
+    job_count = max(slots + slots // RUNNING_PER_PENDING, 1)
     group_games = games_per_group(config)
-    return min(max(games_in_flight // (jobs * group_games), -(-min_games // group_games), 1), gate.groups_per_job)
+    groups_to_fill_cluster = games_in_flight // (job_count * group_games)
+    min_games = _estimate_games_per_hour(state, key) * MIN_JOB_MS // speeds.HOUR_MS
+    min_groups = max(math.ceil(min_games / group_games), 1)
+    return min(max(groups_to_fill_cluster, min_groups), gate.groups_per_job)
 
 
-def _games_per_hour(state: State, key: str) -> int:
+def _estimate_games_per_hour(state: State, key: str) -> int:
     """Return the speed of a config's evaluation jobs on the type of device that most recently finished one."""
     records = [record for record in state.index.speeds.get(key, {}).values() if record.work_type == "evaluation"]
     if not records:
         return ASSUMED_GAMES_PER_HOUR
-    return speeds.median_games_per_hour(max(records, key=lambda record: (record.at_ms, record.device)))
+    latest_record = max(records, key=lambda record: (record.at_ms, record.device))
+    return speeds.median_games_per_hour(latest_record)
 
 
 def free_queue_places(items: Sequence[Work]) -> int:
     """Return how many more pending jobs a test with these unfinished evaluations may have."""
-    pending = sum(item.status is WorkStatus.PENDING for item in items)
-    return max(MIN_PENDING, (len(items) - pending) // RUNNING_PER_PENDING) - pending
+    pending_count = sum(item.status is WorkStatus.PENDING for item in items)
+    running_count = len(items) - pending_count
+    max_pending = max(MIN_PENDING, running_count // RUNNING_PER_PENDING)
+    return max_pending - pending_count
 
 
 def jobs_within_limit(config: GameConfig, items: Sequence[Work], games_in_flight: int, groups: int) -> int:
     """Return how many jobs of `groups` groups can be added to `items` without exceeding `games_in_flight` games."""
-    return (games_in_flight // games_per_group(config) - unfinished_group_count(items)) // groups
+    free_groups = games_in_flight // games_per_group(config) - unfinished_group_count(items)
+    return free_groups // groups
 
 
 def tolerated_failures(items: Sequence[Work], minimum: int) -> int:
     """Return how many of a test's evaluations may fail permanently: `minimum`, or 1 per 100 completed evaluations."""
-    return max(minimum, sum(item.status is WorkStatus.COMPLETED for item in items) // 100)
+    completed_count = sum(item.status is WorkStatus.COMPLETED for item in items)
+    return max(minimum, completed_count // 100)

@@ -9,6 +9,8 @@ same log entry that frees the slot, so self-play cannot take the slot before thi
 
 from __future__ import annotations
 
+import math
+
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation import calibration, concurrency
@@ -41,8 +43,7 @@ from statemachine.types import Evidence
 #: Number of permanently failed evaluation work items that a short gating match tolerates before it is abandoned. No
 #: failures are tolerated if an earlier gating match of the same candidate failed.
 MAX_FAILED_EVALUATIONS = 3
-#: The cancellation reason for evaluations whose gating match has finished. `_has_cancelled_evaluation` matches on this
-#: text.
+#: The cancellation reason for evaluations whose gating match has finished. `_was_cancelled_early` matches on this text.
 GAUNTLET_FINISHED_REASON = "its test is over"
 #: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
 MAX_REASON = 500
@@ -54,15 +55,18 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
     If `urgent` is false, the evaluations run one at a time at the priority of rating games.
     """
     seat_calibration = calibration.read(state, config, test)
-    sprt_result = sprt.evaluate_sprt(test, seat_calibration.equal if seat_calibration else None)
-    is_calibrating = seat_calibration is not None and seat_calibration.missing
-    if (is_calibrating or not sprt_result.verdict) and (note := _describe_lost_player(state, test)):
-        return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
-    if seat_calibration and seat_calibration.missing:
-        if len(seat_calibration.failures) > MAX_FAILED_EVALUATIONS:
-            note = f"the opponent failed to play against itself: {seat_calibration.failures[-1][:MAX_REASON]}"
+    sprt_result = sprt.evaluate_sprt(test, seat_calibration.self_play_sample if seat_calibration else None)
+    is_calibrating = seat_calibration is not None and seat_calibration.missing_games > 0
+    if is_calibrating or not sprt_result.verdict:
+        note = _describe_lost_player(state, test)
+        if note:
             return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
-        return [*calibration.next_calibration_evaluations(state, test, seat_calibration)]
+    if seat_calibration and is_calibrating:
+        errors = seat_calibration.error_messages
+        if len(errors) > MAX_FAILED_EVALUATIONS:
+            note = f"the opponent failed to play against itself: {errors[-1][:MAX_REASON]}"
+            return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
+        return [*calibration.build_calibration_evaluations(state, test, seat_calibration)]
     if sprt_result.verdict:
         name = test.spec.gauntlet
         return [ConcludeGauntlet(gauntlet=name, verdict=sprt_result.verdict, evidence=sprt_result.evidence(name))]
@@ -99,7 +103,8 @@ def _describe_lost_player(state: State, test: Gauntlet) -> str:
     opponent = participant_model_digest(spec.opponent)
     if is_artifact_lost(state, spec.candidate):
         return "the candidate's model file is no longer available on any node"
-    if opponent not in ("", queries.champion_digest(state, spec.config)) and is_artifact_lost(state, opponent):
+    champion = queries.champion_digest(state, spec.config)
+    if opponent and opponent != champion and is_artifact_lost(state, opponent):
         return "the opponent's model file is no longer available on any node"
     return ""
 
@@ -107,9 +112,11 @@ def _describe_lost_player(state: State, test: Gauntlet) -> str:
 def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
     spec = test.spec
     items = match_evaluations(state, spec.gauntlet)
-    tolerated = concurrency.tolerated_failures(items, MAX_FAILED_EVALUATIONS)
-    failed = [item for item in items if item.status is WorkStatus.FAILED or _has_cancelled_evaluation(item)]
-    if len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else tolerated):
+    tolerated_count = concurrency.tolerated_failures(items, MAX_FAILED_EVALUATIONS)
+    if failed_tests_of(state.models[spec.candidate]):
+        tolerated_count = 0
+    failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled_early(item)]
+    if len(failed) > tolerated_count:
         note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
     games = spec.cap_games - total_games(test.tally)
@@ -118,7 +125,7 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
         spec.config, rated_player_name(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority
     )
     if urgent:
-        return [*_next_gating_evaluations(state, config, test, pairing)]
+        return [*_build_gating_evaluations(state, config, test, pairing)]
     active_items = active_evaluations(state, spec.gauntlet)
     names = next_evaluation_names(state, spec.gauntlet, 1 - len(active_items))
     return [*next_evaluations(state, pairing, names, active_items)]
@@ -127,36 +134,44 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
 def gating_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
     """Return how many games of a gating match may be queued or running."""
     job_games = concurrency.full_job_games(config)
-    return max(
-        concurrency.sprt_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test)),
-        max(MIN_GATING_JOBS, -(-test.spec.floor_games // job_games)) * job_games,
-    )
+    sprt_limit = concurrency.sprt_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test))
+    jobs_for_min_games = math.ceil(test.spec.floor_games / job_games)
+    guaranteed_jobs = max(MIN_GATING_JOBS, jobs_for_min_games)
+    return max(sprt_limit, guaranteed_jobs * job_games)
 
 
-def _next_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, pairing: Pairing) -> list[AddWork]:
+def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, pairing: Pairing) -> list[AddWork]:
     """Return the evaluations that bring a gating match up to its limit, and the missing successors."""
-    spec, games_in_flight = test.spec, gating_games_in_flight(config, test)
+    spec = test.spec
+    games_in_flight = gating_games_in_flight(config, test)
     groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, spec.cap_games))
-    ready_items, successors = [], {}
+    ready_items = []
+    successors = {}
     for item in active_evaluations(state, spec.gauntlet):
         predecessor = state.work.get(item.spec.depends_on[0]) if item.spec.depends_on else None
         if predecessor is None or predecessor.status not in OPEN_WORK:
             ready_items.append(item)
         elif not is_on_unreachable_node(state, predecessor):
             successors[predecessor.work] = item
-    room = concurrency.jobs_within_limit(config, ready_items, games_in_flight, groups)
-    dependencies: list[tuple[str, ...]] = [()] * min(room, concurrency.free_queue_places(ready_items))
+
+    # The number of jobs that can be added is negative if the limit has fallen.
+    addable_jobs = concurrency.jobs_within_limit(config, ready_items, games_in_flight, groups)
+    independent_count = min(addable_jobs, concurrency.free_queue_places(ready_items))
+    dependencies: list[tuple[str, ...]] = [()] * independent_count
     if state.cluster.supports(STRICT_DEPENDENCIES):
         running = [item.work for item in ready_items if item.status in LIVE_WORK and item.work not in successors]
         # If the limit has fallen, the excess evaluations get no successor. Successors leave half the queue to others.
         queue_places = state.limits.pending_per_class // 2 - len(successors)
-        dependencies += [(name,) for name in running[: max(min(len(running) + room, queue_places), 0)]]
+        successor_count = max(min(len(running) + addable_jobs, queue_places), 0)
+        dependencies += [(name,) for name in running[:successor_count]]
+
     names = next_evaluation_names(state, spec.gauntlet, len(dependencies))
-    new_items = next_evaluations(state, replace(pairing, groups=groups), names, [*ready_items, *successors.values()])
+    existing_items = [*ready_items, *successors.values()]
+    new_items = next_evaluations(state, replace(pairing, groups=groups), names, existing_items)
     return [replace(item, depends_on=depends_on) for item, depends_on in zip(new_items, dependencies, strict=False)]
 
 
-def _has_cancelled_evaluation(item: Work) -> bool:
+def _was_cancelled_early(item: Work) -> bool:
     """Return whether an evaluation was cancelled before its gating match finished.
 
     A successor that never ran is not counted, because it is cancelled whenever its predecessor fails.

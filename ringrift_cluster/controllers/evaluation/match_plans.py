@@ -61,20 +61,24 @@ def advance_match_plans(state: State) -> list[Command]:
     for match_plan in state.plans.values():
         if match_plan.status is not PlanStatus.RUNNING:
             continue
-        if reason := _interruption_reason(state, match_plan):
+        reason = _explain_plan_interruption(state, match_plan)
+        if reason:
             commands.append(EndPlan(match_plan.spec.plan, PlanStatus.ABANDONED, reason[:MAX_REASON]))
         else:
             commands += _advance_plan(state, state.configs()[match_plan.spec.config], match_plan)
-    obsolete = obsolete_evaluations(state, state.plans)
-    return [*commands, *(CancelWork(item.work, f"the match plan has ended: {plan.status}") for item, plan in obsolete)]
+    for item, ended_plan in obsolete_evaluations(state, state.plans):
+        commands.append(CancelWork(item.work, f"the match plan has ended: {ended_plan.status}"))
+    return commands
 
 
-def _interruption_reason(state: State, plan: Plan) -> str:
+def _explain_plan_interruption(state: State, plan: Plan) -> str:
     """Explain why the settings with which a plan started no longer exist, or return "" if they do."""
     key = plan.spec.config
     branch = state.branches.get(key)
     if state.config(key) is None:
-        return f"branch {key} has ended ({branch.status})" if branch else f"config {key} does not exist"
+        if branch is None:
+            return f"config {key} does not exist"
+        return f"branch {key} has ended ({branch.status})"
     if branch is not None and (branch.since > plan.seq or branch.started_at_ms > plan.started_at_ms):
         return f"branch {key} was restarted"
     return ""
@@ -89,7 +93,7 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
     meetings = playable_matches(plan, results)
     if not meetings:
         return _complete_plan(plan, results)
-    free_slots, groups = _next_jobs(state, config, plan, results, len(meetings))
+    free_slots, groups = _compute_next_job_count_and_size(state, config, plan, results, len(meetings))
     commands: list[Command] = []
     for meeting in meetings:
         match_commands = _advance_match(state, config, plan, meeting, results, free_slots, groups)
@@ -100,13 +104,13 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
     return commands
 
 
-def _games_in_flight(config: GameConfig, plan: Plan, results: Results, matches: int) -> int:
-    if (test := plan_sprt(plan)) is None:
-        return matches * plan.spec.games // JOBS_PER_SLOT
-    return max(
-        concurrency.sprt_games_in_flight(test, first_player_sample(PlanScoreboard(plan, results), TEST)),
-        concurrency.MIN_FULL_JOBS * concurrency.full_job_games(config),
-    )
+def _compute_max_games_in_flight(config: GameConfig, plan: Plan, results: Results, match_count: int) -> int:
+    test = plan_sprt(plan)
+    if test is None:
+        return match_count * plan.spec.games // JOBS_PER_SLOT
+    sample = first_player_sample(PlanScoreboard(plan, results), TEST)
+    min_games = concurrency.MIN_FULL_JOBS * concurrency.full_job_games(config)
+    return max(concurrency.sprt_games_in_flight(test, sample), min_games)
 
 
 def limited_games_in_flight(state: State, config: GameConfig, plan: Plan) -> int:
@@ -114,23 +118,30 @@ def limited_games_in_flight(state: State, config: GameConfig, plan: Plan) -> int
     if plan_sprt(plan) is None:
         return 0
     results = plan_results(state, plan.spec.plan)
-    jobs, _ = _next_jobs(state, config, plan, results, 1)
-    return _games_in_flight(config, plan, results, 1) if jobs <= 0 else 0
+    job_count, _ = _compute_next_job_count_and_size(state, config, plan, results, 1)
+    if job_count > 0:
+        return 0
+    return _compute_max_games_in_flight(config, plan, results, 1)
 
 
-def _next_jobs(state: State, config: GameConfig, plan: Plan, results: Results, matches: int) -> tuple[int, int]:
-    """Return how many evaluations a plan with `matches` playable matches may queue now, and the groups of each."""
-    spec, test = plan.spec, plan_sprt(plan)
+def _compute_next_job_count_and_size(
+    state: State, config: GameConfig, plan: Plan, results: Results, match_count: int
+) -> tuple[int, int]:
+    """Return how many evaluations a plan with `match_count` playable matches may queue now, and the groups of each."""
+    spec = plan.spec
     items = active_evaluations(state, spec.plan)
-    games_in_flight = _games_in_flight(config, plan, results, matches)
+    games_in_flight = _compute_max_games_in_flight(config, plan, results, match_count)
     if version_players.version_prefix(spec.players[0]):
         groups = version_players.GROUPS
     else:
-        groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, matches * spec.games))
-    jobs = concurrency.free_queue_places(items)
-    if test is not None:
-        jobs = min(jobs, max(concurrency.jobs_within_limit(config, items, games_in_flight, groups), int(not items)))
-    return jobs, groups
+        groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, match_count * spec.games))
+    job_count = concurrency.free_queue_places(items)
+    if plan_sprt(plan) is not None:
+        addable_jobs = concurrency.jobs_within_limit(config, items, games_in_flight, groups)
+        # A test without evaluations always gets one, even if a single job exceeds the limit.
+        min_jobs = 0 if items else 1
+        job_count = min(job_count, max(addable_jobs, min_jobs))
+    return job_count, groups
 
 
 def _complete_plan(plan: Plan, results: Results) -> list[Command]:
@@ -139,8 +150,10 @@ def _complete_plan(plan: Plan, results: Results) -> list[Command]:
     if not games:
         reason = plan.forfeits[-1].reason if plan.forfeits else "no games were played"
         return [EndPlan(plan=plan.spec.plan, status=PlanStatus.ABANDONED, reason=reason)]
-    tied_count = sum(line.place == 1 for line in summary.table)
-    note = "" if summary.winner else summary.meetings[-1].note or f"{tied_count} players are tied for first place"
+    note = ""
+    if not summary.winner:
+        tied_count = sum(line.place == 1 for line in summary.table)
+        note = summary.meetings[-1].note or f"{tied_count} players are tied for first place"
     return [EndPlan(plan=plan.spec.plan, status=PlanStatus.COMPLETED, reason=note, winner=summary.winner, games=games)]
 
 
@@ -148,12 +161,15 @@ def _advance_match(
     state: State, config: GameConfig, plan: Plan, meeting: MatchState, results: Results, free_slots: int, groups: int
 ) -> Sequence[Command]:
     """Queue the evaluations that a match still needs, or forfeit the match if it cannot be played."""
-    name, a, b = plan.spec.plan, meeting.a or "", meeting.b or ""
+    name = plan.spec.plan
+    a, b = meeting.a or "", meeting.b or ""
     for player in (a, b):
-        if (digest := participant_model_digest(player)) and not is_available(state, digest):
+        digest = participant_model_digest(player)
+        if digest and not is_available(state, digest):
             return [ForfeitMatch(name, meeting.name, "the player's file is no longer available on any node", player)]
+
     stem = f"{name}/{meeting.name}"
-    items, names = match_evaluations(state, stem), next_evaluation_names(state, stem, free_slots)
+    items = match_evaluations(state, stem)
     failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
         is_progressing = meeting.games or unfinished_group_count(items)
@@ -162,22 +178,24 @@ def _advance_match(
         if forfeit is not None:
             player, reason = forfeit
             return [ForfeitMatch(name, meeting.name, reason[:MAX_REASON], player)]
-    default_priority = max(config.gate.stage.priority - PRIORITY_REDUCTION, 0)
-    priority = default_priority if plan.spec.priority is None else plan.spec.priority
-    by_versions = bool(version_players.version_prefix(a))
-    options = plan.options or {}
-    params = {
-        f"options_{side}": encode_options(options[player]) for side, player in (("a", a), ("b", b)) if player in options
-    }
-    pairing = Pairing(
-        plan.spec.config, a, b, meeting.missing, name, priority, groups, {MEETING: meeting.name, **params}
-    )
+
+    priority = plan.spec.priority
+    if priority is None:
+        priority = max(config.gate.stage.priority - PRIORITY_REDUCTION, 0)
+    params = {MEETING: meeting.name}
+    for side, player in (("a", a), ("b", b)):
+        if plan.options and player in plan.options:
+            params[f"options_{side}"] = encode_options(plan.options[player])
+    pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, params)
+    names = next_evaluation_names(state, stem, free_slots)
     new_items = next_evaluations(state, pairing, names, items)
-    needs_template = by_versions and new_items and state.template(version_players.TEMPLATE) is None
-    return [_template_for_versions(), *new_items] if needs_template else new_items
+    compares_versions = bool(version_players.version_prefix(a))
+    if new_items and compares_versions and state.template(version_players.TEMPLATE) is None:
+        return [_build_version_match_template_command(), *new_items]
+    return new_items
 
 
-def _template_for_versions() -> ChangeSetting:
+def _build_version_match_template_command() -> ChangeSetting:
     value = settings_codec.encode(version_players.version_match_template())
     return ChangeSetting(f"template/{version_players.TEMPLATE}", value, expected_version=0, by="match_plans")
 
@@ -191,11 +209,17 @@ def _find_forfeiting_player(
     """
     last_failure = failed[-1]
     for side, player in (("a", a), ("b", b)):
-        if player_error := last_failure.reason.partition(CANNOT_PLAY.format(side))[2]:
-            return player, player_error.partition("\n")[0]
+        _, _, player_error = last_failure.reason.partition(CANNOT_PLAY.format(side))
+        if player_error:
+            first_line, _, _ = player_error.partition("\n")
+            return player, first_line
     if len(failed) <= tolerated:
         return None
-    played = {player for _, *players in results for player in players}
-    idle = [player for player in (a, b) if player not in played]
-    unclear = last_failure.status is WorkStatus.CANCELLED or len(idle) != 1
-    return "" if unclear else idle[0], f"{last_failure.work}: {last_failure.reason}"
+    players_with_games: set[str] = set()
+    for _, *players in results:
+        players_with_games.update(players)
+    players_without_games = [player for player in (a, b) if player not in players_with_games]
+    reason = f"{last_failure.work}: {last_failure.reason}"
+    if last_failure.status is WorkStatus.CANCELLED or len(players_without_games) != 1:
+        return "", reason
+    return players_without_games[0], reason

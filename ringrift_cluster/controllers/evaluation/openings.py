@@ -11,7 +11,8 @@ from statemachine.state import State
 
 def opening_count(groups: str, games: str, group_games: int) -> int:
     """Return how many openings a job may play. A stage can fix `games` at more than the job's groups have."""
-    group_count, game_count = (int(text) if text.isdecimal() else 0 for text in (groups, games))
+    group_count = int(groups) if groups.isdecimal() else 0
+    game_count = int(games) if games.isdecimal() else 0
     return max(group_count, -(-game_count // group_games))
 
 
@@ -23,7 +24,8 @@ def next_opening(state: State, test: str, name: str, group_games: int) -> int:
     """
     if not test:
         return seed_for_work(f"{name} {state.cluster.seq}")
-    for _, earlier_name in reversed(state.index.numbered_evaluations.get(name.rpartition("-")[0], ())):
+    stem, _, _ = name.rpartition("-")
+    for _, earlier_name in reversed(state.index.numbered_evaluations.get(stem, ())):
         params = state.work[earlier_name].spec.params
         if params.get(FIRST_OPENING, "").isdecimal():
             length = opening_count(params.get("groups", ""), params.get("games", ""), group_games)

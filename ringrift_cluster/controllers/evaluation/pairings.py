@@ -49,21 +49,26 @@ class Pairing(Struct, frozen=True):
     params: Mapping[str, str] = {}
 
 
-def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made: Sequence[Work] = ()) -> list[AddWork]:
+def next_evaluations(
+    state: State, pairing: Pairing, names: Iterable[str], existing_items: Sequence[Work] = ()
+) -> list[AddWork]:
     """Return the next evaluation work items for the remaining games of a pairing, at most one per name.
 
-    `made` lists the existing work items. The games of those that are unfinished are not queued again.
+    The games of the unfinished items among `existing_items` are not queued again.
     """
     config = state.configs()[pairing.config]
-    remaining_groups = -(-pairing.games // games_per_group(config)) - unfinished_group_count(made)
+    group_games = games_per_group(config)
+    required_groups = -(-pairing.games // group_games)
+    remaining_groups = required_groups - unfinished_group_count(existing_items)
     groups_per_item = pairing.groups or config.gate.groups_per_job
-    items = [
-        _build_evaluation_item(state, config, pairing, name, min(groups_per_item, remaining_groups - offset))
-        for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False)
-    ]
-    template = state.template(items[0].template) if items else None
+    items = []
+    for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False):
+        groups = min(groups_per_item, remaining_groups - offset)
+        items.append(_build_evaluation_item(state, config, pairing, name, groups))
+    if not items:
+        return []
+    template = state.template(items[0].template)
     if template is not None and FIRST_OPENING in used_parameter_names(template):
-        group_games = games_per_group(config)
         opening = openings.next_opening(state, pairing.gauntlet, items[0].work, group_games)
         for index, item in enumerate(items):
             items[index] = replace(item, params={**item.params, FIRST_OPENING: str(opening)})
@@ -77,40 +82,51 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
     A model is passed as the input `a` or `b`. A baseline is passed as a parameter of the same name.
     """
     gate = config.gate
-    sides = {"a": pairing.a, "b": pairing.b}
-    models = {side: participant_model_digest(player) for side, player in sides.items()}
-    stage = gate.stage if pairing.priority is None else replace(gate.stage, priority=pairing.priority)
-    by_versions = bool(version_players.version_prefix(pairing.a))
-    if by_versions:
+    stage = gate.stage
+    if pairing.priority is not None:
+        stage = replace(stage, priority=pairing.priority)
+    compares_versions = bool(version_players.version_prefix(pairing.a))
+    if compares_versions:
         stage = replace(stage, template=version_players.TEMPLATE, params={}, needs=None)
+
+    # Item names are reused after old items are purged, and the same seed would replay the same games.
+    seed = seed_for_work(f"{name} {state.cluster.seq}")
+    params = {"seed": str(seed), "groups": str(groups)}
+    # Some programs accept only a game count, not groups. A count that the stage sets takes precedence.
+    if "games" not in gate.stage.params:
+        params["games"] = str(groups * games_per_group(config))
+    # Games of a player against itself must not affect the ratings.
+    if pairing.a != pairing.b:
+        params["participant_a"] = pairing.a
+        params["participant_b"] = pairing.b
+    if compares_versions:
+        params["players"] = str(config.players)
+    else:
+        params |= _build_engine_params(pairing, gate.harness)
+
+    inputs = []
+    for side, player in (("a", pairing.a), ("b", pairing.b)):
+        digest = participant_model_digest(player)
+        if digest:
+            inputs.append(Input(name=side, digest=digest))
+        else:
+            params[side] = without_options(player)
+    params.update(pairing.params)
     return build_stage_item(
-        name,
-        "evaluation",
-        pairing.config,
-        stage,
-        params={
-            # Item names are reused after old items are purged, and the same seed would replay the same games.
-            "seed": str(seed_for_work(f"{name} {state.cluster.seq}")),
-            "groups": str(groups),
-            # Some programs accept only a game count, not groups. A count that the stage sets takes precedence.
-            **({} if "games" in gate.stage.params else {"games": str(groups * games_per_group(config))}),
-            # Games of a player against itself must not affect the ratings.
-            **({} if pairing.a == pairing.b else {"participant_a": pairing.a, "participant_b": pairing.b}),
-            **({"players": str(config.players)} if by_versions else _engine_params(pairing, gate.harness)),
-            **{side: without_options(player) for side, player in sides.items() if not models[side]},
-            **pairing.params,
-        },
-        inputs=tuple(Input(name=side, digest=digest) for side, digest in models.items() if digest),
-        gauntlet=pairing.gauntlet,
+        name, "evaluation", pairing.config, stage, params=params, inputs=tuple(inputs), gauntlet=pairing.gauntlet
     )
 
 
-def _engine_params(pairing: Pairing, default_harness: str) -> dict[str, str]:
+def _build_engine_params(pairing: Pairing, default_harness: str) -> dict[str, str]:
     """Return the `engine` parameter for the two players, or no parameter if both use the default harness."""
-    # Heuristic weights imply the heuristic engine, so they need no explicit engine name.
-    players = map(without_options, (pairing.a, pairing.b))
-    engines = [player.partition("@")[2].replace(HEURISTIC, "") or default_harness for player in players]
-    return {"engine": ",".join(engines)} if set(engines) != {default_harness} else {}
+    engines = []
+    for player in (pairing.a, pairing.b):
+        _, _, harness = without_options(player).partition("@")
+        # Heuristic weights imply the heuristic engine, so they need no explicit engine name.
+        engines.append(harness.replace(HEURISTIC, "") or default_harness)
+    if set(engines) == {default_harness}:
+        return {}
+    return {"engine": ",".join(engines)}
 
 
 def rating_game_priority(config: GameConfig) -> int:
@@ -123,19 +139,20 @@ def rated_player_name(digest: str, config: GameConfig) -> str:
     return f"{digest}@{config.gate.harness}"
 
 
-def head_to_head_score(state: State, config: str, us: str, them: str) -> tuple[int, int]:
-    """Return the score of `us` against `them` in half points, and the number of games that they have played."""
-    standing = state.standings.get(pair_key(state.index.root_config(config), us, them))
+def head_to_head_score(state: State, config: str, player: str, opponent: str) -> tuple[int, int]:
+    """Return the score of `player` against `opponent` in half points, and the number of their games."""
+    standing = state.standings.get(pair_key(state.index.root_config(config), player, opponent))
     if standing is None:
         return 0, 0
     won, drawn, lost = wins_draws_losses(standing.tally)
-    return 2 * (won if us == standing.a else lost) + drawn, won + drawn + lost
+    player_wins = won if player == standing.a else lost
+    return 2 * player_wins + drawn, won + drawn + lost
 
 
 def changed_at_ms(state: State, key: str, config: GameConfig) -> int:
     """Return when a game config or the job template of its evaluations was last changed."""
     names = (f"config/{state.index.root_config(key)}", f"template/{config.gate.stage.template}")
-    return max(setting.at_ms if (setting := state.settings.get(name)) else 0 for name in names)
+    return max((state.settings[name].at_ms for name in names if name in state.settings), default=0)
 
 
 def games_per_group(config: GameConfig) -> int:
@@ -143,17 +160,19 @@ def games_per_group(config: GameConfig) -> int:
     return 2 if config.players == 2 else 2 * config.players
 
 
-def unfinished_group_count(rows: Iterable[Work]) -> int:
+def unfinished_group_count(items: Iterable[Work]) -> int:
     """Return the total number of game groups in the given evaluations that are still unfinished."""
-    group_counts = (item.spec.params.get("groups", "") for item in rows if item.status in OPEN_WORK)
+    group_counts = (item.spec.params.get("groups", "") for item in items if item.status in OPEN_WORK)
     return sum(int(groups) for groups in group_counts if groups.isdecimal())
 
 
 def obsolete_evaluations(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
     """Yield each unfinished evaluation whose gating match or plan has ended, together with that match or plan."""
-    for name, items in state.index.gauntlet_work.items():
-        if (test := tests.get(name)) is not None and test.finished_at_ms:
-            yield from ((state.work[item], test) for item in items)
+    for test_name, item_names in state.index.gauntlet_work.items():
+        test = tests.get(test_name)
+        if test is not None and test.finished_at_ms:
+            for item_name in item_names:
+                yield state.work[item_name], test
 
 
 def match_evaluations(state: State, stem: str) -> list[Work]:
@@ -161,30 +180,32 @@ def match_evaluations(state: State, stem: str) -> list[Work]:
     return [state.work[name] for _, name in state.index.numbered_evaluations.get(stem, ())]
 
 
-def next_evaluation_names(state: State, stem: str, more: int) -> list[str]:
+def next_evaluation_names(state: State, stem: str, name_count: int) -> list[str]:
     """Return the names of a match's next evaluations. Numbers of expired or refused evaluations are not reused."""
     last_number, _ = next(reversed(state.index.numbered_evaluations.get(stem, ())), (-1, ""))
     names = (f"{stem}-{number}" for number in count(last_number + 1))
-    return [*islice((name for name in names if name not in state.work), max(more, 0))]
+    unused_names = (name for name in names if name not in state.work)
+    return list(islice(unused_names, max(name_count, 0)))
 
 
 def active_evaluations(state: State, test: str) -> list[Work]:
     """Return the unfinished evaluations of a gating match, excluding those on unreachable nodes."""
-    return [
-        evaluation
-        for item in state.index.gauntlet_work.get(test, ())
-        if not is_on_unreachable_node(state, evaluation := state.work[item])
-    ]
+    items = (state.work[name] for name in state.index.gauntlet_work.get(test, ()))
+    return [item for item in items if not is_on_unreachable_node(state, item)]
 
 
 def is_on_unreachable_node(state: State, item: Work) -> bool:
     """Return whether a work item's job is on a node that has stopped sending heartbeats."""
     job = state.jobs.get(item.job)
-    peer = state.peers.get(job.peer) if job is not None else None
+    if job is None:
+        return False
+    peer = state.peers.get(job.peer)
     return peer is not None and peer.status is not PeerStatus.ALIVE
 
 
 def waiting_evaluations(state: State, key: str) -> Iterator[Work]:
-    """Return the pending evaluation work items of a game config."""
+    """Yield the pending evaluation work items of a game config."""
     group = state.index.group("evaluation", key)
-    return (state.work[name] for _, _, name in group.queue) if group else iter(())
+    if group:
+        for _, _, name in group.queue:
+            yield state.work[name]

@@ -38,7 +38,6 @@ from statemachine.evaluation.elo import (
 )
 from statemachine.feature_levels import RATING_GAMES
 from statemachine.models.registry import participant_model_digest
-from statemachine.schema.branches import Branch
 from statemachine.schema.matches import pair_key
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -49,25 +48,31 @@ MAX_CHAMPIONS = 24
 
 
 def rate_champions(state: State) -> list[Command]:
-    """Queue each champion's games against the baselines, then games for one pair of champions, up to the configured
-    counts.
-    """
+    """Queue the missing rating games of each config: first against the baselines, then for one pair of champions."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         champion = queries.champion_digest(state, key)
         if not config.enabled or not champion:
             continue
-        pending = waiting_evaluations(state, key) if models_in_use(state, key, is_artifact_lost) else ()
-        stranded_items = (
-            item for item in pending if item.work.startswith(f"rating-{key}-") and has_lost_input(state, item)
-        )
-        commands += [CancelWork(work=item.work, reason=LOST_INPUT_REASON) for item in stranded_items]
-        baseline_items = (
-            [] if is_artifact_lost(state, champion) else list(_queue_baseline_games(state, key, config, champion))
-        )
+        commands += _cancel_rating_games_with_lost_inputs(state, key)
+        baseline_items: list[Command] = []
+        if not is_artifact_lost(state, champion):
+            baseline_items = list(_queue_baseline_games(state, key, config, champion))
+        commands += baseline_items
         # The parent config schedules the games between its own champions and those of its experiment branches.
-        commands += baseline_items or ([] if key in state.branches else _queue_champion_games(state, key, config))
+        if not baseline_items and key not in state.branches:
+            commands += _queue_champion_games(state, key, config)
     return commands
+
+
+def _cancel_rating_games_with_lost_inputs(state: State, key: str) -> list[Command]:
+    if not models_in_use(state, key, is_artifact_lost):
+        return []
+    return [
+        CancelWork(work=item.work, reason=LOST_INPUT_REASON)
+        for item in waiting_evaluations(state, key)
+        if item.work.startswith(f"rating-{key}-") and has_lost_input(state, item)
+    ]
 
 
 def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: str) -> Iterator[Command]:
@@ -77,7 +82,8 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
         name = next_item_name(state, f"rating-{key}-{champion[:12]}-{baseline}-{games}")
         if name is None:
             continue
-        missing_games, max_groups = config.gate.baseline_games - games, 4 * config.gate.groups_per_job
+        missing_games = config.gate.baseline_games - games
+        max_groups = 4 * config.gate.groups_per_job
         pairing = Pairing(
             key, player, baseline, missing_games, priority=rating_game_priority(config), groups=max_groups
         )
@@ -89,11 +95,12 @@ def _queue_champion_games(state: State, key: str, config: GameConfig) -> list[Co
     unique = f"rating/{key}"
     if not state.cluster.supports(RATING_GAMES) or not config.gate.rating_games or unique in state.index.unique:
         return []
-    pair = _next_player_pair(state, key, config)
+    pair = _choose_next_player_pair(state, key, config)
     if pair is None:
         return []
     a, b = pair
-    name = next_item_name(state, f"rating-{key}-{a[:12]}-{b[:12]}-{head_to_head_score(state, key, a, b)[1]}")
+    _, played_games = head_to_head_score(state, key, a, b)
+    name = next_item_name(state, f"rating-{key}-{a[:12]}-{b[:12]}-{played_games}")
     if name is None:
         return []
     games = config.gate.groups_per_job * games_per_group(config)
@@ -101,7 +108,7 @@ def _queue_champion_games(state: State, key: str, config: GameConfig) -> list[Co
     return [replace(item, unique=unique) for item in next_evaluations(state, pairing, [name])]
 
 
-def _next_player_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | None:
+def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | None:
     """Choose the next two players for rating games, in this order of preference:
 
     1. The champions of an experiment branch and its parent, until they have played enough games to be compared.
@@ -111,38 +118,60 @@ def _next_player_pair(state: State, key: str, config: GameConfig) -> tuple[str, 
     3. The pair whose games are most informative for all ratings, until the `rating_games` budget is spent.
     """
     config_keys = (key, *state.index.branches.get(key, ()))
-    available = {digest for config_key in config_keys for digest in queries.available_models(state, config_key)}
-    champions = [
-        digest for digest in queries.champion_history(state, *config_keys)[:MAX_CHAMPIONS] if digest in available
-    ][::-1]
-    for branch in state.index.branches.get(key, {}).values():
-        latest = _champions_to_compare(state, branch)
-        if len(latest) == 2 and available.issuperset(latest):
-            branch_player, parent_player = (rated_player_name(digest, config) for digest in latest)
-            if head_to_head_score(state, key, branch_player, parent_player)[1] < IMPARTIAL_GAMES:
-                return branch_player, parent_player
-    players = [*config.gate.baselines, *(rated_player_name(digest, config) for digest in champions)]
-    promoting = promotion_match_results(state, [state.models[digest] for digest in champions])
-    recorded = (state.standings.get(pair_key(key, a, b)) for a, b in combinations(players, 2))
-    standings = [standing for standing in recorded if standing is not None]
-    unbiased = [without_promoting_games(standing, promoting) for standing in standings]
-    for standing, unbiased_standing in zip(standings, unbiased, strict=True):
-        if unbiased_standing is standing and (games := promoting.get(pair_key(key, standing.a, standing.b))):
-            return games.a, games.b
-    if len(champions) < 2 or sum(
-        total_games(standing.tally) for standing in unbiased
-    ) >= config.gate.rating_games * len(champions):
+    available: set[str] = set()
+    for config_key in config_keys:
+        available.update(queries.available_models(state, config_key))
+    branch_pair = _find_uncompared_branch_pair(state, key, config, available)
+    if branch_pair is not None:
+        return branch_pair
+
+    recent_champions = queries.champion_history(state, *config_keys)[:MAX_CHAMPIONS]
+    champions = [digest for digest in reversed(recent_champions) if digest in available]
+    players = list(config.gate.baselines)
+    players += [rated_player_name(digest, config) for digest in champions]
+    promotion_results = promotion_match_results(state, [state.models[digest] for digest in champions])
+    unbiased_standings = []
+    for a, b in combinations(players, 2):
+        standing = state.standings.get(pair_key(key, a, b))
+        if standing is None:
+            continue
+        unbiased_standing = without_promoting_games(standing, promotion_results)
+        promotion_result = promotion_results.get(pair_key(key, standing.a, standing.b))
+        # The games of a gating match stay in the standing until the pair has played enough other games.
+        if promotion_result and unbiased_standing is standing:
+            return promotion_result.a, promotion_result.b
+        unbiased_standings.append(unbiased_standing)
+
+    played_games = sum(total_games(standing.tally) for standing in unbiased_standings)
+    if len(champions) < 2 or played_games >= config.gate.rating_games * len(champions):
         return None
-    a, b = most_informative_pair(unbiased, players, config.gate.groups_per_job * games_per_group(config))
-    return (a, b) if participant_model_digest(a) else (b, a)
+    a, b = most_informative_pair(unbiased_standings, players, config.gate.groups_per_job * games_per_group(config))
+    if participant_model_digest(a):
+        return a, b
+    return b, a
 
 
-def _champions_to_compare(state: State, branch: Branch) -> list[str]:
-    """Return a branch's latest champion and its parent's champion at that time, omitting any that does not exist."""
-    until_ms = branch.finished_at_ms or state.now_ms
-    histories = (queries.champion_history(state, key) for key in (branch.branch, branch.spec.parent))
-    latest = (
-        next((champion for champion in history if state.models[champion].promoted_at_ms <= until_ms), "")
-        for history in histories
-    )
-    return [digest for digest in latest if digest]
+def _find_uncompared_branch_pair(
+    state: State, key: str, config: GameConfig, available: set[str]
+) -> tuple[str, str] | None:
+    """Return the champions of a branch and its parent if both are available and have played too few games."""
+    for branch in state.index.branches.get(key, {}).values():
+        until_ms = branch.finished_at_ms or state.now_ms
+        branch_champion = _find_champion_at_time(state, branch.branch, until_ms)
+        parent_champion = _find_champion_at_time(state, branch.spec.parent, until_ms)
+        if branch_champion not in available or parent_champion not in available:
+            continue
+        branch_player = rated_player_name(branch_champion, config)
+        parent_player = rated_player_name(parent_champion, config)
+        _, games = head_to_head_score(state, key, branch_player, parent_player)
+        if games < IMPARTIAL_GAMES:
+            return branch_player, parent_player
+    return None
+
+
+def _find_champion_at_time(state: State, key: str, at_ms: int) -> str:
+    """Return a config's latest champion that was promoted by `at_ms`, or "" if there is none."""
+    for digest in queries.champion_history(state, key):
+        if state.models[digest].promoted_at_ms <= at_ms:
+            return digest
+    return ""

@@ -29,17 +29,19 @@ def collect_rating_inputs(state: State) -> list[RatingFitInput]:
     """Collect the match results of every config that has a target and a champion."""
     if not state.cluster.supports(RECORDED_RATINGS):
         return []
-    return [
-        RatingFitInput(champion, config_results(state, key), recorded_rating(state, key))
-        for key, config in state.configs().items()
-        if config.target_elo and (champion := state.index.champions.get(key))
-    ]
+    inputs = []
+    for key, config in state.configs().items():
+        champion = state.index.champions.get(key)
+        if config.target_elo and champion:
+            inputs.append(RatingFitInput(champion, config_results(state, key), recorded_rating(state, key)))
+    return inputs
 
 
 def fit_ratings(inputs: Iterable[RatingFitInput]) -> list[Command]:
     """Fit the ratings, and return a command for each champion whose rating has changed."""
-    return [
-        RecordRating(results.config, champion, elo)
-        for champion, results, recorded_elo in inputs
-        if (elo := anchored_rating(champion, results)) != recorded_elo
-    ]
+    commands: list[Command] = []
+    for champion, results, recorded_elo in inputs:
+        elo = anchored_rating(champion, results)
+        if elo != recorded_elo:
+            commands.append(RecordRating(results.config, champion, elo))
+    return commands

@@ -45,12 +45,9 @@ def run_gauntlets(state: State) -> list[Command]:
     """Start, advance and conclude the gating matches of each config, and promote the candidates that pass."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        regression_check = _regression_check_name(state, key)
-        tests = [
-            test
-            for test in open_gating_matches(state, key, GauntletStatus.RUNNING)
-            if test.spec.gauntlet != regression_check
-        ]
+        regression_check = _get_regression_check_name(state, key)
+        running_tests = open_gating_matches(state, key, GauntletStatus.RUNNING)
+        tests = [test for test in running_tests if test.spec.gauntlet != regression_check]
         for test in tests:
             commands += _advance_gating_match(state, config, test)
         if not tests and config.enabled:
@@ -65,11 +62,12 @@ def run_gauntlets(state: State) -> list[Command]:
 
 def _supersede_matches_without_config(state: State) -> list[Command]:
     """End the gating matches that were started or resumed just after their branch had ended."""
-    return [
-        conclude_without_verdict(test, GauntletStatus.SUPERSEDED, f"{key} has ended")
-        for key in sorted(state.index.open_tests.keys() - state.configs().keys())
-        for test in open_gating_matches(state, key, GauntletStatus.RUNNING)
-    ]
+    commands: list[Command] = []
+    ended_keys = state.index.open_tests.keys() - state.configs().keys()
+    for key in sorted(ended_keys):
+        tests = open_gating_matches(state, key, GauntletStatus.RUNNING)
+        commands += [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, f"{key} has ended") for test in tests]
+    return commands
 
 
 def open_gating_matches(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]:
@@ -78,11 +76,16 @@ def open_gating_matches(state: State, key: str, status: GauntletStatus) -> list[
     return [test for test in tests if test.status is status]
 
 
-def _regression_check_name(state: State, key: str) -> str:
+def _get_regression_check_name(state: State, key: str) -> str:
     """Return the name of the champion's regression check, which the `watch` controller manages."""
     champion = state.models.get(queries.champion_digest(state, key))
-    watch = regression_check_for(state, champion) if champion else None
-    return watch[0] if watch else ""
+    if champion is None:
+        return ""
+    regression_check = regression_check_for(state, champion)
+    if regression_check is None:
+        return ""
+    name, _ = regression_check
+    return name
 
 
 def untested_candidates(state: State, key: str) -> list[str]:
@@ -90,33 +93,34 @@ def untested_candidates(state: State, key: str) -> list[str]:
     waiting = [digest for digest in queries.candidate_digests(state, key) if not failed_tests_of(state.models[digest])]
     if not state.cluster.supports(REPEATABLE_GATING) or not waiting:
         return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
-    undecided = _inconclusive_gating_matches(state, key)
+    undecided = _find_inconclusive_gating_matches(state, key)
     return [digest for digest in waiting if digest not in undecided and is_available(state, digest)]
 
 
-def _inconclusive_gating_matches(state: State, key: str) -> dict[str, Gauntlet]:
+def _find_inconclusive_gating_matches(state: State, key: str) -> dict[str, Gauntlet]:
     """Return the latest inconclusive gating match of each candidate that reached the game limit without a decision."""
     config = state.config(key)
     min_games = config.gate.floor_games if config else 0
-    return {
-        test.spec.candidate: test
-        for test in open_gating_matches(state, key, GauntletStatus.INCONCLUSIVE)
-        if test.spec.floor_games >= min_games and participant_model_digest(test.spec.opponent)
-    }
+    tests = {}
+    for test in open_gating_matches(state, key, GauntletStatus.INCONCLUSIVE):
+        if test.spec.floor_games >= min_games and participant_model_digest(test.spec.opponent):
+            tests[test.spec.candidate] = test
+    return tests
 
 
-def _candidates_to_retest(state: State, key: str, config: GameConfig) -> list[str]:
+def _list_candidates_to_retest(state: State, key: str, config: GameConfig) -> list[str]:
     """Return the candidates whose failed gating match is due for a retry, newest first."""
-    changed_at = changed_at_ms(state, key, config)
-    due = []
+    settings_changed_at_ms = changed_at_ms(state, key, config)
+    due_candidates = []
     for digest in reversed(queries.candidate_digests(state, key)):
-        failed = failed_tests_of(state.models[digest])
-        if failed is None or not is_available(state, digest):
+        failures = failed_tests_of(state.models[digest])
+        if failures is None or not is_available(state, digest):
             continue
-        waited = state.now_ms >= failed.at_ms + (RETEST_AFTER_MS << min(failed.count, MAX_TESTS) - 1)
-        if changed_at > failed.at_ms or (waited and failed.count < MAX_TESTS):
-            due.append(digest)
-    return due
+        delay_ms = RETEST_AFTER_MS << (min(failures.count, MAX_TESTS) - 1)
+        is_retry_due = failures.count < MAX_TESTS and state.now_ms >= failures.at_ms + delay_ms
+        if is_retry_due or settings_changed_at_ms > failures.at_ms:
+            due_candidates.append(digest)
+    return due_candidates
 
 
 def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Command]:
@@ -129,21 +133,32 @@ def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Comm
     if not champion:
         evidence = Evidence(kind="initial", note="the first model of its config")
         return [PromoteModel(config=key, model=validated[0], previous="", evidence=evidence)]
-    newer = [digest for digest in validated if state.models[digest].seq > state.models[champion].seq]
-    if config.gate.promote == "always" and (usable := [digest for digest in newer if is_available(state, digest)]):
-        evidence = Evidence(kind=UNGATED, note="gate.promote is `always`")
-        return [PromoteModel(config=key, model=usable[0], previous=champion, evidence=evidence)]
-    if untested := [digest for digest in untested_candidates(state, key) if digest in validated]:
-        return [_build_gating_match(state, key, config, untested[0], champion)]
-    undecided = _inconclusive_gating_matches(state, key) if state.cluster.supports(REPEATABLE_GATING) else {}
-    for digest in reversed(validated):
-        test = undecided.get(digest)
-        if test is not None and is_available(state, digest):
-            if test.spec.opponent != rated_player_name(champion, config) or _template_changed(state, config, test):
+    if config.gate.promote == "always":
+        for digest in validated:
+            is_newer = state.models[digest].seq > state.models[champion].seq
+            if is_newer and is_available(state, digest):
+                evidence = Evidence(kind=UNGATED, note="gate.promote is `always`")
+                return [PromoteModel(config=key, model=digest, previous=champion, evidence=evidence)]
+
+    for digest in untested_candidates(state, key):
+        if digest in validated:
+            return [_build_gating_match(state, key, config, digest, champion)]
+
+    if state.cluster.supports(REPEATABLE_GATING):
+        inconclusive_tests = _find_inconclusive_gating_matches(state, key)
+        for digest in reversed(validated):
+            test = inconclusive_tests.get(digest)
+            if test is None or not is_available(state, digest):
+                continue
+            has_champion_changed = test.spec.opponent != rated_player_name(champion, config)
+            if has_champion_changed or _has_template_changed(state, config, test):
                 return [_build_gating_match(state, key, config, digest, champion)]
             return [ResumeGauntlet(test.spec.gauntlet, total_games(test.tally) + config.gate.cap_games)]
-    due = [digest for digest in _candidates_to_retest(state, key, config) if digest in validated]
-    return [_build_gating_match(state, key, config, due[0], champion)] if due else []
+
+    for digest in _list_candidates_to_retest(state, key, config):
+        if digest in validated:
+            return [_build_gating_match(state, key, config, digest, champion)]
+    return []
 
 
 def _build_gating_match(state: State, key: str, config: GameConfig, candidate: str, champion: str) -> StartGauntlet:
@@ -163,7 +178,7 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     if participant_model_digest(spec.opponent) and not against_champion and _is_match_outdated(state, test, champion):
         note = "the champion or its evaluation harness changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
-    if against_champion and _template_changed(state, config, test):
+    if against_champion and _has_template_changed(state, config, test):
         note = f"the evaluation template (template/{config.gate.stage.template}) changed during the gating match"
         return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     commands = advance_gauntlet(state, config, test)
@@ -175,10 +190,8 @@ def _advance_gating_match(state: State, config: GameConfig, test: Gauntlet) -> l
     return commands
 
 
-def _template_changed(state: State, config: GameConfig, test: Gauntlet) -> bool:
-    """Return whether the evaluation template changed after a gating match started, which may change how games are
-    scored.
-    """
+def _has_template_changed(state: State, config: GameConfig, test: Gauntlet) -> bool:
+    """Return whether the evaluation template, which determines how games are scored, changed after a match started."""
     template = state.settings.get(f"template/{config.gate.stage.template}")
     return template is not None and template.at_ms > test.started_at_ms
 

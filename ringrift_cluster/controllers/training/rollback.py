@@ -41,24 +41,35 @@ def check_champion_regressions(state: State) -> list[Command]:
         return []
     commands: list[Command] = []
     for key, config in state.configs().items():
-        commands += _queue_ungated_games(state, key, config) if config.enabled else []
-        champion = state.models.get(queries.champion_digest(state, key))
-        watch = regression_check_for(state, champion) if champion and config.enabled else None
-        if champion is None or watch is None or champion.config != key:
-            continue
-        name, predecessor = watch
-        test = state.gauntlets.get(name)
-        if test is None:
-            if (
-                config.gate.watch_games
-                and [participant_model_digest(predecessor)] == queries.champion_history(state, key)[1:2]
-            ):
-                commands += _start_regression_check(state, config, champion, name, predecessor)
-        elif test.status is GauntletStatus.RUNNING:
-            commands += _advance_regression_check(state, config, test, predecessor)
-        elif test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
-            commands += _roll_back(state, champion, test, participant_model_digest(predecessor))
+        if config.enabled:
+            commands += _queue_ungated_games(state, key, config)
+            commands += _check_champion_for_regression(state, key, config)
     return commands
+
+
+def _check_champion_for_regression(state: State, key: str, config: GameConfig) -> list[Command]:
+    """Start or advance the regression check of a config's champion, or act on its result."""
+    champion = state.models.get(queries.champion_digest(state, key))
+    if champion is None or champion.config != key:
+        return []
+    regression_check = regression_check_for(state, champion)
+    if regression_check is None:
+        return []
+    name, predecessor = regression_check
+    predecessor_digest = participant_model_digest(predecessor)
+    test = state.gauntlets.get(name)
+    if test is None:
+        if not config.gate.watch_games:
+            return []
+        history = queries.champion_history(state, key)
+        if len(history) < 2 or history[1] != predecessor_digest:
+            return []
+        return _start_regression_check(state, config, champion, name, predecessor)
+    if test.status is GauntletStatus.RUNNING:
+        return _advance_regression_check(state, config, test, predecessor)
+    if test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
+        return _roll_back_champion(state, champion, test, predecessor_digest)
+    return []
 
 
 def _queue_ungated_games(state: State, key: str, config: GameConfig) -> list[Command]:
@@ -67,11 +78,12 @@ def _queue_ungated_games(state: State, key: str, config: GameConfig) -> list[Com
     unique = f"watch/{key}"
     if comparison is None or comparison.is_regression or unique in state.index.unique:
         return []
-    digests = comparison.model.digest, comparison.reference.digest
-    name = next_item_name(state, f"rating-{key}-{digests[0][:12]}-{digests[1][:12]}-watch-{comparison.games}")
-    if name is None or not all(is_available(state, digest) for digest in digests):
+    model, reference = comparison.model.digest, comparison.reference.digest
+    name = next_item_name(state, f"rating-{key}-{model[:12]}-{reference[:12]}-watch-{comparison.games}")
+    if name is None or not is_available(state, model) or not is_available(state, reference):
         return []
-    player, opponent = (rated_player_name(digest, config) for digest in digests)
+    player = rated_player_name(model, config)
+    opponent = rated_player_name(reference, config)
     games = config.gate.watch_games - comparison.games
     pairing = Pairing(key, player, opponent, games, priority=rating_game_priority(config))
     return [replace(item, unique=unique) for item in next_evaluations(state, pairing, [name])]
@@ -90,15 +102,12 @@ def _start_regression_check(
 
 def _advance_regression_check(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:
     if predecessor != rated_player_name(participant_model_digest(predecessor), config):
-        return [
-            conclude_without_verdict(
-                test, GauntletStatus.SUPERSEDED, "the evaluation harness changed during the regression check"
-            )
-        ]
+        note = "the evaluation harness changed during the regression check"
+        return [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, note)]
     return advance_gauntlet(state, config, test, urgent=False)
 
 
-def _roll_back(state: State, champion: Model, test: Gauntlet, predecessor: str) -> list[Command]:
+def _roll_back_champion(state: State, champion: Model, test: Gauntlet, predecessor: str) -> list[Command]:
     previous_model = state.models[predecessor]
     if previous_model.status is not ModelStatus.FORMER or predecessor not in state.artifacts:
         return []

@@ -32,40 +32,43 @@ from statemachine.work import availability
 def queue_selfplay(state: State) -> list[Command]:
     """Queue self-play work items until each config reaches its target queue depth or the limit on pending items."""
     enabled = {key: config for key, config in state.configs().items() if config.enabled}
-    champions = {key: champion for key in enabled if (champion := queries.champion_digest(state, key))}
+    champions = {key: queries.champion_digest(state, key) for key in enabled}
+    configs_with_champion = {key: config for key, config in enabled.items() if champions[key]}
     nodes = node_cache_for(state)
     nodes.refresh(state)
-    targets = _target_queue_depths(state, {key: config for key, config in enabled.items() if key in champions}, nodes)
-    unreachable_jobs = _jobs_on_unreachable_nodes(state)
+    targets = _compute_target_queue_depths(state, configs_with_champion, nodes)
+    unreachable_jobs = _count_jobs_on_unreachable_nodes(state)
     commands: list[Command] = []
     for key, config in enabled.items():
-        if key in champions:
+        if champions[key]:
             commands += _refill_queue(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
         elif not any(may_be_first(state, key, digest) for digest in queries.candidate_digests(state, key)):
             commands += _queue_initial_model(state, key, config)
     return commands
 
 
-def _jobs_on_unreachable_nodes(state: State) -> Counter[str]:
+def _count_jobs_on_unreachable_nodes(state: State) -> Counter[str]:
     """Count each config's self-play jobs on nodes that have long been unreachable, so that replacements are queued.
 
     Nodes that are only briefly unreachable are ignored, because they usually return with their jobs still running.
     """
-    since = state.now_ms - 2 * state.timing.suspect_after_ms
-    return Counter(
-        state.jobs[name].config
-        for peer, names in state.index.live_jobs.items()
-        if (node := state.peers.get(peer)) is not None
-        and node.status is not PeerStatus.ALIVE
-        and node.heard_at_ms <= since
-        for name in names
-        if state.jobs[name].work_type == "selfplay"
-    )
+    cutoff_ms = state.now_ms - 2 * state.timing.suspect_after_ms
+    job_counts: Counter[str] = Counter()
+    for node_name, job_names in state.index.live_jobs.items():
+        node = state.peers.get(node_name)
+        if node is None or node.status is PeerStatus.ALIVE or node.heard_at_ms > cutoff_ms:
+            continue
+        for name in job_names:
+            job = state.jobs[name]
+            if job.work_type == "selfplay":
+                job_counts[job.config] += 1
+    return job_counts
 
 
-def _target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes: NodeCache) -> dict[str, int]:
-    """Return each config's target number of unfinished self-play items. It is 0 if self-play is too far ahead of
-    training.
+def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes: NodeCache) -> dict[str, int]:
+    """Return each config's target number of unfinished self-play items.
+
+    The target is 0 if self-play is too far ahead of training.
     """
     configs_by_needs: dict[Needs, dict[str, GameConfig]] = {}
     for key, config in configs.items():
@@ -75,20 +78,23 @@ def _target_queue_depths(state: State, configs: Mapping[str, GameConfig], nodes:
     fills_budget = state.autoscaling.enabled and state.autoscaling.fill_budget
     games_per_job = mean_games_per_job(state)
     for needs, group in configs_by_needs.items():
-        limits = {
-            key: selfplay_job_limit(state, key, config.selfplay, games_per_job.get(key, config.selfplay.games_per_job))
-            for key, config in group.items()
-        }
+        limits = {}
+        for key, config in group.items():
+            job_games = games_per_job.get(key, config.selfplay.games_per_job)
+            limits[key] = selfplay_job_limit(state, key, config.selfplay, job_games)
         total = sum(config.selfplay.stock for config in group.values())
-        if needs.gpus or fills_budget or any(config.selfplay.job_ms for config in group.values()):
+        is_sized_by_duration = any(config.selfplay.job_ms for config in group.values())
+        if needs.gpus or fills_budget or is_sized_by_duration:
             total = max(total, nodes.target_jobs(state, needs) + len(group))
-        targets |= divide_by_share(total, {key: nodes.share[key] for key in group}, limits)
+        shares = {key: nodes.share[key] for key in group}
+        targets |= divide_by_share(total, shares, limits)
     return targets
 
 
 def divide_by_share(total: int, shares: Mapping[str, float], limits: Mapping[str, float]) -> dict[str, int]:
-    """Divide `total` items among configs by share, at least 1 each. A config's excess over its limit goes to the
-    others.
+    """Divide `total` items among configs by share, at least 1 each.
+
+    A config's excess over its limit goes to the other configs.
     """
     allocations: dict[str, int] = {}
     remaining_items: float = total
@@ -106,42 +112,41 @@ def _queue_initial_model(state: State, key: str, config: GameConfig) -> list[Com
     if name is None:
         return []
     # Vary the seed, because the seed of a rejected model would produce the same model again.
-    params = {"seed": str(seed_for_work(f"{name}-{len(state.index.models.get(key, ()))}"))}
+    model_count = len(state.index.models.get(key, ()))
+    params = {"seed": str(seed_for_work(f"{name}-{model_count}"))}
     return [build_stage_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")]
 
 
 def _refill_queue(state: State, key: str, config: GameConfig, champion: str, target: int) -> list[Command]:
     selfplay = config.selfplay
     group = state.index.group("selfplay", key)
-    lost = _items_with_lost_inputs(state, key, champion)
-    pending = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - len(lost)
+    lost_items = _list_items_with_lost_inputs(state, key, champion)
+    reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
+    commands: list[Command] = [CancelWork(work=name, reason=reason) for name in lost_items]
+
+    pending_count = state.index.count_open_items("selfplay", key, WorkStatus.PENDING) - len(lost_items)
     # User-submitted items count only while they run, because a pending one may never be scheduled.
-    running = sum(state.index.count_open_items("selfplay", key, status) for status in LIVE_WORK)
-    queue_depth = running + (group.made - len(lost) if group else 0)
-    auto_sized = selfplay.job_ms and state.cluster.supports(SPEED_MEASUREMENT)
-    missing = min(target - queue_depth, state.limits.pending_per_class - pending)
+    queue_depth = sum(state.index.count_open_items("selfplay", key, status) for status in LIVE_WORK)
+    if group:
+        queue_depth += group.made - len(lost_items)
+    missing_count = min(target - queue_depth, state.limits.pending_per_class - pending_count)
+
     totals = state.totals.get(key)
     params = scheduled_params_at(selfplay.params_by_games, totals.champion_game_count if totals else 0)
-    reason = "the item's model or heuristic weights have been superseded and are no longer available on any node"
-    cancelled: list[Command] = [CancelWork(work=name, reason=reason) for name in lost]
-    return cancelled + [
-        with_default_inputs(
-            state,
-            build_stage_item(
-                # The sequence number increases with every item, so names are never reused.
-                f"selfplay-{key}-{state.cluster.seq + k + 1}",
-                "selfplay",
-                key,
-                selfplay.stage,
-                params=params | {"games": speeds.AUTO if auto_sized else str(selfplay.games_per_job)},
-                inputs=(Input(name="model", digest=champion),),
-            ),
-        )
-        for k in range(max(missing, 0))
-    ]
+    if selfplay.job_ms and state.cluster.supports(SPEED_MEASUREMENT):
+        params["games"] = speeds.AUTO
+    else:
+        params["games"] = str(selfplay.games_per_job)
+    inputs = (Input(name="model", digest=champion),)
+    for offset in range(1, missing_count + 1):
+        # The sequence number increases with every item, so names are never reused.
+        name = f"selfplay-{key}-{state.cluster.seq + offset}"
+        item = build_stage_item(name, "selfplay", key, selfplay.stage, params=params, inputs=inputs)
+        commands.append(with_default_inputs(state, item))
+    return commands
 
 
-def _items_with_lost_inputs(state: State, key: str, champion: str) -> list[str]:
+def _list_items_with_lost_inputs(state: State, key: str, champion: str) -> list[str]:
     """Return this controller's pending items whose former champion or heuristic weights are not available on any node.
 
     After a rollback from a lost champion, these items would otherwise count towards the queue depth indefinitely.
@@ -150,5 +155,11 @@ def _items_with_lost_inputs(state: State, key: str, champion: str) -> list[str]:
     group = state.index.group("selfplay", key)
     if not unavailable or group is None:
         return []
-    names = (name for _, _, name in group.queue if name.startswith(group.stem))
-    return [name for name in names if any(i.digest in unavailable for i in state.work[name].spec.inputs)]
+    names = []
+    for _, _, name in group.queue:
+        if not name.startswith(group.stem):
+            continue
+        inputs = state.work[name].spec.inputs
+        if any(source.digest in unavailable for source in inputs):
+            names.append(name)
+    return names

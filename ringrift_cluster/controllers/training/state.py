@@ -23,7 +23,9 @@ def model_to_continue(state: State, key: str) -> Model | None:
     if continued is None:
         return None
     model = state.models.get(continued.model) or state.models.get(queries.champion_digest(state, key))
-    return replace(model, state=continued.digest) if model is not None else None
+    if model is None:
+        return None
+    return replace(model, state=continued.digest)
 
 
 def models_by_stored_state(state: State, key: str) -> dict[str, str]:
@@ -38,19 +40,26 @@ def retained_states(state: State) -> set[str]:
     """Return the states that training, a new branch or a reproduction may need. Configs can share identical states."""
     models = [branch.model for branch in state.branches.values() if not branch.finished_at_ms]
     retained: set[str] = set()
-    for key in {*state.index.models, *(key for kind, key in state.index.artifacts if kind == TRAINING_STATE)}:
+    keys = set(state.index.models)
+    keys.update(key for kind, key in state.index.artifacts if kind == TRAINING_STATE)
+    for key in keys:
         champion = queries.champion_digest(state, key)
         if not _may_train_again(state, key):
             models.append(champion)  # The parent may still take the branch over.
             continue
-        retained.update(_newest_states(state, key))
+        retained.update(_iter_newest_states(state, key))
         # A rollback restores the previous champion, from which a branch may then start.
-        models += [digest for digest in queries.champion_history(state, key) if digest != champion][:1]
+        former_champions = [digest for digest in queries.champion_history(state, key) if digest != champion]
+        models += former_champions[:1]
         for digest in (champion, *queries.candidate_digests(state, key)):
             models.append(digest)
-            if (derivation := state.derivations.get(digest)) is not None:
+            derivation = state.derivations.get(digest)
+            if derivation is not None:
                 retained.add(derivation.state or "")
-    return retained | {state_of_model(state, state.models[digest]) for digest in models if digest in state.models}
+    for digest in models:
+        if digest in state.models:
+            retained.add(state_of_model(state, state.models[digest]))
+    return retained
 
 
 def _may_train_again(state: State, key: str) -> bool:
@@ -61,11 +70,12 @@ def _may_train_again(state: State, key: str) -> bool:
     return branch.taken_over is not None and state.now_ms < branch.finished_at_ms + state.retention.work_ms
 
 
-def _newest_states(state: State, key: str) -> Iterator[str]:
+def _iter_newest_states(state: State, key: str) -> Iterator[str]:
     """Yield a config's states, newest first, until enough are reachable. Only a reachable state supersedes another."""
     reachable_count = 0
     for stored in stored_states(state, key):
         yield stored.digest
-        reachable_count += not is_artifact_unavailable(state, stored.digest)
+        if not is_artifact_unavailable(state, stored.digest):
+            reachable_count += 1
         if reachable_count == NEWEST_RETAINED:
             return

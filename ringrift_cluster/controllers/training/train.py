@@ -74,18 +74,19 @@ def queue_training(state: State) -> list[Command]:
         totals = totals_with_shared_games(state, key)
         if not config.enabled or totals is None:
             continue
-        if (current_item := unfinished_training(state, key)) is not None:
+        current_item = unfinished_training(state, key)
+        if current_item is not None:
             if current_item.work.startswith(f"training-{key}-"):
                 commands += (
                     _cancel_if_blocked(state, current_item)
                     or _cancel_if_outdated(state, current_item)
-                    or _missing_items(state, config, current_item)
+                    or _build_missing_later_items(state, config, current_item)
                 )
             continue
         if totals.untrained_game_count < config.training.games_between:
             continue
         if len(untested_candidates(state, key)) < config.training.max_candidates:
-            commands += _training_items(state, key, config, totals)
+            commands += _build_training_items(state, key, config, totals)
     return commands
 
 
@@ -95,74 +96,92 @@ def unfinished_training(state: State, key: str) -> Work | None:
     return state.work.get(unique.get(f"training/{key}") or unique.get(f"{AFTER_TRAINING}/{key}", ""))
 
 
-def _missing_items(state: State, config: GameConfig, training: Work) -> list[Command]:
+def _build_missing_later_items(state: State, config: GameConfig, training: Work) -> list[Command]:
     """Return the items after training that a leader failed to queue before it lost its leadership."""
     if training.spec.work_type != "training" or not chains.is_continued(state, training):
         return []
-    if chains.NEXT_ITEM not in chains.with_later_stages(state, training)[-1].spec.params:
+    last_queued_item = chains.with_later_stages(state, training)[-1]
+    if chains.NEXT_ITEM not in last_queued_item.spec.params:
         return []
-    return [item for item in _items_after_training(state, config, training.spec) if item.work not in state.work]
+    later_items = _build_items_after_training(state, config, training.spec)
+    return [item for item in later_items if item.work not in state.work]
 
 
-def _training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
+def _build_training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
     """Build the items of a training job and its other stages, or none if one of its inputs is unavailable."""
     settings = config.training
-    name = _next_training_name(state, f"training-{key}-g{totals.generations + 1}")
+    name = _choose_next_training_name(state, f"training-{key}-g{totals.generations + 1}")
+    if name is None:
+        return []
+    parent = _choose_parent_model(state, key, config)
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
-    if name is None or not (parent := _parent_model(state, key, config)):
+    if not parent or find_reason_to_wait(state, key) is not None:
         return []
-    if find_reason_to_wait(state, key) is not None:
-        return []
-    inputs = [Input(name="init", digest=parent)]
-    if trains_with_state(state, key) and (continued := state_to_continue(state, key)) is not None:
-        # The state, such as an optimizer's, belongs to the weights of the same training job.
-        init = continued.model if is_available(state, continued.model) else parent
-        inputs = [Input(name="init", digest=init), Input(name="state", digest=continued.digest)]
-    seen = {"games_seen": str(totals.games), "positions_seen": str(totals.positions + (totals.positions_before or 0))}
-    commands: list[AddWork] = []
+
+    progress_params = {
+        "games_seen": str(totals.games),
+        "positions_seen": str(totals.positions + (totals.positions_before or 0)),
+    }
+    items: list[AddWork] = []
     for step in config.steps:
-        takes = _takes_from(state, commands[-1], step.stage) if commands else []
-        params = _requested_params(state, step.stage, seen)
-        commands.append(build_stage_item(f"{name}-{step.name}", step.name, key, step.stage, params=params, takes=takes))
-    params = {"games_seen": seen["games_seen"], **_requested_params(state, settings.stage, seen)}
+        takes = _select_upstream_outputs(state, items[-1], step.stage) if items else []
+        params = _select_params_used_by_stage(state, step.stage, progress_params)
+        items.append(build_stage_item(f"{name}-{step.name}", step.name, key, step.stage, params=params, takes=takes))
+
+    params = {"games_seen": progress_params["games_seen"]}
+    params |= _select_params_used_by_stage(state, settings.stage, progress_params)
     if config.after_training:
         params[chains.NEXT_ITEM] = f"{name}-{config.after_training[0].name}"
+    params |= scheduled_training_params(settings, totals)
     training = build_stage_item(
         name,
         "training",
         key,
         settings.stage,
-        params=params | scheduled_training_params(settings, totals),
-        inputs=tuple(inputs),
+        params=params,
+        inputs=_choose_model_and_state_inputs(state, key, parent),
         unique=f"training/{key}",
-        takes=_takes_from(state, commands[-1], settings.stage) if commands else [],
+        takes=_select_upstream_outputs(state, items[-1], settings.stage) if items else [],
     )
-    commands += [training, *_items_after_training(state, config, training)]
-    first, *later = commands
-    reader = _attach_training_window(state, first, window_size_in_games(settings, totals.champion_game_count))
-    return [reader, *later] if reader is not None else []
+    items.append(training)
+    items += _build_items_after_training(state, config, training)
+
+    window_games = window_size_in_games(settings, totals.champion_game_count)
+    first_item = _attach_training_window(state, items[0], window_games)
+    if first_item is None:
+        return []
+    return [first_item, *items[1:]]
 
 
-def _items_after_training(state: State, config: GameConfig, training: AddWork) -> list[AddWork]:
+def _choose_model_and_state_inputs(state: State, key: str, parent: str) -> tuple[Input, ...]:
+    continued = state_to_continue(state, key) if trains_with_state(state, key) else None
+    if continued is None:
+        return (Input(name="init", digest=parent),)
+    # The state, such as an optimizer's, belongs to the weights of the same training job.
+    model = continued.model if is_available(state, continued.model) else parent
+    return Input(name="init", digest=model), Input(name="state", digest=continued.digest)
+
+
+def _build_items_after_training(state: State, config: GameConfig, training: AddWork) -> list[AddWork]:
     """Build the work items of the stages that turn a training item's outputs into the model."""
     names = [f"{training.work}-{step.name}" for step in config.after_training]
-    items = [training]
+    items = []
+    previous_item = training
     for step, name, next_name in zip_longest(config.after_training, names, names[1:]):
-        items.append(
-            build_stage_item(
-                name,
-                step.name,
-                training.config,
-                step.stage,
-                params={chains.TRAINING_ITEM: training.work, **({chains.NEXT_ITEM: next_name} if next_name else {})},
-                unique="" if next_name else f"{AFTER_TRAINING}/{training.config}",
-                takes=_takes_from(state, items[-1], step.stage),
-            )
-        )
-    return items[1:]
+        params = {chains.TRAINING_ITEM: training.work}
+        unique = ""
+        if next_name:
+            params[chains.NEXT_ITEM] = next_name
+        else:
+            unique = f"{AFTER_TRAINING}/{training.config}"
+        takes = _select_upstream_outputs(state, previous_item, step.stage)
+        item = build_stage_item(name, step.name, training.config, step.stage, params=params, unique=unique, takes=takes)
+        items.append(item)
+        previous_item = item
+    return items
 
 
-def _takes_from(state: State, previous: AddWork, stage: Stage) -> list[Take]:
+def _select_upstream_outputs(state: State, previous: AddWork, stage: Stage) -> list[Take]:
     """Return the outputs of the previous item that a stage reads. Below feature level 4, that is the first one."""
     template, producer = state.template(stage.template), state.template(previous.template)
     if template is None or producer is None or not state.cluster.supports(MULTIPLE_OUTPUT_INPUTS):
@@ -170,11 +189,13 @@ def _takes_from(state: State, previous: AddWork, stage: Stage) -> list[Take]:
     return stage_inputs.upstream_takes(template, stage.params, previous.work, producer)
 
 
-def _requested_params(state: State, stage: Stage, offered: dict[str, str]) -> dict[str, str]:
+def _select_params_used_by_stage(state: State, stage: Stage, offered: dict[str, str]) -> dict[str, str]:
     """Return the offered parameters that a stage's command uses and that the stage does not set itself."""
     template = state.template(stage.template)
-    used = templates.used_parameter_names(template) - {*stage.params} if template is not None else set()
-    return {name: value for name, value in offered.items() if name in used}
+    if template is None:
+        return {}
+    used_names = templates.used_parameter_names(template) - set(stage.params)
+    return {name: value for name, value in offered.items() if name in used_names}
 
 
 def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork | None:
@@ -188,27 +209,32 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 
-def _next_training_name(state: State, stem: str) -> str | None:
+def _choose_next_training_name(state: State, stem: str) -> str | None:
     """Return the name of the next training item, or None if it must wait.
 
     The delay after a failure is skipped if one of the failed item's input files has been removed, or if its state was
     outdated.
     """
-    earlier, (name,) = numbered_items(state, stem)
-    if earlier and earlier[-1].status not in OPEN_WORK:
-        files = (digest for item in training_with_preprocessing(state, earlier[-1]) for digest in item.reads)
-        if earlier[-1].reason == OUTDATED_STATE_REASON or any(digest not in state.artifacts for digest in files):
+    earlier_items, (name,) = numbered_items(state, stem)
+    if earlier_items and earlier_items[-1].status not in OPEN_WORK:
+        previous = earlier_items[-1]
+        if previous.reason == OUTDATED_STATE_REASON:
             return name
+        for item in training_with_preprocessing(state, previous):
+            if any(digest not in state.artifacts for digest in item.reads):
+                return name
     return next_item_name(state, stem)
 
 
 def _cancel_if_blocked(state: State, training: Work) -> list[Command]:
     """Cancel a training item and its preprocessing items if any of them can never run."""
     chain = [training, *transitive_dependencies(state, training)]
-    reasons = (LOST_INPUT_REASON if has_lost_input(state, item) else dependency_failure(state, item) for item in chain)
-    reason = next(filter(None, reasons), "")
-    waiting = [item.work for item in chain if reason and item.status is WorkStatus.PENDING]
-    return [CancelWork(work=name, reason=reason[:256]) for name in waiting]
+    for item in chain:
+        reason = LOST_INPUT_REASON if has_lost_input(state, item) else dependency_failure(state, item)
+        if reason:
+            pending_names = [link.work for link in chain if link.status is WorkStatus.PENDING]
+            return [CancelWork(work=name, reason=reason[:256]) for name in pending_names]
+    return []
 
 
 def _cancel_if_outdated(state: State, training: Work) -> list[Command]:
@@ -238,7 +264,7 @@ def _has_outdated_state(state: State, training: Work) -> bool:
     return input_state != continued.digest and not is_lost
 
 
-def _parent_model(state: State, key: str, config: GameConfig) -> str:
+def _choose_parent_model(state: State, key: str, config: GameConfig) -> str:
     """Return the model to continue training from: the newest available model that is not weaker than the champion.
 
     This may be the champion itself, or a model that scored at least 50 % against it or has not played it. If no such
@@ -246,16 +272,16 @@ def _parent_model(state: State, key: str, config: GameConfig) -> str:
     """
     champion = queries.champion_digest(state, key)
     branch = state.branches.get(key)
-    since = branch.since if branch is not None else 0
-    available = [digest for digest in queries.available_models(state, key) if state.models[digest].seq > since]
+    start_seq = branch.since if branch is not None else 0
+    available = [digest for digest in queries.available_models(state, key) if state.models[digest].seq > start_seq]
     if champion and state.models[champion].config != key and not availability.is_artifact_unavailable(state, champion):
         available.append(champion)  # A new branch starts with its parent's champion.
-    eligible = (
-        model
-        for model in available
-        if model == champion or not _is_weaker_than_champion(state, key, config, model, champion)
-    )
-    return next(eligible, available[0] if available else "")
+    if not available:
+        return ""
+    for digest in available:
+        if digest == champion or not _is_weaker_than_champion(state, key, config, digest, champion):
+            return digest
+    return available[0]
 
 
 def _is_weaker_than_champion(state: State, key: str, config: GameConfig, digest: str, champion: str) -> bool:

@@ -62,20 +62,35 @@ def validate_models(state: State) -> list[Command]:
     """Queue the baseline checks of candidate models, and reject the candidates that fail."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        candidates = queries.candidate_digests(state, key) if config.enabled else []
-        findings = {digest: _check_candidate(state, key, config, digest) for digest in candidates}
-        commands += [
-            RefuseModel(key, digest, finding.problem) for digest, finding in findings.items() if finding.problem
-        ]
-        players = {finding.player for finding in findings.values()}
-        for digest in filter(None, (*candidates, queries.champion_digest(state, key) if candidates else "")):
-            rows, name = validation_items(state, key, digest)
-            commands += [CancelWork(row.work, LOST_INPUT_REASON) for row in rows if has_lost_input(state, row)]
-            commands += [CancelWork(row.work, REPLACED) for row in rows[:-1] if row.status in OPEN_WORK]
-            if digest in players and is_available(state, digest):
-                pairing = Pairing(key, rated_player_name(digest, config), config.gate.baselines[0], GAMES, groups=GAMES)
-                items = next_evaluations(state, pairing, [name])
-                commands += [replace(item, max_attempts=ATTEMPTS) for item in items]
+        if config.enabled:
+            commands += _validate_candidates(state, key, config)
+    return commands
+
+
+def _validate_candidates(state: State, key: str, config: GameConfig) -> list[Command]:
+    candidates = queries.candidate_digests(state, key)
+    if not candidates:
+        return []
+    commands: list[Command] = []
+    next_players = set()
+    for digest in candidates:
+        result = _check_candidate(state, key, config, digest)
+        next_players.add(result.player)
+        if result.problem:
+            commands.append(RefuseModel(key, digest, result.problem))
+
+    models = list(candidates)
+    champion = queries.champion_digest(state, key)
+    if champion:
+        models.append(champion)
+    for digest in models:
+        items, next_name = validation_items(state, key, digest)
+        commands += [CancelWork(item.work, LOST_INPUT_REASON) for item in items if has_lost_input(state, item)]
+        commands += [CancelWork(item.work, REPLACED) for item in items[:-1] if item.status in OPEN_WORK]
+        if digest in next_players and is_available(state, digest):
+            pairing = Pairing(key, rated_player_name(digest, config), config.gate.baselines[0], GAMES, groups=GAMES)
+            new_items = next_evaluations(state, pairing, [next_name])
+            commands += [replace(item, max_attempts=ATTEMPTS) for item in new_items]
     return commands
 
 
@@ -86,9 +101,9 @@ def validation_failure(state: State, key: str, config: GameConfig, digest: str) 
 
 def may_be_first(state: State, key: str, digest: str) -> bool:
     """Return whether a candidate is likely to become the first champion of its config."""
-    return not state.cluster.supports(BASELINE_CHECKS) or (
-        is_available(state, digest) and failed_validation(state, key, digest) is None
-    )
+    if not state.cluster.supports(BASELINE_CHECKS):
+        return True
+    return is_available(state, digest) and failed_validation(state, key, digest) is None
 
 
 def _check_candidate(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
@@ -100,60 +115,76 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
         return BaselineCheckResult("")
     champion = queries.champion_digest(state, key)
     if not champion and state.models[digest].work:
-        return BaselineCheckResult(
-            ""
-        )  # This is the untrained model that the config's `initial` stage has just created.
-    baseline = config.gate.baselines[0]
-    half_points, games = head_to_head_score(state, key, rated_player_name(digest, config), baseline)
-    if games:
-        champion_half_points, champion_games = (
-            head_to_head_score(state, key, rated_player_name(champion, config), baseline) if champion else (0, 0)
-        )
-        # Reject only if the champion clearly beats the baseline, because early models are no better than random play.
-        if (
-            config.gate.promote != "always"
-            and half_points < games
-            and 2 * champion_half_points >= 3 * champion_games > 0
-        ):
-            text = (
-                f"the model scored {half_points / 2:g}/{games} against {baseline}; "
-                f"the champion scored {champion_half_points / 2:g}/{champion_games}"
-            )
-            return BaselineCheckResult(text)
+        # This is the untrained model that the config's `initial` stage has just created.
         return BaselineCheckResult("")
+    half_points, games = head_to_head_score(state, key, rated_player_name(digest, config), config.gate.baselines[0])
+    if games:
+        return _judge_baseline_score(state, key, config, half_points, games)
+
     items, _ = validation_items(state, key, digest)
     if not items:
         return BaselineCheckResult(None, digest)
-    last = items[-1]
-    if last.status in OPEN_WORK:
-        return BaselineCheckResult(None, digest if is_on_unreachable_node(state, last) else "")
-    if last.status is not WorkStatus.FAILED or (champion and last.error_class not in MODEL_ERROR_CLASSES):
+    last_item = items[-1]
+    if last_item.status in OPEN_WORK:
+        if is_on_unreachable_node(state, last_item):
+            return BaselineCheckResult(None, digest)
+        return BaselineCheckResult(None)
+    if last_item.status is not WorkStatus.FAILED:
         return BaselineCheckResult("")
-    since = changed_at_ms(state, key, config)
-    failed = [item for item in items if item.status is WorkStatus.FAILED and item.created_at_ms >= since]
+    if champion and last_item.error_class not in MODEL_ERROR_CLASSES:
+        return BaselineCheckResult("")
+
+    settings_changed_at_ms = changed_at_ms(state, key, config)
+    failed = [
+        item for item in items if item.status is WorkStatus.FAILED and item.created_at_ms >= settings_changed_at_ms
+    ]
     if not failed:
         return BaselineCheckResult(None, digest)
-    if not champion:
-        return BaselineCheckResult(None, digest if state.now_ms >= next_retry_ms(failed) else "")
-    return _compare_with_champion(state, key, digest, failed, champion)
+    if champion:
+        return _compare_with_champion(state, key, digest, failed, champion)
+    if state.now_ms >= next_retry_ms(failed):
+        return BaselineCheckResult(None, digest)
+    return BaselineCheckResult(None)
+
+
+def _judge_baseline_score(
+    state: State, key: str, config: GameConfig, half_points: int, games: int
+) -> BaselineCheckResult:
+    """Reject a candidate that lost to the baseline, but only if the champion scored at least 75 % against it.
+
+    Early models are no better than random play, so a loss alone proves nothing.
+    """
+    champion = queries.champion_digest(state, key)
+    if not champion or config.gate.promote == "always" or half_points >= games:
+        return BaselineCheckResult("")
+    baseline = config.gate.baselines[0]
+    champion_half_points, champion_games = head_to_head_score(state, key, rated_player_name(champion, config), baseline)
+    if not champion_games or 2 * champion_half_points < 3 * champion_games:
+        return BaselineCheckResult("")
+    return BaselineCheckResult(
+        f"the model scored {half_points / 2:g}/{games} against {baseline}; "
+        f"the champion scored {champion_half_points / 2:g}/{champion_games}"
+    )
 
 
 def _compare_with_champion(
     state: State, key: str, digest: str, failed: list[Work], champion: str
 ) -> BaselineCheckResult:
     """Determine whether a candidate caused its own failures, using the champion's matches since the first failure."""
-    items = validation_items(state, key, champion)[0]
-    later = [item for item in items if item.status in OPEN_WORK or item.finished_at_ms >= failed[0].finished_at_ms]
-    completed = next((item for item in later if item.status is WorkStatus.COMPLETED), None)
-    if completed is not None:
-        failed_again = failed[-1].finished_at_ms > completed.finished_at_ms
-        return (
-            BaselineCheckResult(f"the model cannot play: {failed[-1].reason[:MAX_REASON]}")
-            if failed_again
-            else BaselineCheckResult(None, digest)
-        )
-    if unfinished := [item for item in later if item.status in OPEN_WORK]:
-        return BaselineCheckResult(None, champion if is_on_unreachable_node(state, unfinished[-1]) else "")
-    if later or not is_available(state, champion):
+    items, _ = validation_items(state, key, champion)
+    first_failure_ms = failed[0].finished_at_ms
+    later_items = [item for item in items if item.status in OPEN_WORK or item.finished_at_ms >= first_failure_ms]
+    completed_items = [item for item in later_items if item.status is WorkStatus.COMPLETED]
+    if completed_items:
+        has_failed_again = failed[-1].finished_at_ms > completed_items[0].finished_at_ms
+        if has_failed_again:
+            return BaselineCheckResult(f"the model cannot play: {failed[-1].reason[:MAX_REASON]}")
+        return BaselineCheckResult(None, digest)
+    unfinished_items = [item for item in later_items if item.status in OPEN_WORK]
+    if unfinished_items:
+        if is_on_unreachable_node(state, unfinished_items[-1]):
+            return BaselineCheckResult(None, champion)
+        return BaselineCheckResult(None)
+    if later_items or not is_available(state, champion):
         return BaselineCheckResult("")
     return BaselineCheckResult(None, champion)

@@ -11,9 +11,8 @@ WINDOW_EXPONENT = 0.65
 def window_size_in_games(rules: Training, games: int) -> int:
     """Return how many of the most recent games a training job reads after `games` games have been played.
 
-    With c = `window_size_in_games`, the size is c (1 + b ((n / c)^a - 1) / a); see Wu, "Accelerating self-play learning
-    in Go" (2019), appendix C. Older games come from weaker models, but a small window has too few game outcomes to
-    learn from.
+    With c = `window_games`, the size is c (1 + b ((n / c)^a - 1) / a); see Wu, "Accelerating self-play learning in Go"
+    (2019), appendix C. Older games come from weaker models, but a small window has too few game outcomes to learn from.
     """
     initial_size = rules.window_games
     if games <= initial_size:
