@@ -32,10 +32,12 @@ BACKLOG = 2048
 class NodeHttpServer(uvicorn.Server):
     """A uvicorn server with a custom listener. It installs no signal handlers, because the node controls shutdown."""
 
-    def __init__(self, config: uvicorn.Config, connections: ConnectionTracker, *, clear_too: bool = False) -> None:
+    def __init__(
+        self, config: uvicorn.Config, connections: ConnectionTracker, *, allow_plaintext: bool = False
+    ) -> None:
         super().__init__(config)
         self._connections = connections
-        self._allow_plaintext = clear_too
+        self._allow_plaintext = allow_plaintext
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -58,7 +60,7 @@ class NodeHttpServer(uvicorn.Server):
                 connections.refusals,
                 handshakes=connections.limits.handshakes,
                 make_room=connections.make_room,
-                clear_too=self._allow_plaintext,
+                allow_plaintext=self._allow_plaintext,
             )
             for listening_socket in sockets or ()
         ]
@@ -92,11 +94,11 @@ def _cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
 
 
 def create_http_server(
-    services: Services, connections: ConnectionTracker, tls: ssl.SSLContext | None, *, clear_too: bool = False
+    services: Services, connections: ConnectionTracker, tls: ssl.SSLContext | None, *, allow_plaintext: bool = False
 ) -> NodeHttpServer:
     """Return a configured server that is not started yet. Set its `should_exit` to stop it.
 
-    If `clear_too` is true, the server accepts plain HTTP in addition to TLS.
+    If `allow_plaintext` is true, the server accepts plain HTTP in addition to TLS.
     """
     server = NodeHttpServer(
         uvicorn.Config(
@@ -116,7 +118,7 @@ def create_http_server(
             backlog=BACKLOG,
         ),
         connections,
-        clear_too=clear_too,
+        allow_plaintext=allow_plaintext,
     )
     server.config.load()
     server.config.ssl = tls

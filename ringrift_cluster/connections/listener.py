@@ -136,13 +136,13 @@ async def create_server_transport(
     tls: ssl.SSLContext | None,
     handshake_s: float,
     *,
-    clear_too: bool,
+    allow_plaintext: bool,
 ) -> tuple[asyncio.Transport, P]:
     """Perform the TLS handshake on an accepted socket, if TLS is configured, and return its transport and protocol.
 
-    If `clear_too` is true, unencrypted connections are also accepted. Raises OSError and TimeoutError.
+    If `allow_plaintext` is true, unencrypted connections are also accepted. Raises OSError and TimeoutError.
     """
-    if tls is not None and clear_too:
+    if tls is not None and allow_plaintext:
         async with asyncio.timeout(handshake_s):
             tls = tls if await starts_with_tls_record(client_socket) else None
     instance: Any = protocol()
@@ -207,18 +207,18 @@ class HttpListener:
         *,
         handshakes: int,
         make_room: Callable[[], object],
-        clear_too: bool = False,
+        allow_plaintext: bool = False,
     ) -> None:
         """Start accepting connections, with at most `handshakes` concurrent TLS handshakes.
 
-        `refusals` counts `tls` (failed handshakes) and `too_many_handshakes`. If `clear_too` is true, unencrypted
+        `refusals` counts `tls` (failed handshakes) and `too_many_handshakes`. If `allow_plaintext` is true, unencrypted
         connections are also accepted.
         """
         self._listener = listener
         self._tls = tls
         self._protocol = protocol
         self._refusals = refusals
-        self._allow_plaintext = clear_too
+        self._allow_plaintext = allow_plaintext
         self._pending = PendingConnections(handshakes)
         self._handshake_tasks: set[asyncio.Task[None]] = set()
         self._accept_task = asyncio.get_running_loop().create_task(
@@ -263,7 +263,7 @@ class HttpListener:
                 await _send_tls_required_error(client_socket)
                 return
             await create_server_transport(
-                client_socket, self._protocol, self._tls, HANDSHAKE_TIMEOUT_S, clear_too=self._allow_plaintext
+                client_socket, self._protocol, self._tls, HANDSHAKE_TIMEOUT_S, allow_plaintext=self._allow_plaintext
             )
         except (OSError, TimeoutError) as error:
             client_socket.close()

@@ -68,7 +68,7 @@ class NodeShutdown:
         self.jobs_left = 0
         #: If set, the node starts again in this role after it has stopped.
         self.next_role: NodeRole | None = None
-        self._disk_trouble: DiskError | None = None
+        self._disk_error: DiskError | None = None
 
     def begun(self) -> bool:
         return self._begun.is_set()
@@ -84,9 +84,9 @@ class NodeShutdown:
         return self.order.restart and not self.exit_code and not self._signalled
 
     @property
-    def disk_trouble(self) -> DiskError | None:
+    def disk_error(self) -> DiskError | None:
         """The disk error that must clear before the stopped node restarts, if any."""
-        return self._disk_trouble if not self._signalled else None
+        return self._disk_error if not self._signalled else None
 
     @property
     def stuck_exit_code(self) -> int:
@@ -94,14 +94,14 @@ class NodeShutdown:
 
         The service manager must then restart the process, which it would not do after exit code 0.
         """
-        needs_restart = self.restarts or self.next_role is not None or self.disk_trouble is not None
+        needs_restart = self.restarts or self.next_role is not None or self.disk_error is not None
         return self.exit_code or (EXIT_RESTART if needs_restart else 0)
 
     def begin(self, order: ShutdownRequest) -> None:
         if not self.begun():
             self.order = order
             self._begun.set()
-            if not order.restart and not self.exit_code and self.next_role is None and self._disk_trouble is None:
+            if not order.restart and not self.exit_code and self.next_role is None and self._disk_error is None:
                 self._start_handover()
 
     def _start_handover(self) -> None:
@@ -147,7 +147,7 @@ class NodeShutdown:
         if disk_error is None or not disk_error.is_transient:
             self.fail("replica_halted", message, EXIT_HALTED)
         elif not self.begun():
-            self._disk_trouble = disk_error
+            self._disk_error = disk_error
             self.begin(ShutdownRequest(message, stop_jobs=False))
 
     def fail(self, event: str, message: str, code: int) -> None:

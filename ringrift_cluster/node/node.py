@@ -252,7 +252,7 @@ class Node:
         def on_halt(message: str) -> None:
             loop.call_soon_threadsafe(self._handle_voter_halt, replica, message)
 
-        replica.when_halted(on_halt)
+        replica.set_halt_callback(on_halt)
         actual_voters, configured_voters = replica.status().voters, {m.id for m in self.config.voters}
         if actual_voters and set(actual_voters) != configured_voters:
             log.warning(
@@ -265,8 +265,8 @@ class Node:
 
     def _handle_voter_halt(self, replica: RaftReplica, message: str) -> None:
         """Handle a halted Raft replica: continue as a follower if this voter was removed, otherwise shut down."""
-        if replica.removed is None:
-            self.shutdown.halt(message, replica.disk_trouble)
+        if replica.removal_reason is None:
+            self.shutdown.halt(message, replica.disk_error)
         else:
             try:
                 save_voter_urls(self.config.data_dir, voter_urls(replica, self.config.voters))
@@ -373,7 +373,7 @@ class Node:
     ) -> Iterator[NodeComponent]:
         """Yield the components that every node starts first."""
         config = self.config
-        yield HttpServer(services, replica, self._listener, self._tls, clear_too=config.tls_transition)
+        yield HttpServer(services, replica, self._listener, self._tls, allow_plaintext=config.tls_transition)
         yield self._tasks  # The tasks are cancelled after all later components have stopped.
         yield EssentialTask("parent", partial(stop_on_parent_exit, self.shutdown, config.exit_with_parent))
         if self._tls is not None:

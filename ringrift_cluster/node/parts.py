@@ -128,15 +128,15 @@ class HttpServer(NodeComponent):
         listener: socket.socket,
         tls: NodeTlsContexts | None,
         *,
-        clear_too: bool,
+        allow_plaintext: bool,
     ) -> None:
-        """Create the server. If `clear_too` is true, TLS is offered but not required."""
+        """Create the server. If `allow_plaintext` is true, TLS is offered but not required."""
         super().__init__(self._connection_metrics)
         self._listener = listener
         self._connections = ConnectionTracker(fit_to_open_file_limit(ConnectionLimits()))
         self._feed = services.links.feed = ReplicationApp(source)
         context = tls.http_server if tls is not None else None
-        self._server = create_http_server(services, self._connections, context, clear_too=clear_too)
+        self._server = create_http_server(services, self._connections, context, allow_plaintext=allow_plaintext)
 
     def _connection_metrics(self) -> Mapping[str, float]:
         return {**self._connections.metrics(), "feed_streams": self._feed.streams}

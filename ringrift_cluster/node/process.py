@@ -194,8 +194,8 @@ async def _run_across_role_changes(config: NodeConfig, listener: socket.socket) 
         finally:
             server_socket.close()  # Needed if the node failed before its server started.
         shutdown = node.shutdown
-        if shutdown.disk_trouble is not None:
-            raise SetupError(shutdown.order.reason) from shutdown.disk_trouble
+        if shutdown.disk_error is not None:
+            raise SetupError(shutdown.order.reason) from shutdown.disk_error
         if shutdown.next_role is None:
             if shutdown.jobs_left and not shutdown.restarts and sys.stderr.isatty():
                 sys.stderr.write(

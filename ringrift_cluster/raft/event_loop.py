@@ -55,9 +55,9 @@ class ConsensusThread:
         self.config = config
         self._on_halt = on_halt
         #: The explanation, if the cluster has removed this node from the voters.
-        self.removed: str | None = None
+        self.removal_reason: str | None = None
         #: The disk fault, if the voter stopped because it currently cannot write.
-        self.disk_trouble: DiskError | None = None
+        self.disk_error: DiskError | None = None
         self._calls: deque[Call] = deque()
         self._lock = threading.Lock()
         self._woken = False
@@ -90,7 +90,7 @@ class ConsensusThread:
         raise Halted(self.voter.halted or "this voter has stopped")
 
     @property
-    def overloaded(self) -> bool:
+    def is_overloaded(self) -> bool:
         """Whether the call queue is full, so that new calls should be rejected."""
         return len(self._calls) >= MAX_QUEUED_CALLS
 
@@ -109,7 +109,7 @@ class ConsensusThread:
             self.ended.set()
             self.started.set()
 
-    def when_halted(self, callback: Callable[[str], None]) -> None:
+    def set_halt_callback(self, callback: Callable[[str], None]) -> None:
         """Replace the callback that runs when the voter halts. Call it immediately if the voter has already halted."""
         with self._lock:
             self._on_halt = callback
@@ -161,16 +161,16 @@ class ConsensusThread:
             self._transport = Transport(
                 config.node_id,
                 config.bind or config.voters[config.node_id],
-                VoterAuthSettings(config.secret, config.server_tls, config.client_tls, config.clear_too),
+                VoterAuthSettings(config.secret, config.server_tls, config.client_tls, config.allow_plaintext),
                 config.limits.outbound_bytes,
                 self.voter.counters,
                 self,
-                config.elsewhere,
+                config.fallback_addresses,
             )
             links.transport = self._transport
             self.voter.run_first_turn()
             await self._transport.start()
-            self._transport.reach(self.voter.addresses)
+            self._transport.set_peer_addresses(self.voter.addresses)
             cleanup.pop_all()
         self._background_executor = ThreadPoolExecutor(1, thread_name_prefix="raft-work")
         log.info(
@@ -297,7 +297,7 @@ class ConsensusThread:
     def _halt_voter(self, failure: BaseException) -> None:
         reason = str(failure) or type(failure).__name__
         if isinstance(failure, VoterRemoved):
-            self.removed = reason
+            self.removal_reason = reason
             log.warning("event=voter_removed voter=%s sentence=%s", self.config.node_id, reason)
             self.voter.halt(reason)
             return
@@ -308,7 +308,7 @@ class ConsensusThread:
             reason,
             exc_info=None if isinstance(failure, RaftError | Halt) else failure,
         )
-        self.disk_trouble = find_disk_cause(failure, self.config.data_dir)
+        self.disk_error = find_disk_cause(failure, self.config.data_dir)
         self.voter.halt(reason)
 
     async def _close_voter(self, *, orderly: bool) -> None:
@@ -342,27 +342,27 @@ class ConsensusThread:
 
     # Transport callbacks (see transport.TransportCallbacks)
 
-    def hello(self, nonce: bytes) -> Hello:
-        return self.voter.membership.hello(nonce)
+    def build_hello(self, nonce: bytes) -> Hello:
+        return self.voter.membership.build_hello(nonce)
 
-    def judge(self, hello: Hello) -> HandshakeResponse:
-        return self.voter.membership.judge(hello)
+    def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse:
+        return self.voter.membership.accept_or_reject_peer(hello)
 
     def answered(self, hello: Hello, response: HandshakeResponse) -> None:
         self.voter.membership.answered(hello, response)
 
-    async def durable(self) -> None:
+    async def wait_until_durable(self) -> None:
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._durable_waiters.append(waiter)
         self._wake.set()
         await waiter
 
-    def connected(self, peer: str) -> None:
-        self.voter.connected(peer)
+    def on_peer_connected(self, peer: str) -> None:
+        self.voter.on_peer_connected(peer)
         self._wake.set()
 
-    def disconnected(self, peer: str) -> None:
-        self.voter.disconnected(peer)
+    def on_peer_disconnected(self, peer: str) -> None:
+        self.voter.on_peer_disconnected(peer)
         self._wake.set()
 
     def deliver(self, peer: str, message: Raft) -> None:
@@ -379,9 +379,9 @@ class _DeferredTransport:
         if self.transport is not None:
             self.transport.send(peer, message)
 
-    def reach(self, addresses: Mapping[str, str]) -> None:
+    def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
         if self.transport is not None:
-            self.transport.reach(addresses)
+            self.transport.set_peer_addresses(addresses)
 
 
 def resolve_futures(results: Iterable[PendingResult]) -> None:

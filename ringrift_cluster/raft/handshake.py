@@ -75,7 +75,7 @@ class VoterAuthSettings:
     server_tls: Callable[[], ssl.SSLContext] | None = None
     client_tls: Callable[[], ssl.SSLContext] | None = None
     #: Also open and accept connections without TLS, for migrating a cluster to TLS. Their frames carry MACs.
-    clear_too: bool = False
+    allow_plaintext: bool = False
 
 
 class HandshakeCallbacks(Protocol):
@@ -84,13 +84,13 @@ class HandshakeCallbacks(Protocol):
     `Membership` documents the first three methods.
     """
 
-    def hello(self, nonce: bytes) -> Hello: ...
+    def build_hello(self, nonce: bytes) -> Hello: ...
 
-    def judge(self, hello: Hello) -> HandshakeResponse: ...
+    def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse: ...
 
     def answered(self, hello: Hello, response: HandshakeResponse) -> None: ...
 
-    async def durable(self) -> None:
+    async def wait_until_durable(self) -> None:
         """Wait until all changes recorded so far are on disk."""
         ...
 
@@ -145,7 +145,7 @@ class Handshake:
         `dialed` is the node that this voter connected to, or None for an incoming connection. Raises HandshakeFailed,
         and propagates read and decoding errors.
         """
-        our_hello = self._callbacks.hello(secrets.token_bytes(32))
+        our_hello = self._callbacks.build_hello(secrets.token_bytes(32))
         our_bytes = encode(our_hello)
         writer.write(add_length_prefix(our_bytes))
         their_bytes = await reader.read_frame()
@@ -169,8 +169,8 @@ class Handshake:
             raise HandshakeFailed("the peer does not know the cluster's secret")
         if not dialed:
             writer.write(our_proof)
-        our_response = self._callbacks.judge(their_hello)
-        await self._callbacks.durable()
+        our_response = self._callbacks.accept_or_reject_peer(their_hello)
+        await self._callbacks.wait_until_durable()
         writer.write(_encode_handshake_frame(our_response))
         if pending is not None and not our_response.reason:
             self._pending.mark_authenticated(pending, their_hello.node_id)
@@ -206,7 +206,7 @@ class Handshake:
         Raises HandshakeFailed.
         """
         ssl_object = writer.get_extra_info("ssl_object")
-        if self._security.server_tls is None or (ssl_object is None and self._security.clear_too):
+        if self._security.server_tls is None or (ssl_object is None and self._security.allow_plaintext):
             return
         identity = peer_identity(ssl_object)
         if identity != (claimed_id, True):

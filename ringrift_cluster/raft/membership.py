@@ -197,7 +197,7 @@ class Membership:
 
     # Handshakes
 
-    def hello(self, nonce: bytes) -> Hello:
+    def build_hello(self, nonce: bytes) -> Hello:
         """Return this voter's `Hello` message for a new connection."""
         return Hello(
             PROTOCOL,
@@ -210,7 +210,7 @@ class Membership:
             self.configuration.index,
         )
 
-    def judge(self, hello: Hello) -> HandshakeResponse:
+    def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse:
         """Accept or reject an authenticated peer, and record the log ID of an accepted peer.
 
         The response must not be sent until the journal's next batch is on disk.
@@ -316,7 +316,7 @@ class Membership:
         self._accepted_by[hello.node_id] = self._welcomed_by[hello.node_id] = hello.cluster_id
         self._admit_if_eligible()
 
-    def connected(self, peer: str) -> None:
+    def on_peer_connected(self, peer: str) -> None:
         """Handle a newly established connection.
 
         If both sides connected to each other, the new connection replaces the old one. The old one is reported as

@@ -78,15 +78,15 @@ class VoterConfig:
     maps it to its HTTP address. Both are ignored once the log contains a configuration. Both are empty for a joining
     node, which must set `bind`.
 
-    `elsewhere` contains fallback addresses for voters that may have moved and do not respond at the Raft address in the
-    log. `secret` is the cluster's shared secret for challenge-response authentication between voters.
+    `fallback_addresses` are tried for voters that may have moved and do not respond at the Raft address in the log.
+    `secret` is the cluster's shared secret for challenge-response authentication between voters.
     """
 
     node_id: str
     voters: Mapping[str, str]
     data_dir: Path
     urls: Mapping[str, str] = field(default_factory=dict)
-    elsewhere: Mapping[str, str] = field(default_factory=dict)
+    fallback_addresses: Mapping[str, str] = field(default_factory=dict)
     #: Address to listen on. Default: this voter's address in `voters`.
     bind: str | None = None
     secret: bytes | None = None
@@ -94,7 +94,7 @@ class VoterConfig:
     server_tls: Callable[[], ssl.SSLContext] | None = None
     client_tls: Callable[[], ssl.SSLContext] | None = None
     #: Also open and accept connections without TLS.
-    clear_too: bool = False
+    allow_plaintext: bool = False
     timing: RaftTiming = field(default_factory=RaftTiming)
     limits: RaftLimits = field(default_factory=RaftLimits)
 

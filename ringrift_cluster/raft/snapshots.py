@@ -172,7 +172,7 @@ class CompactionState:
     #: Pending snapshot requests, as (minimum acceptable index, callback).
     asked: list[tuple[int, Callable[[SnapshotFile | Stale], None]]] = field(default_factory=list)
     #: The error from the last failed snapshot. It is cleared when a snapshot succeeds.
-    trouble: str = ""
+    last_error: str = ""
     #: No snapshot is started before this time.
     deferred_until: float = 0.0
     pruned_at: float = 0.0
@@ -200,7 +200,7 @@ def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile
         voter.snapshots.protect_from_deletion(latest, voter.clock())
         done(latest)
     elif voter.clock() < voter.compaction.deferred_until:
-        done(Stale(voter.compaction.trouble))
+        done(Stale(voter.compaction.last_error))
     else:
         voter.compaction.asked.append((machine.index - max_behind, done))
 
@@ -244,22 +244,22 @@ def _start_snapshot(voter: Voter) -> None:
             disk_error = find_disk_cause(error, snapshots.directory)
             if disk_error is None or not disk_error.is_transient:
                 raise
-            compaction.trouble = str(error)
+            compaction.last_error = str(error)
 
     def finish() -> None:
         compaction.running = False
         frozen.release()
         if not written:
             # No data is lost, because the log still has every entry. The log grows until a snapshot succeeds.
-            log.error("event=snapshot_put_off voter=%s detail=%s", voter.node_id, compaction.trouble)
+            log.error("event=snapshot_put_off voter=%s detail=%s", voter.node_id, compaction.last_error)
             compaction.base = previous_counters[0]
             compaction.applied_bytes += previous_counters[1]
             compaction.deferred_until = voter.clock() + DISK_FULL_RETRY_S
             failed_requests, compaction.asked = compaction.asked, []
             for _, done in failed_requests:
-                done(Stale(compaction.trouble))
+                done(Stale(compaction.last_error))
             return
-        compaction.trouble = ""
+        compaction.last_error = ""
         voter.counters.snapshots_written += 1
         file = _keep_snapshot_and_compact_log(voter, written[0])
         snapshots.protect_from_deletion(file, voter.clock())

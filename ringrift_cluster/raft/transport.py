@@ -134,9 +134,9 @@ class PeerConnection:
 class TransportCallbacks(HandshakeCallbacks, Protocol):
     """The voter callbacks that the transport invokes on its event loop."""
 
-    def connected(self, peer: str) -> None: ...
+    def on_peer_connected(self, peer: str) -> None: ...
 
-    def disconnected(self, peer: str) -> None: ...
+    def on_peer_disconnected(self, peer: str) -> None: ...
 
     def deliver(self, peer: str, message: Raft) -> None: ...
 
@@ -152,14 +152,14 @@ class Transport:
         outbound_bytes: int,
         counters: RaftCounters,
         owner: TransportCallbacks,
-        elsewhere: Mapping[str, str] | None = None,
+        fallback_addresses: Mapping[str, str] | None = None,
     ) -> None:
-        """Initialize the transport. `elsewhere` contains fallback addresses for unreachable peers."""
+        """Initialize the transport. `fallback_addresses` are tried for unreachable peers."""
         self._node_id = node_id
         self._bind = bind
         #: The addresses of the peers to stay connected to. `_dialing` contains the peers that have a connection task.
         self._addresses: dict[str, str] = {}
-        self._fallback_addresses = elsewhere or {}
+        self._fallback_addresses = fallback_addresses or {}
         self._dialing: set[str] = set()
         self._security = security
         self._outbound_bytes = outbound_bytes
@@ -176,7 +176,7 @@ class Transport:
         self.failure: BaseException | None = None
 
     async def start(self) -> None:
-        """Start listening. Call `reach` to set the peers to connect to. Raises PortTaken."""
+        """Start listening. Call `set_peer_addresses` to set the peers to connect to. Raises PortTaken."""
         host, port = split_address(self._bind)
         try:
             await self._open_listeners(host, port)
@@ -196,7 +196,7 @@ class Transport:
             self._spawn_task(accept_connections(listener, self._counters.refusals, self._admit_connection))
         self._spawn_task(self._ping_and_drop_idle_peers())
 
-    def reach(self, addresses: Mapping[str, str]) -> None:
+    def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
         """Maintain connections to these peers. Existing connections to other peers stay open but are not reopened."""
         self._addresses = dict(addresses)
         for peer in sorted(self._addresses.keys() - self._dialing):
@@ -305,7 +305,7 @@ class Transport:
         tls = self._security.server_tls() if self._security.server_tls else None
         try:
             transport, protocol = await create_server_transport(
-                client_socket, LinkProtocol, tls, HANDSHAKE_TIMEOUT_S, clear_too=self._security.clear_too
+                client_socket, LinkProtocol, tls, HANDSHAKE_TIMEOUT_S, allow_plaintext=self._security.allow_plaintext
             )
         except (OSError, TimeoutError) as error:
             self._counters.refusals["tls"] += 1
@@ -348,7 +348,7 @@ class Transport:
                 with abort_connection_on_cancel(protocol):
                     return await asyncio.get_running_loop().create_connection(lambda: protocol, host, port, ssl=tls)
         except NO_TLS_ERRORS:
-            if tls is None or not self._security.clear_too:
+            if tls is None or not self._security.allow_plaintext:
                 raise
         # Retry immediately. A stopping voter also resets connections, and after a delay it could be back with TLS.
         return await self._open(host, port, None)
@@ -377,7 +377,7 @@ class Transport:
             self._links[peer] = link
             self._counters.connections += 1
             log.info("event=link_up peer=%s", peer)
-            self._owner.connected(peer)
+            self._owner.on_peer_connected(peer)
             await protocol.switch_to_receiver(partial(self._deliver_frames, peer, link), handshake_reader.read_bytes)
         except HandshakeFailed as refused:
             self._counters.refusals["handshake"] += 1
@@ -427,7 +427,7 @@ class Transport:
         if self._links.get(peer) is link:
             del self._links[peer]
             log.info("event=link_down peer=%s", peer)
-            self._owner.disconnected(peer)
+            self._owner.on_peer_disconnected(peer)
         link.writer.transport.abort()
 
     async def _ping_and_drop_idle_peers(self) -> None:

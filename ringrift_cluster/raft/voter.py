@@ -91,7 +91,7 @@ class PeerConnections(Protocol):
         """Send the message if the peer is connected, or drop it otherwise. This never blocks."""
         ...
 
-    def reach(self, addresses: Mapping[str, str]) -> None:
+    def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
         """Maintain connections to these peers (node ID to host:port), and do not connect to any others."""
         ...
 
@@ -194,11 +194,11 @@ class Voter:
         """Queue a message from a connected voter."""
         self._inbox.append((peer, message))
 
-    def connected(self, peer: str) -> None:
+    def on_peer_connected(self, peer: str) -> None:
         """Queue a notification that both sides have completed the handshake with a voter."""
         self._inbox.append((peer, _UP))
 
-    def disconnected(self, peer: str) -> None:
+    def on_peer_disconnected(self, peer: str) -> None:
         self._inbox.append((peer, _DOWN))
 
     def submit(self, commands: Sequence[bytes], timeout_s: float, done: Callable[[Outcome], None]) -> None:
@@ -324,7 +324,7 @@ class Voter:
     def _handle_inbox_message(self, peer: str, message: Message | str) -> None:
         if message == _UP:
             self.connected_peers.add(peer)
-            self.membership.connected(peer)
+            self.membership.on_peer_connected(peer)
             apply_configuration(self)
             pysyncobj_guard.on_peer_connected(self, peer)
             return

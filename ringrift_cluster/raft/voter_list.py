@@ -115,7 +115,7 @@ def apply_configuration(voter: Voter) -> None:
     addresses = {**voter.changes.joining_node_address(), **membership.peer_addresses(raft.commit)}
     if addresses != voter.addresses:
         voter.addresses = addresses
-        voter.links.reach(addresses)
+        voter.links.set_peer_addresses(addresses)
 
 
 def apply_committed_configuration(voter: Voter) -> None:

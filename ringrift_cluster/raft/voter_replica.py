@@ -69,7 +69,7 @@ class RaftReplica:
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
         """Commit encoded commands in one entry, in order, and return a result for each. Raises ReplicaError."""
-        if self._thread.overloaded:
+        if self._thread.is_overloaded:
             raise Busy("the consensus thread is overloaded; retry shortly")
         return await self._run_on_consensus_thread(partial(self._voter.submit, commands, timeout_s))
 
@@ -211,19 +211,19 @@ class RaftReplica:
         return not self._voter.membership.is_joining
 
     @property
-    def removed(self) -> str | None:
+    def removal_reason(self) -> str | None:
         """The reason why this node is no longer a voter, or None if it has not learned of a removal."""
-        return self._thread.removed
+        return self._thread.removal_reason
 
     @property
-    def disk_trouble(self) -> DiskError | None:
+    def disk_error(self) -> DiskError | None:
         """The disk fault, if this voter has stopped because it currently cannot write."""
-        return self._thread.disk_trouble
+        return self._thread.disk_error
 
     def complaints(self) -> tuple[str, ...]:
         """Return warnings about a running voter's disk problems and internal state machine errors."""
         machine = self._voter.machine
-        warnings = [self._thread.low_disk, self._voter.compaction.trouble]
+        warnings = [self._thread.low_disk, self._voter.compaction.last_error]
         if machine.internal_errors:
             warnings.append(
                 f"a bug in this release caused changes to be dropped (count: {machine.internal_errors}); please "
@@ -237,9 +237,9 @@ class RaftReplica:
             self._thread.call(self._thread.stop)
         await asyncio.to_thread(self._thread.ended.wait)
 
-    def when_halted(self, callback: Callable[[str], None]) -> None:
+    def set_halt_callback(self, callback: Callable[[str], None]) -> None:
         """Set the callback that runs on the consensus thread if this voter stops unexpectedly."""
-        self._thread.when_halted(callback)
+        self._thread.set_halt_callback(callback)
 
     # Interface for followers and metrics
 

@@ -58,12 +58,12 @@ def test_rejected_membership_changes(tmp_path: Path, snapshot: SnapshotAssertion
     leader.wait(1.1)
     messages["no majority would remain"] = leader.refused()
     leader.settle("b", "c")
-    messages["replaced disk"] = leader.node.membership.judge(hello("c", log="another")).detail
+    messages["replaced disk"] = leader.node.membership.accept_or_reject_peer(hello("c", log="another")).detail
     leader.remove("c")
     leader.remove("b")
     messages["second change"] = leader.refused()
     leader.settle("b")
-    messages["removed voter connects"] = leader.node.membership.judge(hello("c")).detail
+    messages["removed voter connects"] = leader.node.membership.accept_or_reject_peer(hello("c")).detail
     assert "\n".join(f"{case}: {message}" for case, message in messages.items()) == snapshot
 
 

@@ -32,12 +32,14 @@ async def serving(
     services: Services,
     tls: NodeTlsContexts | None,
     *,
-    clear_too: bool = False,
+    allow_plaintext: bool = False,
     given: socket.socket | None = None,
     limits: ConnectionLimits = ConnectionLimits(),
 ) -> AsyncIterator[tuple[int, ConnectionTracker]]:
     connections = ConnectionTracker(limits)
-    server = create_http_server(services, connections, tls.http_server if tls else None, clear_too=clear_too)
+    server = create_http_server(
+        services, connections, tls.http_server if tls else None, allow_plaintext=allow_plaintext
+    )
     listener = given or socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     running = asyncio.create_task(server.serve(sockets=[listener]))
@@ -111,7 +113,7 @@ async def test_node_stops_despite_pending_connections(services: Services, tls: N
 async def test_while_a_cluster_moves_to_tls_both_are_served(
     services: Services, tls: NodeTlsContexts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with serving(services, tls, clear_too=True) as (port, connections):
+    async with serving(services, tls, allow_plaintext=True) as (port, connections):
         assert await status_of(port, tls) == 200
         async with httpx.AsyncClient() as client:
             assert (await client.get(f"http://127.0.0.1:{port}/health")).status_code == 200

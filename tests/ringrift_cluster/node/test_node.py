@@ -253,7 +253,7 @@ def test_role_change_with_a_hung_disk_is_left_to_the_service_manager(one: Node) 
 
 def test_a_voter_that_is_removed_since_its_disk_is_full_follows_all_the_same(one: Node) -> None:
     replica = MemoryReplica()
-    replica.removed = "the cluster removed f1"  # type: ignore[attr-defined]
+    replica.removal_reason = "the cluster removed f1"  # type: ignore[attr-defined]
     (one.config.data_dir / "voters.json.tmp").mkdir()  # so that the file cannot be written
     one._handle_voter_halt(replica, "the cluster removed f1")  # type: ignore[arg-type]
     assert (one.shutdown.begun(), one.shutdown.next_role) == (True, NodeRole.FOLLOWER)

@@ -107,10 +107,10 @@ class Guarded:
     def greet(self, peer: str, *, log_id: str = "", cluster_id: str = "", configured: int = 0) -> None:
         voters = list(self.node.membership.voters)
         hello = Hello(1, peer, cluster_id, log_id or f"log-of-{peer}", True, voters, b"", configured)
-        answer = self.node.membership.judge(hello)
+        answer = self.node.membership.accept_or_reject_peer(hello)
         assert not answer.reason, answer.detail
         self.node.membership.answered(hello, answer)
-        self.node.connected(peer)
+        self.node.on_peer_connected(peer)
 
     def send(self, peer: str, message: Message) -> None:
         if isinstance(message, AppendReply):
@@ -118,7 +118,7 @@ class Guarded:
             message = replace(message, applied=0)
         self.sent.append((peer, message))
 
-    def reach(self, addresses: Mapping[str, str]) -> None:
+    def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
         self.reached = dict(addresses)
 
     def turn(self) -> None:

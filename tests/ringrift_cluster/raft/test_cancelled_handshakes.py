@@ -35,7 +35,7 @@ async def test_cancelled_connection_closes_without_waiting_for_the_peer(tmp_path
             far = socket.create_connection(listener.getsockname())
             taken, _ = await loop.sock_accept(listener)
             ours = loop.create_task(
-                create_server_transport(taken, Cancelling, tls.raft_server_context(), 60, clear_too=False)
+                create_server_transport(taken, Cancelling, tls.raft_server_context(), 60, allow_plaintext=False)
             )
             silent = tls.raft_client_context().wrap_socket(far, do_handshake_on_connect=False)
         else:

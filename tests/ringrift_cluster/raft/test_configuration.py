@@ -198,7 +198,9 @@ class TestOneAtATime:
         joins = VoterInfo("d", "d:1", "http://d", "log-of-d")
         membership_change.add_voter(leader.node, joins, "", 2.0, leader.outcomes.append)
         assert (
-            leader.node.membership.judge(Hello(1, "d", "cluster-of-d", "log-of-d", False, [], b"", 0)).reason
+            leader.node.membership.accept_or_reject_peer(
+                Hello(1, "d", "cluster-of-d", "log-of-d", False, [], b"", 0)
+            ).reason
             == "other_cluster"
         )
         for _ in range(30):
@@ -269,7 +271,7 @@ class TestTheOneThatGoes:
     def test_offline_voter_learns_of_its_removal_from_peers(self, tmp_path):
         other = Guarded(tmp_path / "a")
         other.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
-        told = other.node.membership.judge(hello("c", configured=2))
+        told = other.node.membership.accept_or_reject_peer(hello("c", configured=2))
         assert told.reason == "removed"
         assert "ringrift-node voters add c" in told.detail
         away = Guarded(tmp_path / "c", node_id="c")
@@ -282,26 +284,26 @@ class TestTheLogOfAVoter:
     def test_the_list_says_which_one_it_is(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "c", c="new")]))
-        assert voter.node.membership.judge(hello("c")).reason == "other_log"
-        assert not voter.node.membership.judge(hello("c", log="new")).reason
+        assert voter.node.membership.accept_or_reject_peer(hello("c")).reason == "other_log"
+        assert not voter.node.membership.accept_or_reject_peer(hello("c", log="new")).reason
 
     def test_peer_with_a_newer_voter_list_is_admitted(self, tmp_path):
         voter = Guarded(tmp_path)
-        assert voter.node.membership.judge(hello("d")).reason == "not_a_voter"
-        assert not voter.node.membership.judge(hello("d", configured=9)).reason
-        assert not voter.node.membership.judge(hello("c", log="new", configured=9)).reason
+        assert voter.node.membership.accept_or_reject_peer(hello("d")).reason == "not_a_voter"
+        assert not voter.node.membership.accept_or_reject_peer(hello("d", configured=9)).reason
+        assert not voter.node.membership.accept_or_reject_peer(hello("c", log="new", configured=9)).reason
 
     def test_a_voter_of_the_last_committed_list_is_let_in_until_the_next_is(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.get("b", AppendEntries(1, 2, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
-        assert not voter.node.membership.judge(hello("c")).reason
+        assert not voter.node.membership.accept_or_reject_peer(hello("c")).reason
         voter.get("b", AppendEntries(1, 3, 3, 1, []))
-        assert voter.node.membership.judge(hello("c")).reason == "removed"
+        assert voter.node.membership.accept_or_reject_peer(hello("c")).reason == "removed"
 
     def test_joining_node_does_not_campaign_until_it_is_a_voter(self, tmp_path):
         joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
         log = joins.node.membership.log_id
-        assert joins.node.membership.judge(hello("b")).reason == "not_a_voter"
+        assert joins.node.membership.accept_or_reject_peer(hello("b")).reason == "not_a_voter"
         joins.greet("b", configured=3)
         joins.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", a="log-of-a")]))
         assert joins.take(AppendReply)

@@ -110,14 +110,14 @@ class TestAVoterThatWasAwayDisturbsNobody:
     def test_it_is_granted_at_once_when_the_leaders_connection_broke(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
-        voter.node.disconnected("b")
+        voter.node.on_peer_disconnected("b")
         voter.get("c", PreVote(1, 2, 9, 1))
         assert voter.take(PreVoteReply)[0][1].granted
 
     def test_losing_the_leader_connection_shortens_the_election_timeout(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
-        voter.node.disconnected("b")
+        voter.node.on_peer_disconnected("b")
         voter.turn()
         assert 0.05 <= voter.raft.election_deadline - voter.time.now <= 0.25
 
@@ -233,7 +233,7 @@ class TestLeadershipIsHandedOver:
         voter = Guarded(tmp_path, voters=("a", "b", "c", "d"))
         voter.follow(term=1, last=2)
         for peer in "cd":
-            voter.node.disconnected(peer)
+            voter.node.on_peer_disconnected(peer)
         voter.get("b", TimeoutNow(1))
         voter.turn()
         assert voter.raft.term == 1

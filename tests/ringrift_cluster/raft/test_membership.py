@@ -61,8 +61,8 @@ class TestAnEmptyLog:
         voter.greet("b", cluster_id="x1")
         # Both ends dialed, and the second handshake completes before the first connection is reported as closed.
         voter.node.membership.answered(hello("b", cluster="x1"), HandshakeResponse("", ""))
-        voter.node.disconnected("b")
-        voter.node.connected("b")
+        voter.node.on_peer_disconnected("b")
+        voter.node.on_peer_connected("b")
         voter.greet("c", cluster_id="x1")
         voter.turn()
         assert voter.node.membership.is_admitted
@@ -70,7 +70,7 @@ class TestAnEmptyLog:
     def test_an_acceptance_ends_with_its_connection(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
         voter.greet("b", cluster_id="x1")
-        voter.node.disconnected("b")
+        voter.node.on_peer_disconnected("b")
         voter.turn()
         voter.greet("c", cluster_id="x1")
         voter.turn()
@@ -92,17 +92,22 @@ class TestALostDisk:
     def test_others_recognise_the_new_log(self, tmp_path):
         voter = Guarded(tmp_path)
         again = Guarded(tmp_path, disk=voter.disk, join=False)
-        answer = again.node.membership.judge(hello("b", log="another"))
+        answer = again.node.membership.accept_or_reject_peer(hello("b", log="another"))
         assert answer.reason == "other_log"
         assert "ringrift-node voters remove b" in answer.detail
         assert "ringrift-node voters add b" in answer.detail
 
     def test_log_that_was_never_admitted_is_replaced_by_the_admitted_log(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
-        assert not voter.node.membership.judge(hello("b", log="wiped", admitted=False)).reason
-        assert voter.node.membership.judge(hello("b", log="wiped again", admitted=False)).reason == "other_log"
-        assert not voter.node.membership.judge(hello("b", log="restored")).reason
-        assert voter.node.membership.judge(hello("b", log="wiped", admitted=False)).reason == "other_log"
+        assert not voter.node.membership.accept_or_reject_peer(hello("b", log="wiped", admitted=False)).reason
+        assert (
+            voter.node.membership.accept_or_reject_peer(hello("b", log="wiped again", admitted=False)).reason
+            == "other_log"
+        )
+        assert not voter.node.membership.accept_or_reject_peer(hello("b", log="restored")).reason
+        assert (
+            voter.node.membership.accept_or_reject_peer(hello("b", log="wiped", admitted=False)).reason == "other_log"
+        )
 
     def test_voter_that_lost_its_log_stops_with_the_peers_error(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
@@ -113,18 +118,18 @@ class TestALostDisk:
 class TestGreetings:
     def test_unknown_peer_is_refused(self, tmp_path):
         voter = Guarded(tmp_path)
-        assert voter.node.membership.judge(hello("z")).reason == "not_a_voter"
-        assert voter.node.membership.judge(hello("a")).reason == "not_a_voter"
+        assert voter.node.membership.accept_or_reject_peer(hello("z")).reason == "not_a_voter"
+        assert voter.node.membership.accept_or_reject_peer(hello("a")).reason == "not_a_voter"
 
     def test_another_voter_list_is_refused(self, tmp_path):
         voter = Guarded(tmp_path)
-        assert voter.node.membership.judge(hello("b", voters=("a", "b"))).reason == "other_voters"
+        assert voter.node.membership.accept_or_reject_peer(hello("b", voters=("a", "b"))).reason == "other_voters"
 
     def test_another_cluster_is_refused(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.node.membership.learn_cluster_id("x1")
-        assert voter.node.membership.judge(hello("b", cluster="x2")).reason == "other_cluster"
-        assert not voter.node.membership.judge(hello("b", cluster="x1")).reason
+        assert voter.node.membership.accept_or_reject_peer(hello("b", cluster="x2")).reason == "other_cluster"
+        assert not voter.node.membership.accept_or_reject_peer(hello("b", cluster="x1")).reason
 
     def test_messages_of_non_members_are_dropped(self, tmp_path):
         voter = Guarded(tmp_path)

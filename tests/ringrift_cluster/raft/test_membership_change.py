@@ -73,7 +73,7 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         for name in (first, second):
             await cluster.of_leader(partial(RaftReplica.remove_voter, name=name))
             await wait_until_async(
-                lambda name=name: cluster.running[name].removed is not None, f"{name} knows that it is out"
+                lambda name=name: cluster.running[name].removal_reason is not None, f"{name} knows that it is out"
             )
             await cluster.stop(name)
         leader = await cluster.leader()

@@ -235,7 +235,7 @@ class TestForwarding:
     def test_a_broken_connection_leaves_it_unknown(self, tmp_path):
         voter, answers = Guarded(tmp_path), []
         self._forwarded(voter, answers)
-        voter.node.disconnected("b")
+        voter.node.on_peer_disconnected("b")
         voter.turn()
         assert isinstance(answers[0], OutcomeUnknown)
 

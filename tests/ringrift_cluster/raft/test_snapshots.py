@@ -95,8 +95,8 @@ class TestAnOfferedSnapshot:
         voter.get("b", offer(file))
         fetch(voter, other, most=2)
         assert voter.take(FetchSnapshotPart)
-        voter.node.disconnected("b")
-        voter.node.connected("b")
+        voter.node.on_peer_disconnected("b")
+        voter.node.on_peer_connected("b")
         voter.time.now += 1.5
         voter.get("b", offer(file))
         ((_, asked),) = voter.take(FetchSnapshotPart)
@@ -418,7 +418,7 @@ class TestDisksWithoutRoom:
         voter.turn()
         run_jobs(voter)
         assert answers.pop().index == 20
-        assert voter.node.compaction.trouble == ""
+        assert voter.node.compaction.last_error == ""
 
     def test_a_failing_disk_ends_the_voter(self, tmp_path, monkeypatch):
         voter = Guarded(tmp_path, limits=SMALL)

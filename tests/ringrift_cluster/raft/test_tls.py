@@ -130,7 +130,7 @@ class Moving(Certified):
 
     def config(self, name: str, *, secret: bytes | None = SECRET) -> VoterConfig:
         tls, stage = self.tls[name], self.stage[name]
-        plain = replace(Loopback.config(self, name, secret=secret), clear_too=stage == "both")
+        plain = replace(Loopback.config(self, name, secret=secret), allow_plaintext=stage == "both")
         if stage == "plain":
             return plain
         return replace(plain, server_tls=tls.raft_server_context, client_tls=tls.raft_client_context)

@@ -36,21 +36,21 @@ class House:
         self.refuse = refuse
         self.seen: list[tuple[str, object]] = []
 
-    def hello(self, nonce: bytes) -> Hello:
+    def build_hello(self, nonce: bytes) -> Hello:
         return Hello(1, self.name, "", "log", True, ["a", "b"], nonce)
 
-    def judge(self, hello: Hello) -> HandshakeResponse:
+    def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse:
         return HandshakeResponse(self.refuse, self.refuse)
 
     def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
         self.seen.append((hello.node_id, answer.reason))
 
-    async def durable(self) -> None: ...
+    async def wait_until_durable(self) -> None: ...
 
-    def connected(self, peer: str) -> None:
+    def on_peer_connected(self, peer: str) -> None:
         self.seen.append((peer, "up"))
 
-    def disconnected(self, peer: str) -> None:
+    def on_peer_disconnected(self, peer: str) -> None:
         self.seen.append((peer, "down"))
 
     def deliver(self, peer: str, message: Raft) -> None:
@@ -80,7 +80,7 @@ class Pair:
         """Let one side listen and dial the other."""
         await self.transports[which].start()
         other = "ba"[which]
-        self.transports[which].reach({other: self.voters[other]})
+        self.transports[which].set_peer_addresses({other: self.voters[other]})
 
     async def __aexit__(self, *error: object) -> None:
         for transport in self.transports:

@@ -110,7 +110,7 @@ class Cluster:
         if self.network.close(a.name, b.name):
             for end, other in ((a, b), (b, a)):
                 if end.node is not None:
-                    end.node.disconnected(other.name)
+                    end.node.on_peer_disconnected(other.name)
                     end.wake()
 
     def crash(self, machine: Machine) -> None:

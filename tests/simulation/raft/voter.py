@@ -237,7 +237,7 @@ class VoterMachine:
     def send(self, peer: str, message: Message) -> None:
         self._network.send(self.name, peer, message)
 
-    def reach(self, addresses: Mapping[str, str]) -> None:
+    def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
         """Do nothing, because the simulated cluster establishes the connections."""
 
     def deliver(self, peer: str, message: Raft) -> None:
@@ -398,9 +398,9 @@ def handshake(world: World, network: Network, a: VoterMachine, b: VoterMachine) 
     def greet() -> None:
         if not same() or a.node is None or b.node is None or network.connection(a.name, b.name):
             return
-        hello_a, hello_b = a.node.membership.hello(b""), b.node.membership.hello(b"")
-        state["a"] = (hello_a, b.node.membership.judge(hello_a))
-        state["b"] = (hello_b, a.node.membership.judge(hello_b))
+        hello_a, hello_b = a.node.membership.build_hello(b""), b.node.membership.build_hello(b"")
+        state["a"] = (hello_a, b.node.membership.accept_or_reject_peer(hello_a))
+        state["b"] = (hello_b, a.node.membership.accept_or_reject_peer(hello_b))
         a.when_durable(lambda: b.when_durable(lambda: world.after(0.001, finish)))
 
     def finish() -> None:
@@ -410,8 +410,8 @@ def handshake(world: World, network: Network, a: VoterMachine, b: VoterMachine) 
         if not all(let_in) or a.node is None or b.node is None:
             return
         network.open(a.name, b.name)
-        a.node.connected(b.name)
-        b.node.connected(a.name)
+        a.node.on_peer_connected(b.name)
+        b.node.on_peer_connected(a.name)
         a.wake()
         b.wake()
 
