@@ -16,9 +16,10 @@ import msgspec
 from msgspec import UNSET, Struct, field
 from msgspec.structs import asdict, fields
 
+#: The newest feature level that this release can apply.
+SUPPORTED_FEATURE_LEVEL = 5
 #: A level higher than any real feature level.
 NEWEST = 1_000
-
 #: The level at which a cluster starts, before its first leader raises the level. No rule below applies.
 BASE_LEVEL = 1
 
@@ -156,6 +157,8 @@ RECORDED_RATINGS = 4
 AUTOMATIC_PLACEHOLDERS = 4
 #: The built-in workloads of all nodes accept `--openspiel`.
 OPENSPIEL_GAMES = 4
+#: `workload adopt` accepts projects that cannot run without one of the rules of this level, such as training states.
+EXTENDED_PROJECTS = 4
 #: The cluster can store every setting that a project declares. Move this rule up when projects gain a setting.
 ALL_PROJECT_SETTINGS = 4
 #: The take-over of a branch checks that its files still exist, and take-overs can be undone in sequence.

@@ -8,7 +8,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from statemachine.feature_levels import BASE_LEVEL, GANGS, IDLE_GPU_REPORTS, LOAD_REPORTS, PROGRAM_STATUS, SinceLevel
+from statemachine.feature_levels import BASE_LEVEL, GANGS, IDLE_GPU_REPORTS, LOAD_REPORTS, PROGRAM_STATUS
+from statemachine.versioned_structs import SinceLevel
 
 #: The lookahead is needed because `$` also matches before a trailing newline.
 NAME = r"^[A-Za-z0-9][A-Za-z0-9._:@/+-]*$(?!\n)"

@@ -18,8 +18,6 @@ from statemachine.queries import ResolvedInput
 from statemachine.settings.templates import Template
 from statemachine.state import State
 
-#: Minimum feature level at which nodes report which programs they can run.
-PROGRAM_STATUS_LEVEL = 3
 #: Initial and maximum delay before a failed template or code version is retried.
 INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S = 60.0, 14_400.0
 #: Maximum length of a reported reason.

@@ -45,7 +45,6 @@ PLAYER_TREES = ("tree_a", "tree_b")
 FALLBACKS = {"options_a": "{}", "options_b": "{}"}
 #: The placeholders that only releases that support `AUTOMATIC_PLACEHOLDERS` fill in by themselves.
 LATER = frozenset({*LAUNCHER, *PLAYER_TREES, *FALLBACKS, FIRST_OPENING, MACHINE_SPEED})
-LATER_LEVEL = 4
 #: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
 #: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that

@@ -15,7 +15,7 @@ Other compatibility code is outside this package, because lower layers need it o
 | Legacy interface | Defined in |
 |---|---|
 | Python module names | `statemachine/old_names.py` |
-| records, commands and settings of released feature levels | `Since` in `statemachine/feature_levels.py` |
+| records, commands and settings of released feature levels | `SinceLevel` in `statemachine/versioned_structs.py` |
 | self-play parameters given as top-level fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |
 | `capabilities` of a claim, `participants` of an SSH tournament | alias fields in `ringrift_cluster/protocol/` |
 | gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |

@@ -14,7 +14,6 @@ from enum import StrEnum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine import feature_levels
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
@@ -24,6 +23,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
+from statemachine.versioned_structs import as_known_at
 
 WORKLOADS = "executors.workloads"
 BOARDS = ("square8", "square19", "hex8", "hexagonal")
@@ -378,7 +378,7 @@ class Profile(StrEnum):
 def settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Return a profile's settings by name, in the form that a cluster at feature level `level` accepts."""
     profile_settings = demo_profile(level) if profile is Profile.DEMO else fleet_profile(level)
-    return {name: feature_levels.as_known_at(value, level) for name, value in profile_settings.items()}
+    return {name: as_known_at(value, level) for name, value in profile_settings.items()}
 
 
 def commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:

@@ -13,12 +13,13 @@ from msgspec.structs import replace
 from ringrift_cluster.config.members import DEFAULT_PORT, format_host_port
 from ringrift_cluster.config.prices import cents_rounded_up
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
-from statemachine.feature_levels import PRICE_HISTORY, as_known_at, convert_struct
+from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.nodes import rentals
 from statemachine.schema.cluster import Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Machine
 from statemachine.state import State
+from statemachine.versioned_structs import as_known_at, convert_struct
 
 PREFIX = "machine/"
 #: Statuses of a machine that is expected to run a node. With any other status, no node is expected.

@@ -8,6 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from executors.jobs import stage_inputs, templates
+from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS, GAME_RECORDS, MULTIPLE_OUTPUT_INPUTS
 from statemachine.settings.templates import Template
 
 Tables = Mapping[str, Mapping[str, Any]]
@@ -121,7 +122,7 @@ def placeholder_notes(name: str, program: Template, params: Collection[str], lev
         placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)
         yield (
             f"warning: [{name}] uses {placeholders}, so it fails on nodes that do not support feature level "
-            f"{templates.LATER_LEVEL}; upgrade all nodes first"
+            f"{AUTOMATIC_PLACEHOLDERS}; upgrade all nodes first"
         )
 
 
@@ -132,11 +133,15 @@ def feature_level_notes(programs: Mapping[str, Template], level: int, evaluation
     """
     for name, program in programs.items():
         reads_data = find_stage_input_placeholders(name, programs)[0] == stage_inputs.DATA
-        if level < 4 and reads_data and stage_inputs.DATA in templates.input_placeholders(program)[1]:
+        if (
+            level < MULTIPLE_OUTPUT_INPUTS
+            and reads_data
+            and stage_inputs.DATA in templates.input_placeholders(program)[1]
+        ):
             yield f"warning: until the cluster has feature level 4, [{name}] gets only the first file of its data"
     if "games" not in (*stage_inputs.output_kinds(programs["evaluation"]), *evaluation_kinds):
         return
-    if level < 4:
+    if level < GAME_RECORDS:
         yield "warning: until the cluster has feature level 4, the games of [evaluation] enter the training window"
     else:
         yield "the games of [evaluation] are stored as records, which can be viewed but are never trained on"

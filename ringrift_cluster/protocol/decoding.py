@@ -15,8 +15,9 @@ from executors.text import files as text_files
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.compat.names import FIELDS
 from statemachine.errors import UNDECODABLE
-from statemachine.feature_levels import NEWEST, struct_type_at_level
+from statemachine.feature_levels import NEWEST
 from statemachine.settings import codec as settings_codec
+from statemachine.versioned_structs import struct_type_at_level
 
 T = TypeVar("T")
 

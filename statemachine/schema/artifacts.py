@@ -6,7 +6,8 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import CODE_VERSIONS, SinceLevel
+from statemachine.feature_levels import CODE_VERSIONS
+from statemachine.versioned_structs import SinceLevel
 
 #: The artifact kind of heuristic weight files, and the name of the heuristic player.
 HEURISTIC = "heuristic"

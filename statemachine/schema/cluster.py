@@ -6,8 +6,9 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS, SinceLevel
+from statemachine.feature_levels import BASE_LEVEL, EARLIER_CLUSTER_IDS, ORPHAN_ORIGINS
 from statemachine.types import VoterInfo
+from statemachine.versioned_structs import SinceLevel
 
 
 class Cluster(Struct, frozen=True, gc=False):

@@ -11,8 +11,8 @@ from statemachine.feature_levels import (
     EXPERIMENT_BRANCHES,
     RECORDED_RATINGS,
     SPENDING_ACCOUNTING,
-    SinceLevel,
 )
+from statemachine.versioned_structs import SinceLevel
 
 
 class Spent(Struct, frozen=True, gc=False):

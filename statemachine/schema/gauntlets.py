@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.feature_levels import EXACT_LLR, SinceLevel
+from statemachine.feature_levels import EXACT_LLR
 from statemachine.types import Evidence, Tally, TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 
 class GauntletStatus(TextEnum):

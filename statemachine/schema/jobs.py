@@ -7,8 +7,9 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import CODE_VERSIONS, GANGS, SPEED_MEASUREMENT, START_LEASES, SinceLevel
+from statemachine.feature_levels import CODE_VERSIONS, GANGS, SPEED_MEASUREMENT, START_LEASES
 from statemachine.types import Needs, Output, TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 
 class Actual(TextEnum):

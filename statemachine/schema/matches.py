@@ -6,8 +6,9 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import MATCH_PLANS, SinceLevel
+from statemachine.feature_levels import MATCH_PLANS
 from statemachine.types import MatchResult, Tally
+from statemachine.versioned_structs import SinceLevel
 
 
 class InPlan(Struct, frozen=True, gc=False):

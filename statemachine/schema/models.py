@@ -6,15 +6,10 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import (
-    MODEL_REPRODUCTION,
-    REPEATABLE_GATING,
-    SPENDING_ACCOUNTING,
-    TRAINING_STATES,
-    SinceLevel,
-)
+from statemachine.feature_levels import MODEL_REPRODUCTION, REPEATABLE_GATING, SPENDING_ACCOUNTING, TRAINING_STATES
 from statemachine.schema.figures import Spent
 from statemachine.types import Evidence, TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 
 class ModelStatus(TextEnum):

@@ -15,9 +15,9 @@ from statemachine.feature_levels import (
     ORPHAN_REGISTRATION,
     PROGRAM_STATUS,
     START_FAILURE_RECORDS,
-    SinceLevel,
 )
 from statemachine.types import GpuDrain, MachineLoad, PeerFacts, TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 #: The role of an SSH host, which has no agent of its own.
 SSH = "ssh"

@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.plans import OneSidedSprt, StartPlan
-from statemachine.feature_levels import EXACT_LLR, PLAN_OPTIONS, SinceLevel
+from statemachine.feature_levels import EXACT_LLR, PLAN_OPTIONS
 from statemachine.types import TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 
 class PlanStatus(TextEnum):

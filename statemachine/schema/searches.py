@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.searches import StartSearch
-from statemachine.feature_levels import SEARCH_CONFIRMATIONS, SinceLevel
+from statemachine.feature_levels import SEARCH_CONFIRMATIONS
 from statemachine.types import TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 
 class SearchStatus(TextEnum):

@@ -6,8 +6,9 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.feature_levels import EPHEMERAL_NODES, SinceLevel
+from statemachine.feature_levels import EPHEMERAL_NODES
 from statemachine.types import Scope
+from statemachine.versioned_structs import SinceLevel
 
 
 class Token(Struct, frozen=True, gc=False):

@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import CHAINED_WORK, LARGE_TRAINING_WINDOWS, MODEL_REPRODUCTION, SinceLevel
+from statemachine.feature_levels import CHAINED_WORK, LARGE_TRAINING_WINDOWS, MODEL_REPRODUCTION
 from statemachine.types import Take, TextEnum
+from statemachine.versioned_structs import SinceLevel
 
 
 class WorkStatus(TextEnum):

@@ -43,9 +43,9 @@ from statemachine.feature_levels import (
     PILOTS,
     PRICE_HISTORY,
     RENTAL_RECORDS,
-    SinceLevel,
 )
 from statemachine.types import Count, Id, Natural, Short, Text
+from statemachine.versioned_structs import SinceLevel
 
 Span = Annotated[int, Meta(ge=1, le=10**12)]
 #: An amount of money as a decimal number, because the state contains no floats.

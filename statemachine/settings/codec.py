@@ -17,9 +17,6 @@ from statemachine.feature_levels import (
     NEWEST,
     PRICE_HISTORY,
     RENTAL_RECORDS,
-    minimum_feature_level,
-    struct_type_at_level,
-    without_later_defaults,
 )
 from statemachine.settings.cluster import (
     Artifacts,
@@ -37,6 +34,7 @@ from statemachine.settings.cluster import (
 from statemachine.settings.game_configs import GameConfig, Gate
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Restart, Template
+from statemachine.versioned_structs import minimum_feature_level, struct_type_at_level, without_later_defaults
 
 GROUPS: dict[str, type[Struct]] = {
     "timing": Timing,

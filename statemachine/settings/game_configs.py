@@ -19,9 +19,9 @@ from statemachine.feature_levels import (
     STAGES_AFTER_TRAINING,
     TARGET_ELO,
     UNGATED_PROMOTION,
-    SinceLevel,
 )
 from statemachine.types import Count, Elo, Id, NamePart, Natural, Needs, Params, Priority
+from statemachine.versioned_structs import SinceLevel
 
 
 class Stage(Struct, frozen=True, forbid_unknown_fields=True):

@@ -13,9 +13,9 @@ from statemachine.feature_levels import (
     SEAT_COUNTS,
     TRAINING_STATES,
     TREE_EXCLUSIONS,
-    SinceLevel,
 )
 from statemachine.types import Id, Natural, Needs, Params, Short, Text
+from statemachine.versioned_structs import SinceLevel
 
 
 class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):

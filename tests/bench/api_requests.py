@@ -27,8 +27,8 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Files, NodeProcessControl, Services
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine import settings as st
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica

@@ -22,8 +22,8 @@ from typing import Any
 
 from ringrift_cluster.client import Client, NewWork
 from statemachine import settings as st
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template

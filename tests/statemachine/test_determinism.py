@@ -15,7 +15,8 @@ import pytest
 from statemachine.commands import Once, Signed, unwrap_command
 from statemachine.entries import decode_entry
 from statemachine.errors import Done
-from statemachine.machine import HANDLERS, SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import HANDLERS, StateMachine
 from statemachine.schema import TABLES
 from statemachine.schema.jobs import Actual
 from statemachine.schema.models import ModelStatus

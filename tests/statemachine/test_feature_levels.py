@@ -17,18 +17,18 @@ from msgspec import Meta, Struct
 from statemachine.commands import Once, Signed
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.errors import Code, Halt
-from statemachine.feature_levels import (
+from statemachine.machine import StateMachine
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.codec import GROUPS, KEYED
+from statemachine.snapshot_format import SnapshotDamaged
+from statemachine.types import Natural, Short, Value
+from statemachine.versioned_structs import (
     SinceLevel,
     as_known_at,
     first_unsupported_field,
     minimum_feature_level,
     struct_type_at_level,
 )
-from statemachine.machine import StateMachine
-from statemachine.settings import codec as settings_codec
-from statemachine.settings.codec import GROUPS, KEYED
-from statemachine.snapshot_format import SnapshotDamaged
-from statemachine.types import Natural, Short, Value
 from tests.support.state_machine import given
 
 LATER = 2

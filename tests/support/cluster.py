@@ -22,7 +22,7 @@ from statemachine import settings as st
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Rejected
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Proposed
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template

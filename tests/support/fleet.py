@@ -26,7 +26,8 @@ from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.entries import encode_entry
 from statemachine.errors import Result
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.types import Beat, MatchResult, Output, PeerFacts, Tally

@@ -18,7 +18,8 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Done
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import StateMachine
 from statemachine.schema import Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Speed, Totals, Usage

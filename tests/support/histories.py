@@ -91,8 +91,8 @@ from statemachine.commands.tokens import (
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.experiments.searches import evaluation_name
-from statemachine.feature_levels import SPEED_MEASUREMENT
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import StateMachine
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training

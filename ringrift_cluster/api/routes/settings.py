@@ -28,13 +28,14 @@ from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemov
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from statemachine.feature_levels import BASE_LEVEL, as_known_at, first_unsupported_field
+from statemachine.feature_levels import BASE_LEVEL
 from statemachine.schema.cluster import Setting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.state import State
+from statemachine.versioned_structs import as_known_at, first_unsupported_field
 
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
 

@@ -16,10 +16,8 @@ from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliConte
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.client import Client, Conflict
 from ringrift_cluster.config import openspiel_settings
+from statemachine.feature_levels import OPENSPIEL_GAMES
 from statemachine.settings import codec as settings_codec
-
-#: The first feature level at which the workloads on all nodes accept `--openspiel`.
-OPENSPIEL_LEVEL = 4
 
 
 class CreatedGame(msgspec.Struct, frozen=True):
@@ -64,9 +62,9 @@ def create(
         facts = openspiel_rules.inspect(openspiel)
     except openspiel_rules.UnsupportedGameError as error:
         raise fail(str(error), EXIT_USAGE) from None
-    if (level := settled_feature_level(call.client)) < OPENSPIEL_LEVEL:
+    if (level := settled_feature_level(call.client)) < OPENSPIEL_GAMES:
         raise fail(
-            f"OpenSpiel games require feature level {OPENSPIEL_LEVEL}, but the cluster is at level {level}; "
+            f"OpenSpiel games require feature level {OPENSPIEL_GAMES}, but the cluster is at level {level}; "
             "finish upgrading its nodes first.",
             EXIT_REFUSED,
         )

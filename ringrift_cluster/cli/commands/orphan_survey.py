@@ -18,7 +18,6 @@ from statemachine.schema.peers import SSH, PeerStatus
 
 #: The order in which a model passes through its statuses between two promotions.
 _LIFECYCLE = (ModelStatus.CANDIDATE, ModelStatus.REJECTED, ModelStatus.CHAMPION, ModelStatus.FORMER)
-ORIGIN_LEVEL = ORPHAN_ORIGINS
 
 
 class OrphanedFile(Struct, frozen=True):

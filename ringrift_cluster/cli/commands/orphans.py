@@ -12,7 +12,6 @@ from click.exceptions import Exit
 from msgspec import Struct
 
 from ringrift_cluster.cli.commands.orphan_survey import (
-    ORIGIN_LEVEL,
     OrphanedFile,
     OrphanSurveyResult,
     build_registration_commands,
@@ -26,6 +25,7 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.orphans import PAGE_FILES
 from statemachine.commands.orphans import RegisterOrphan
+from statemachine.feature_levels import ORPHAN_ORIGINS
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 
@@ -109,11 +109,11 @@ def register(
     )
     if not dry_run:
         _print_promotion_hint(call, [command for command in commands if command.digest not in rejected])
-    if level < ORIGIN_LEVEL and any(file.kind == TRAINING_STATE for file in result.files):
+    if level < ORPHAN_ORIGINS and any(file.kind == TRAINING_STATE for file in result.files):
         _print_notice(
             f"training continues from orphaned training states only if they are registered at feature level "
-            f"{ORIGIN_LEVEL}; do not purge them, but run `ringrift-node feature-level {ORIGIN_LEVEL}` and repeat this "
-            "command"
+            f"{ORPHAN_ORIGINS}; do not purge them, but run `ringrift-node feature-level {ORPHAN_ORIGINS}` and repeat "
+            "this command"
         )
     if remaining := len(result.files) - len(files):
         _print_notice(f"{format_count(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")

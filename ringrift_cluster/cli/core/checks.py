@@ -11,6 +11,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
 from ringrift_cluster.protocol.base import View
+from statemachine.feature_levels import BASE_LEVEL
 from statemachine.replica import Consistency
 
 ForceConfig = Annotated[
@@ -63,7 +64,7 @@ def settled_feature_level(client: Client) -> int:
     """
     view = View(consistency=Consistency.LINEARIZABLE)
     for _ in range(LEVEL_POLLS):
-        if (level := client.status(view).feature_level) > 1:
+        if (level := client.status(view).feature_level) > BASE_LEVEL:
             break
         sleep(LEVEL_POLL_S)
     return level

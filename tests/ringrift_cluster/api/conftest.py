@@ -19,7 +19,6 @@ from ringrift_cluster.api.context import Files, NodeLinks, NodeProcessControl, S
 from ringrift_cluster.api.examples import BEAT, DIGEST, PEER, RESULT
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob
@@ -29,6 +28,7 @@ from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Code, Refused
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template

@@ -5,7 +5,7 @@ from __future__ import annotations
 from click.testing import CliRunner
 
 from statemachine.commands.peers import JoinPeer
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import PeerFacts
 
 runner = CliRunner()

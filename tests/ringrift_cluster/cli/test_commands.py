@@ -21,7 +21,7 @@ from ringrift_cluster.config.node_settings import Settings
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.searches import BeginGeneration
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import MatchResult, Tally
 from tests.ringrift_cluster.cli.calls import UPGRADED, runner
 from tests.support.feeding import Voter

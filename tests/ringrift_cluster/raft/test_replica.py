@@ -17,12 +17,12 @@ from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshots import load
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Signed, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.replica import Consistency, Halted, NoLeader, ReplicaError, Stale
 from statemachine.types import PeerFacts

@@ -16,7 +16,8 @@ from statemachine.commands.branches import EndBranch
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.peers import DrainPeer, RemovePeer
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import StateMachine
 from statemachine.nodes.rentals import untracked_machines
 from statemachine.query_results import Alarm
 from statemachine.schema.artifacts import TRAINING_STATE

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from executors.storage.metadata import ArtifactMetadata
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, PeerFacts
 from tests.simulation.cluster.units import GIB
 

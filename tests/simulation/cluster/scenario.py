@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from statemachine import settings as st
 from statemachine.commands import Command
 from statemachine.commands.tokens import CreateEphemeralJoinToken, CreateToken
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs, Scope

@@ -7,12 +7,12 @@ import hashlib
 from collections.abc import Awaitable, Callable
 from random import Random
 
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, encode_command
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.errors import Code, Refused, Rejected, Result
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Replica, ReplicaError
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work

@@ -6,14 +6,13 @@ from random import Random
 
 from ringrift_cluster.raft.proposals import Outcome
 from statemachine import settings as st
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Once, encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Done
-from statemachine.feature_levels import GANGS
+from statemachine.feature_levels import GANGS, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Proposed
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec

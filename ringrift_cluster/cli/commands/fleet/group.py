@@ -42,6 +42,7 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
 from statemachine.alarms.rented_machines import describe_unsuitable_types
+from statemachine.feature_levels import MACHINE_DETAILS, MACHINE_INVENTORY
 from statemachine.nodes.rentals import STEM, discard_evidence, may_be_ours, suspended_machine_types
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
@@ -84,7 +85,7 @@ def import_(
     except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
         raise fail(f"{file} cannot be imported: {file_error(error)}", EXIT_USAGE) from error
     existing = {view.name: view for view in call.client.fleet().machines}
-    level = max(call.client.feature_level().level, 2)
+    level = max(call.client.feature_level().level, MACHINE_INVENTORY)
     machines = {name: inventory.restrict_to_feature_level(machine, level) for name, machine in parsed.machines.items()}
     changes = inventory.inventory_changes(existing, machines, file.name)
     # If a host's entry cannot be parsed, keep its existing inventory record.
@@ -93,8 +94,10 @@ def import_(
     ignored = [IgnoredField(name, count, reason) for name, (count, reason) in parsed.ignored.items()]
     remarks = [*parsed.remarks, *parsed.unreadable.values()]
     if machines != parsed.machines:
-        unsupported = "prices or jump hosts" if level < 3 else "fractions of a cent, so prices were rounded up"
-        advice = f"import the file again at level {max(level + 1, 3)}"
+        unsupported = (
+            "prices or jump hosts" if level < MACHINE_DETAILS else "fractions of a cent, so prices were rounded up"
+        )
+        advice = f"import the file again at level {max(level + 1, MACHINE_DETAILS)}"
         remarks.append(f"feature level {level} does not support {unsupported}; {advice}")
     save_inventory(call, call.client.fleet())
     call.emit(

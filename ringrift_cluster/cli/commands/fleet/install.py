@@ -41,6 +41,7 @@ from ringrift_cluster.protocol.tokens import NewToken
 from ringrift_cluster.security.secret_text import UnusableSecret, clean_token
 from ringrift_cluster.security.trust import revocation_list_path
 from statemachine.cluster.tokens import node_token_name
+from statemachine.feature_levels import MACHINE_INVENTORY
 from statemachine.settings import Machine
 from statemachine.types import Scope
 
@@ -455,7 +456,7 @@ def record_in_inventory(
             )
             for change in changes
         ]
-        results = client.change_machines(compatible if level > 1 else changes, by="fleet install")
+        results = client.change_machines(compatible if level >= MACHINE_INVENTORY else changes, by="fleet install")
         refused = [(change, result.detail) for change, result in zip(changes, results, strict=True) if result.code]
         changes = [change for change, _ in refused]
         if changes and time.monotonic() > deadline:

@@ -39,13 +39,11 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine.feature_levels import as_known_at
+from statemachine.feature_levels import ALL_PROJECT_SETTINGS, CODE_VERSIONS, EXTENDED_PROJECTS
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
-
-#: The feature level from which a cluster can store every setting that a project declares.
-ALL_SETTINGS_LEVEL = 4
+from statemachine.versioned_structs import as_known_at
 
 ProjectOption = Annotated[
     str,
@@ -127,8 +125,8 @@ class _AdoptionRun:
         self._client = client
         self._given_python = python
         self._level = settled_feature_level(client)
-        if self._level < ALL_SETTINGS_LEVEL:
-            not_uploaded = ", and the project's files are not uploaded" if self._level < 3 else ""
+        if self._level < ALL_PROJECT_SETTINGS:
+            not_uploaded = ", and the project's files are not uploaded" if self._level < CODE_VERSIONS else ""
             print_text(
                 f"ringrift-node: the cluster is at feature level {self._level}, so settings that need a higher level"
                 f" are omitted{not_uploaded}. Raise the level with `ringrift-node feature-level {self._level + 1}`"
@@ -138,9 +136,11 @@ class _AdoptionRun:
         self.gpus = gpus if gpus is not None else client.gpus().offered > 0
         project = manifest.load_project(checkout, python, self.gpus)
         programs = {stage.name: stage.program for stage in project.stages}
-        feature = stage_layout.level_4_feature(programs, project.loop.get("gate", {})) if self._level < 4 else ""
-        if feature:
-            raise BadProject(f"{feature} requires feature level 4; raise the level with `ringrift-node feature-level`")
+        if self._level < EXTENDED_PROJECTS:
+            feature = stage_layout.level_4_feature(programs, project.loop.get("gate", {}))
+            if feature:
+                advice = "raise the level with `ringrift-node feature-level`"
+                raise BadProject(f"{feature} requires feature level {EXTENDED_PROJECTS}; {advice}")
         self.keys = tuple(configs or project.configs)
         self._current_settings = {row.name: row for row in client.settings().settings if row.version}
         self._name = name or setting_changes.project_name(self._current_settings, project.checkout)
@@ -163,7 +163,7 @@ class _AdoptionRun:
 
     def pack(self, place: Path, *, quiet: bool, dry_run: bool) -> Project:
         """Pack the project if the cluster supports code distribution, and return it as the nodes will unpack it."""
-        if self._level < 3:
+        if self._level < CODE_VERSIONS:
             return self.found
         self.found = replace(self.found, cluster_project_name=self._name)
         with trial_observer(quiet=quiet or dry_run) as observer:

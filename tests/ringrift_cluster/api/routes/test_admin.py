@@ -20,7 +20,6 @@ from ringrift_cluster.api.examples import GPU, PEER
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.compat.paths import REMOVED_PATHS
 from statemachine import settings as st
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet
@@ -28,7 +27,7 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Rejected, Result
-from statemachine.feature_levels import SinceLevel
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, SinceLevel
 from statemachine.replica import Proposed
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, Gpu, Scope

@@ -17,11 +17,11 @@ from statemachine.commands import decode_command
 from statemachine.commands.jobs import CompleteJob, RestartJob
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork
-from statemachine.feature_levels import as_known_at
 from statemachine.replica import Busy, NoLeader, Proposed, ReplicaError
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Evidence, Take
+from statemachine.versioned_structs import as_known_at
 from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import CONFIG, claimed, digest_of, item, model_file, setting

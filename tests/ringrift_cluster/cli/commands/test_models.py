@@ -12,7 +12,7 @@ from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Input, Output
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter

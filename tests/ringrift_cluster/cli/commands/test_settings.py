@@ -14,7 +14,7 @@ from ringrift_cluster.autoscaler.runner import DISABLED_MESSAGE
 from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, Needs
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
