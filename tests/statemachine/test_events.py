@@ -41,7 +41,7 @@ def test_only_the_newest_events_are_kept():
 
 def test_a_smaller_ring_drops_what_is_too_many_at_the_next_event():
     cluster = given(*(claimable(f"w{n}") for n in range(9)), setting("limits", Limits(events=2)))
-    cluster.do(claimable("last"))
+    cluster.apply_steps(claimable("last"))
     assert numbers(cluster) == [10, 11]
 
 
@@ -60,9 +60,9 @@ def test_a_reader_resumes_after_the_last_number_it_saw():
 
 def test_the_newest_events_are_found_without_the_others():
     cluster = given(setting("limits", Limits(events=4)), *(claimable(f"w{n}") for n in range(6)))
-    cluster.do(RecordAct(by="b", act=ELECTED, target="7"))
+    cluster.apply_steps(RecordAct(by="b", act=ELECTED, target="7"))
     assert [e.kind for e in newest_events(cluster.state)] == ["LeaderElected", "WorkQueued", "WorkQueued", "WorkQueued"]
-    assert next(newest_events(cluster.restored().state)).key == "b"
+    assert next(newest_events(cluster.copy_via_snapshot().state)).key == "b"
 
 
 def test_a_change_of_leader_is_an_event_of_its_own():
@@ -76,9 +76,9 @@ def test_a_change_of_leader_is_an_event_of_its_own():
 def test_events_of_work_tell_its_type_and_config_for_as_long_as_they_are_kept():
     about = {"type": "selfplay", "config": "hex8_3p"}
     cluster = given(RaiseFeatureLevel(3), setting("retention", Retention(work_ms=1_000)))
-    cluster.do(claimable("w1", config="hex8_3p", max_attempts=1), claimed("c1"), failed("w1"))
-    cluster.do(claimable("w2", config="hex8_3p", ttl_ms=1_000))
-    cluster.after(9_000)
+    cluster.apply_steps(claimable("w1", config="hex8_3p", max_attempts=1), claimed("c1"), failed("w1"))
+    cluster.apply_steps(claimable("w2", config="hex8_3p", ttl_ms=1_000))
+    cluster.advance_time(9_000)
     assert not cluster.state.work
     of_work = [e for e in cluster.state.events.values() if e.kind.startswith(("Work", "Job"))]
     assert {e.kind for e in of_work} >= {"WorkQueued", "WorkClaimed", "JobFailed", "WorkFailed", "WorkExpired"}

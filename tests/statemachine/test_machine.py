@@ -88,11 +88,11 @@ def test_a_transition_that_fails_unforeseen_is_dropped_whole_and_the_log_goes_on
 
     cluster = given(item("w1"), item("w2"))
     monkeypatch.setitem(machine.HANDLERS, CancelWork, torn)
-    cluster.refuses(CancelWork("w1"), Code.INTERNAL, "CancelWork", "KeyError")
+    cluster.assert_refused(CancelWork("w1"), Code.INTERNAL, "CancelWork", "KeyError")
     assert cluster.machine.internal_errors == 1
-    cluster.refuses(Once("r1", 10_000, CancelWork("w1")), Code.INTERNAL)
+    cluster.assert_refused(Once("r1", 10_000, CancelWork("w1")), Code.INTERNAL)
     monkeypatch.undo()
-    assert cluster.do(CancelWork("w1")) == "cancelled"
+    assert cluster.apply_steps(CancelWork("w1")) == "cancelled"
 
 
 def test_a_command_that_is_refused_late_leaves_no_row_no_event_and_no_number_behind(monkeypatch):
@@ -106,11 +106,11 @@ def test_a_command_that_is_refused_late_leaves_no_row_no_event_and_no_number_beh
     cluster = given(item("w1"), item("w2"))
     before, events = rows_digest(cluster.state), list(cluster.state.events)
     monkeypatch.setitem(machine.HANDLERS, CancelWork, late)
-    cluster.refuses(CancelWork("w1"), Code.CONFLICT, "too late")
+    cluster.assert_refused(CancelWork("w1"), Code.CONFLICT, "too late")
     monkeypatch.undo()
     assert (rows_digest(cluster.state), list(cluster.state.events)) == (before, events)
     check_indexes(cluster.state)
-    assert cluster.do(item("w3")) == {"work": "w3", "status": "pending"}
+    assert cluster.apply_steps(item("w3")) == {"work": "w3", "status": "pending"}
     assert cluster.state.work["w3"].seq == cluster.state.work["w2"].seq + 1
 
 
@@ -134,11 +134,11 @@ def test_a_row_that_cannot_be_moved_does_not_hold_up_the_clock_for_all_the_other
     real = machine.ON_DUE["work"]
     cluster = given(item("poison", ttl_ms=1_000), item("w1", ttl_ms=2_000))
     monkeypatch.setitem(machine.ON_DUE, "work", picky)
-    cluster.after(4_000)
+    cluster.advance_time(4_000)
     assert (cluster.status("poison"), cluster.status("w1")) == ("pending", "expired")
     assert cluster.machine.internal_errors == 2
     monkeypatch.undo()
-    cluster.after(1_000)
+    cluster.advance_time(1_000)
     assert cluster.status("poison") == "expired"
 
 
@@ -147,7 +147,7 @@ def test_a_thousand_rows_move_at_once_and_the_rest_with_the_next_step(monkeypatc
     cluster = given(*(item(f"w{n}", ttl_ms=500) for n in range(25)))
     expired = []
     for _ in range(4):
-        cluster.after(1_000)
+        cluster.advance_time(1_000)
         expired.append(cluster.state.index.work_by_status[WorkStatus.EXPIRED])
     assert expired == [10, 20, 25, 25]
 

@@ -33,7 +33,7 @@ X = digest_of("x")
 
 def test_an_agent_is_told_all_it_needs_to_run_its_jobs():
     cluster = given(template(), node("a"), node("b"), RegisterArtifact(X, 500, "model", CONFIG, "b"))
-    cluster.do(item("w1", template="run", inputs=(Input("model", X),)), bound("w1", "a"))
+    cluster.apply_steps(item("w1", template="run", inputs=(Input("model", X),)), bound("w1", "a"))
     (told,) = node_job_assignments(cluster.state, "a")
     assert (told.job.job, told.work.work, told.lease_end_ms) == ("w1.1", "w1", 301_000)
     assert told.template is not None
@@ -45,8 +45,8 @@ def test_an_agent_is_told_all_it_needs_to_run_its_jobs():
 
 def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
     cluster = given(node("a"), *(item(f"w{n}") for n in range(4)))
-    cluster.do(bound("w0", "a"), bound("w1", "a"), bound("w2", "a"), claimed("c1", "a"))
-    cluster.do(CancelWork("w0"), completed("w2"))
+    cluster.apply_steps(bound("w0", "a"), bound("w1", "a"), bound("w2", "a"), claimed("c1", "a"))
+    cluster.apply_steps(CancelWork("w0"), completed("w2"))
     assert [(a.job.job, a.job.desired) for a in node_job_assignments(cluster.state, "a")] == [
         ("w0.1", "stop"),
         ("w1.1", "run"),
@@ -54,14 +54,14 @@ def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
 
 
 def test_a_lease_ends_later_with_each_heartbeat():
-    cluster = given(node("a"), item("w1"), bound("w1", "a")).after(10_000, beating=("a",))
+    cluster = given(node("a"), item("w1"), bound("w1", "a")).advance_time(10_000, beating=("a",))
     assert node_job_assignments(cluster.state, "a")[0].lease_end_ms == 311_000
 
 
 def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
-    cluster = given(node("d")).after(150_000).when(node("s")).after(50_000).when(node("b"), node("a"))
-    cluster.do(RegisterArtifact(X, 1, "games", CONFIG, "nobody"))
-    cluster.do(*(AddHolder(X, name) for name in "dsba"))
+    cluster = given(node("d")).advance_time(150_000).when(node("s")).advance_time(50_000).when(node("b"), node("a"))
+    cluster.apply_steps(RegisterArtifact(X, 1, "games", CONFIG, "nobody"))
+    cluster.apply_steps(*(AddHolder(X, name) for name in "dsba"))
     holders = availability.reachable_holders(cluster.state, cluster.state.artifacts[X])
     assert [name for name, _ in holders] == ["a", "b", "s"]
     assert availability.reachable_holders(cluster.state, None) == ()
@@ -74,7 +74,9 @@ def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
 def test_the_status_page_reads_counters():
     items = (*(item(f"w{n}") for n in range(5)), item("waits", "export"))
     cluster = given(node("a"), node("b"), *trained("m"), *items)
-    cluster.do(bound("w0", "a"), started("w0"), claimed("c1"), claimed("c2"), completed("w1"), CancelWork("w3"))
+    cluster.apply_steps(
+        bound("w0", "a"), started("w0"), claimed("c1"), claimed("c2"), completed("w1"), CancelWork("w3")
+    )
     view = cluster_overview(cluster.state)
     assert (view.peers_total, view.peers_by_status) == (2, {"alive": 2, "suspect": 0, "dead": 0})
     assert view.work_by_status["completed"] == 2
@@ -95,13 +97,13 @@ def test_pending_items_are_listed_best_first_over_types_and_configs():
 def test_the_window_is_the_newest_files_with_enough_games_oldest_first():
     cluster = given()
     for n in range(5):
-        cluster.do(item(f"w{n}"), claimed(f"c{n}"), completed(f"w{n}", outputs=(games_file(f"s{n}", 10),)))
+        cluster.apply_steps(item(f"w{n}"), claimed(f"c{n}"), completed(f"w{n}", outputs=(games_file(f"s{n}", 10),)))
     names = {digest_of(f"s{n}"): n for n in range(5)}
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 25)] == [2, 3, 4]
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 10_000)] == [0, 1, 2, 3, 4]
     assert select_training_window(cluster.state, "hex8_3p", 10) == []
     assert select_training_window(cluster.state, CONFIG, 25, there=True) == [], "their holder is no node that is there"
-    cluster.do(node("a"), *(AddHolder(digest_of(f"s{n}"), "a") for n in (0, 2, 4)))
+    cluster.apply_steps(node("a"), *(AddHolder(digest_of(f"s{n}"), "a") for n in (0, 2, 4)))
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 15, there=True)] == [2, 4]
 
 
@@ -110,9 +112,9 @@ def test_models_are_found_by_their_config():
     state = cluster.state
     assert queries.candidate_digests(state, CONFIG) == [digest_of("m"), digest_of("n")]
     assert list(queries.available_models(state, CONFIG)) == [], "nobody who is there has one"
-    cluster.do(node("a"), AddHolder(digest_of("m"), "a"))
+    cluster.apply_steps(node("a"), AddHolder(digest_of("m"), "a"))
     assert next(queries.available_models(state, CONFIG)) == digest_of("m")
-    cluster.do(AddHolder(digest_of("n"), "a"))
+    cluster.apply_steps(AddHolder(digest_of("n"), "a"))
     assert next(queries.available_models(state, CONFIG)) == digest_of("n")
     assert (list(queries.available_models(state, "none")), queries.champion_digest(state, CONFIG)) == ([], "")
     assert queries.candidate_digests(state, "none") == []

@@ -219,7 +219,7 @@ class Histories(RuleBasedStateMachine):
 
     @rule()
     def a_replica_starts_from_a_snapshot(self) -> None:
-        self.twin = self.cluster.restored()
+        self.twin = self.cluster.copy_via_snapshot()
         self._watch(self.twin)
 
     # --- tokens -------------------------------------------------------------------------------------

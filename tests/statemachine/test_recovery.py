@@ -30,9 +30,9 @@ def running() -> StateMachineCluster:
 
 
 def anew(old: StateMachineCluster) -> StateMachineCluster:
-    new = old.restored()
+    new = old.copy_via_snapshot()
     new.machine.begin_new_cluster("n" * 24, FIRST, "a test")
-    return new.new_leader()
+    return new.elect_new_leader()
 
 
 def left(cluster: StateMachineCluster) -> int:
@@ -42,7 +42,7 @@ def left(cluster: StateMachineCluster) -> int:
 
 def test_its_rows_are_those_of_the_old_one_and_its_digest_is_its_own():
     old = running()
-    new = old.restored()
+    new = old.copy_via_snapshot()
     new.machine.begin_new_cluster("n" * 24, FIRST, "a test")
     assert (new.machine.index, new.machine.term) == (old.machine.index, old.machine.term)
     assert new.machine.chain != old.machine.chain
@@ -54,7 +54,7 @@ def test_its_rows_are_those_of_the_old_one_and_its_digest_is_its_own():
 
 def test_two_new_clusters_of_one_state_have_different_digests():
     old = running()
-    one, other = old.restored(), old.restored()
+    one, other = old.copy_via_snapshot(), old.copy_via_snapshot()
     one.machine.begin_new_cluster("1" * 24, FIRST, "a test")
     other.machine.begin_new_cluster("2" * 24, FIRST, "a test")
     assert one.machine.chain != other.machine.chain
@@ -65,9 +65,9 @@ def test_a_job_that_was_live_is_lost_when_its_lease_lapses_and_its_item_waits_ag
     assert new.status("w") == "running"
     lease = left(new)
     assert lease > 0
-    new.after(lease - 1)
+    new.advance_time(lease - 1)
     assert new.status("w") == "running"
-    new.after(2_001)
+    new.advance_time(2_001)
     assert new.status("w") == "pending"
 
 
@@ -75,12 +75,12 @@ def test_no_fence_is_given_out_twice():
     old, new = running(), anew(running())
     late = completed("w")(new)
     held = new.job("w").fence
-    new.after(left(new) + 2_000)
+    new.advance_time(left(new) + 2_000)
     for cluster in (old, new):
-        cluster.do(node("gpu-2"), item("x"), bound("x", "gpu-2"))
+        cluster.apply_steps(node("gpu-2"), item("x"), bound("x", "gpu-2"))
     assert new.job("x").fence > FENCE_LEAP + held
     assert new.job("x").fence != old.job("x").fence
-    new.refuses(late, Code.STALE_FENCE)
+    new.assert_refused(late, Code.STALE_FENCE)
 
 
 def test_each_recovery_records_the_previous_cluster_id_up_to_a_limit():
@@ -88,7 +88,7 @@ def test_each_recovery_records_the_previous_cluster_id_up_to_a_limit():
     ids = [f"{number:024x}" for number in range(MAX_EARLIER_IDS + 2)]
     for previous_id in ids:
         cluster.machine.begin_new_cluster("n" * 24, FIRST, "a test", previous_id)
-    assert cluster.restored().state.cluster.earlier_ids == tuple(ids[2:])
+    assert cluster.copy_via_snapshot().state.cluster.earlier_ids == tuple(ids[2:])
 
 
 def test_a_recovery_below_level_5_writes_a_cluster_row_that_earlier_releases_know():

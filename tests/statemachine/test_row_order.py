@@ -49,19 +49,19 @@ def test_a_snapshot_after_a_refused_removal_gives_an_identical_replica(level):
     restore_from_snapshot(cluster.machine)  # The first snapshot creates the copies of the tables.
     cluster.when(RemoveArtifacts("a test", (FIRST, MODEL)))
     assert cluster.last.code is Code.CONFLICT
-    twin = cluster.restored()
+    twin = cluster.copy_via_snapshot()
     assert row_order(twin.machine) == row_order(cluster.machine)
     for replica in (cluster, twin):
-        replica.do(LeavePeer("pod", 1), RemovePeer("pod"))
+        replica.apply_steps(LeavePeer("pod", 1), RemovePeer("pod"))
     assert twin.machine.chain == cluster.machine.chain
 
 
 def test_the_removal_of_a_node_does_not_depend_on_the_order_of_its_files():
     cluster = cluster_with_files(5)
-    twin = cluster.restored()
+    twin = cluster.copy_via_snapshot()
     reverse_unordered_tables(twin.machine)
     for replica in (cluster, twin):
-        replica.do(LeavePeer("pod", 1), RemovePeer("pod"))
+        replica.apply_steps(LeavePeer("pod", 1), RemovePeer("pod"))
     assert twin.machine.chain == cluster.machine.chain
     assert cluster.state.artifacts[FIRST].holders == ()
 

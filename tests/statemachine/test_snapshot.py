@@ -49,21 +49,23 @@ from tests.support.state_machine import beat as heartbeat
 def busy() -> StateMachineCluster:
     """A cluster with something in every table."""
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a", gpus=1), node("b"), *trained("m"))
-    cluster.do(*(item(f"w{n}", template="run") for n in range(6)))
-    cluster.do(bound("w0", "a"), started("w0"), bound("w1", "b"), claimed("c1"), bound("w3", "a"), started("w3"))
-    cluster.do(completed("w0", games=9, outputs=(games_file("shard", 9),)), failed("w1"), CancelWork("w4"))
-    cluster.do(RecordMatch("m1", "square8_2p", pairs(participant("m"), "random", wins=4)))
-    cluster.do(Once("r1", 600_000, item("w9")))
-    cluster.do(ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r2"))
-    cluster.do(StartGauntlet("g", "square8_2p", digest_of("m"), "random"))
-    cluster.do(StartPlan("p", "square8_2p", Format.SWISS, (participant("m"), "random"), 2))
-    cluster.do(CreateToken("ops", Scope.ADMIN, digest_of("secret"), expires_in_ms=900_000))
-    cluster.do(StartSearch("s", (Dimension("x", "0", "1"),)))
-    cluster.do(StartBranches((BranchSpec("square8_2p.b", "square8_2p", "b", anew=True),)))
+    cluster.apply_steps(*(item(f"w{n}", template="run") for n in range(6)))
+    cluster.apply_steps(
+        bound("w0", "a"), started("w0"), bound("w1", "b"), claimed("c1"), bound("w3", "a"), started("w3")
+    )
+    cluster.apply_steps(completed("w0", games=9, outputs=(games_file("shard", 9),)), failed("w1"), CancelWork("w4"))
+    cluster.apply_steps(RecordMatch("m1", "square8_2p", pairs(participant("m"), "random", wins=4)))
+    cluster.apply_steps(Once("r1", 600_000, item("w9")))
+    cluster.apply_steps(ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r2"))
+    cluster.apply_steps(StartGauntlet("g", "square8_2p", digest_of("m"), "random"))
+    cluster.apply_steps(StartPlan("p", "square8_2p", Format.SWISS, (participant("m"), "random"), 2))
+    cluster.apply_steps(CreateToken("ops", Scope.ADMIN, digest_of("secret"), expires_in_ms=900_000))
+    cluster.apply_steps(StartSearch("s", (Dimension("x", "0", "1"),)))
+    cluster.apply_steps(StartBranches((BranchSpec("square8_2p.b", "square8_2p", "b", anew=True),)))
     rates = {"weight": "5"}
     members = (BranchSpec(f"square8_2p.p-{n}", "square8_2p", "p", rates, anew=True) for n in (1, 2))
-    cluster.do(StartPopulation(tuple(members), {"weight": "1..9"}, 9, 1))
-    cluster.after(4_000, beating=("a",)).do(completed("w3", games=9))
+    cluster.apply_steps(StartPopulation(tuple(members), {"weight": "1..9"}, 9, 1))
+    cluster.advance_time(4_000, beating=("a",)).apply_steps(completed("w3", games=9))
     return cluster
 
 
@@ -112,7 +114,7 @@ def test_a_row_is_kept_under_the_key_it_knows():
 
 def test_restored_rows_share_equal_values():
     cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
-    state = cluster.restored().state
+    state = cluster.copy_via_snapshot().state
     first, second, job = state.work["w1"], state.work["w2"], state.jobs["w1.1"]
     assert first.spec.config is second.spec.config is job.config
     assert first.counts is second.metrics is job.total
@@ -122,9 +124,11 @@ def test_restored_rows_share_equal_values():
 
 def test_a_restored_state_evolves_like_the_replayed_state():
     cluster = busy()
-    twin = cluster.restored()
+    twin = cluster.copy_via_snapshot()
     for future in (cluster, twin):
-        future.after(2_000, beating=("a",)).after(310_000, beating=("b",)).do(heartbeat("a"), item("late"))
+        future.advance_time(2_000, beating=("a",)).advance_time(310_000, beating=("b",)).apply_steps(
+            heartbeat("a"), item("late")
+        )
     assert twin.machine.chain == cluster.machine.chain
     assert rows_digest(twin.state) == rows_digest(cluster.state)
 
@@ -133,14 +137,14 @@ def test_a_frozen_view_does_not_move_with_its_machine():
     cluster = busy()
     frozen = snapshot_format.freeze_state(cluster.machine)
     before = list(frozen.tables["work"])
-    cluster.do(item("later"))
+    cluster.apply_steps(item("later"))
     assert list(frozen.tables["work"]) == before
     assert frozen.index == cluster.index - 1
 
 
 def test_the_same_state_is_the_same_file():
     cluster = busy()
-    assert file_of(cluster.machine) == file_of(cluster.restored().machine)
+    assert file_of(cluster.machine) == file_of(cluster.copy_via_snapshot().machine)
 
 
 def test_a_table_larger_than_a_slice_is_written_in_several_frames():

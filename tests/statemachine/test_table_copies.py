@@ -58,23 +58,23 @@ def test_a_view_is_unchanged_by_later_commands(turns: list[tuple[int, int]]):
 def test_a_second_concurrent_view_shows_the_current_state():
     cluster = given(item("w1"))
     first = snapshot_format.freeze_state(cluster.machine)
-    cluster.do(item("w2"))
+    cluster.apply_steps(item("w2"))
     second = snapshot_format.freeze_state(cluster.machine)
-    cluster.do(item("w3"))
+    cluster.apply_steps(item("w3"))
     assert [len(view.tables["work"]) for view in (first, second)] == [1, 2]
     second.release()
-    cluster.do(item("w4"))
+    cluster.apply_steps(item("w4"))
     assert len(first.tables["work"]) == 1
     first.release()
-    cluster.do(item("w5"))
+    cluster.apply_steps(item("w5"))
     check_copies(cluster.state)
 
 
 def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
     def again(cluster: StateMachineCluster) -> list[str]:
-        cluster.do(CancelWork("w1"))
-        cluster.after(5_000)
-        cluster.do(item("w1"))
+        cluster.apply_steps(CancelWork("w1"))
+        cluster.advance_time(5_000)
+        cluster.apply_steps(item("w1"))
         return list(cluster.state.work)
 
     retention = ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=1_000)))
@@ -85,7 +85,7 @@ def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
             frozen.release()
         assert again(cluster) == ["w2", "w1"]
         frozen.release()
-        cluster.do(item("w3"))
+        cluster.apply_steps(item("w3"))
         check_copies(cluster.state)
 
 
@@ -94,9 +94,9 @@ def test_copies_catch_up_incrementally_after_a_long_read(monkeypatch):
     cluster = given(item("w0"))
     frozen = snapshot_format.freeze_state(cluster.machine)
     for n in range(1, 9):
-        cluster.do(item(f"w{n}"))
+        cluster.apply_steps(item(f"w{n}"))
     frozen.release()
-    cluster.do(item("w9"))
+    cluster.apply_steps(item("w9"))
     assert list(cluster.state.copies.tables["work"]) == ["w0", "w1", "w2", "w3"]
     assert len(snapshot_format.freeze_state(cluster.machine).tables["work"]) == 10
 
@@ -111,7 +111,7 @@ def test_loaded_rows_are_in_the_copies():
 def test_a_table_that_was_short_when_the_copies_were_made_is_left_out_until_the_next_reading():
     cluster = given(item("w1"))
     snapshot_format.freeze_state(cluster.machine).release()
-    cluster.do(node("a"))
+    cluster.apply_steps(node("a"))
     check_copies(cluster.state)
     assert "peers" not in cluster.state.copies.tables
     assert listed(snapshot_format.freeze_state(cluster.machine).tables)["peers"] == [*cluster.state.peers.values()]

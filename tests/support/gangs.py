@@ -45,7 +45,7 @@ def latest_members(cluster: StateMachineCluster, work: str) -> list[Job]:
 def start_gang(cluster: StateMachineCluster, work: str) -> list[Job]:
     """Pass the start barrier, report every member as running, and return the members."""
     members = latest_members(cluster, work)
-    cluster.do(*map(ready, members), *(ReportJob(job.job, job.fence, "running") for job in members))
+    cluster.apply_steps(*map(ready, members), *(ReportJob(job.job, job.fence, "running") for job in members))
     return latest_members(cluster, work)
 
 

@@ -65,7 +65,7 @@ class StateMachineCluster:
         self.log: list[tuple[int, int, bytes]] = []
         self.results: list[Result] = []
         self.apply()
-        self.after(clock_ms)
+        self.advance_time(clock_ms)
 
     @property
     def state(self) -> State:
@@ -95,7 +95,7 @@ class StateMachineCluster:
             self.apply(step(self) if callable(step) else step)
         return self
 
-    def do(self, *steps: Step) -> Any:
+    def apply_steps(self, *steps: Step) -> Any:
         """Apply steps that must succeed, and return the value of the last step."""
         value = None
         for step in steps:
@@ -108,7 +108,7 @@ class StateMachineCluster:
         assert isinstance(self.last, Done), f"expected it to take effect, but {self.last}"
         return self.last.value
 
-    def refuses(self, step: Step, code: Code, *values: str | int) -> str:
+    def assert_refused(self, step: Step, code: Code, *values: str | int) -> str:
         """Apply a step that must be refused with this code and change no row. Return the message.
 
         The message must contain `values`: IDs, field names, numbers or commands, never its wording.
@@ -122,11 +122,11 @@ class StateMachineCluster:
             assert mentions(self.last.detail, value), f"{value!r} is missing in: {self.last.detail}"
         return self.last.detail
 
-    def refuses_placement(self, step: Step, reason: str, *values: str | int) -> None:
+    def assert_placement_refused(self, step: Step, reason: str, *values: str | int) -> None:
         """Apply a placement that must be refused because of the obstacle with this reason code."""
         command = step(self) if callable(step) else step
         assert isinstance(command, PlaceWork)
-        detail = self.refuses(command, Code.INELIGIBLE, *values)
+        detail = self.assert_refused(command, Code.INELIGIBLE, *values)
         state = self.state
         work = state.work[command.work]
         obstacle = item_obstacle(work, state.now_ms, state.work.get, state.index.live) or peer_obstacle(
@@ -141,7 +141,7 @@ class StateMachineCluster:
         assert obstacle.code == reason, obstacle
         assert obstacle.detail in detail
 
-    def after(self, ms: int, beating: Iterable[str] = ()) -> StateMachineCluster:
+    def advance_time(self, ms: int, beating: Iterable[str] = ()) -> StateMachineCluster:
         """Advance cluster time in steps of at most 2 s. The peers in `beating` send a heartbeat at each step."""
         alive = tuple(beating)
         while ms > 0:
@@ -151,7 +151,7 @@ class StateMachineCluster:
             self.apply(*([beat(*alive)(self)] if alive else []))
         return self
 
-    def new_leader(self) -> StateMachineCluster:
+    def elect_new_leader(self) -> StateMachineCluster:
         """Start a new term whose leader's clock starts at zero."""
         self.term += 1
         self.elapsed_ms = 0
@@ -170,13 +170,16 @@ class StateMachineCluster:
         rows = self.state.events.values()
         return [e.key for e in rows if e.kind == kind] if kind else [e.kind for e in rows]
 
-    def restored(self) -> StateMachineCluster:
+    def copy_via_snapshot(self) -> StateMachineCluster:
         """Return a copy of the cluster restored from a snapshot file."""
         twin = object.__new__(StateMachineCluster)
         twin.machine = restore_from_snapshot(self.machine)
         twin.term, twin.elapsed_ms, twin.index = self.term, self.elapsed_ms, self.index
         twin.log, twin.results = [], []
         return twin
+
+    do, refuses, restored = apply_steps, assert_refused, copy_via_snapshot
+    after = advance_time
 
 
 Cluster = StateMachineCluster
@@ -185,7 +188,7 @@ Cluster = StateMachineCluster
 def given(*steps: Step) -> StateMachineCluster:
     """Return a cluster in which these steps have succeeded."""
     cluster = StateMachineCluster()
-    cluster.do(*steps)
+    cluster.apply_steps(*steps)
     return cluster
 
 

@@ -174,8 +174,8 @@ async def test_voters_without_a_leader(
 
 def test_pipeline_stages(snapshot: SnapshotAssertion) -> None:
     validating, paused = pipelines.with_export(), pipelines.with_export()
-    validating.do(RegisterArtifact(CHAMPION, 1_000, "model", pipelines.CONFIG, "a"))
-    paused.do(PauseCluster(True, "power"))
+    validating.apply_steps(RegisterArtifact(CHAMPION, 1_000, "model", pipelines.CONFIG, "a"))
+    paused.apply_steps(PauseCluster(True, "power"))
     clusters = {"new": pipelines.with_export(), "validating": validating, "exporting": pipelines.exporting()}
     stages = {name: pipelines.states(cluster) for name, cluster in {**clusters, "paused": paused}.items()}
     assert json.dumps(stages, indent=2) == snapshot

@@ -72,7 +72,7 @@ def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
         "all nodes full": placed(*full),
         "node not ready": placed(node("a", not_ready="no shim")),
         "node drained": placed(node("a"), DrainPeer("a", True)),
-        "node suspect": placed(node("a")).after(46_000),
+        "node suspect": placed(node("a")).advance_time(46_000),
         "lower priority": placed(node("a", slots=1), item("urgent", priority=90), priority=10),
         "reserved for a training": given(
             template(), node("a", slots=1), item("s"), bound("s", "a"), item("w1", "training", template="run")
@@ -129,7 +129,7 @@ def test_scaling_decisions(snapshot: SnapshotAssertion) -> None:
     site, decided, hour_ms = policy.site, policy.decided, policy.HOUR_MS
     never_joined = Rentals({"r": Rental("cpu", 5, 0, "failed")}, {}, {"cpu": 1})
     removed = replace(policy.PROVEN, machines={"r": Rental("cpu", 5, 0, "joined")})
-    hour_later = site(0, None, policy.rented()).after(hour_ms, beating=["n0", "n1"])
+    hour_later = site(0, None, policy.rented()).advance_time(hour_ms, beating=["n0", "n1"])
     decisions = {
         "long queue": decided(site(21)),
         "no node fits": decided(site(1, Needs(gpus=1))),

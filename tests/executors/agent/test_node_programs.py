@@ -22,7 +22,7 @@ def test_a_new_holder_ends_the_pause_after_a_failed_fetch_but_not_after_a_failed
         return set(programs.told(1.0))
 
     assert paused() == {LOST, BROKEN}
-    cluster.do(DropHolder(LOST, "a"), DropHolder(BROKEN, "a"))
+    cluster.apply_steps(DropHolder(LOST, "a"), DropHolder(BROKEN, "a"))
     assert paused() == {LOST, BROKEN}
-    cluster.do(AddHolder(LOST, "a"), AddHolder(BROKEN, "a"))
+    cluster.apply_steps(AddHolder(LOST, "a"), AddHolder(BROKEN, "a"))
     assert paused() == {BROKEN}

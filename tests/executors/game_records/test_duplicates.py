@@ -59,7 +59,7 @@ def test_item_with_duplicate_games_names_the_settings_without_effect() -> None:
     cluster = given(
         claimable("s1", params={"seed": "1", "engine": "x"}), claimed("c"), completed("s1", metrics={MOVES: "f"})
     )
-    cluster.do(claimable("s2", params={"seed": "2", "engine": "x"}), claimable("s3", config="hex8_3p"))
+    cluster.apply_steps(claimable("s2", params={"seed": "2", "engine": "x"}), claimable("s3", config="hex8_3p"))
     second, other = cluster.state.work["s2"], cluster.state.work["s3"]
     explanation = duplicate_games_error(cluster.state, second, "f")
     assert [name for name in ("s1", "seed", "engine") if name in explanation] == ["s1", "seed"]

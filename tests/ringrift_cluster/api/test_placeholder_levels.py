@@ -27,7 +27,7 @@ def test_a_new_placeholder_needs_a_value_or_level_4(name: str) -> None:
     assert not template_error(cluster.state, item("w", template="other"))
     assert name in "".join(placeholder_notes("training", program, (), 3))
     assert not [*placeholder_notes("training", program, (name,), 3), *placeholder_notes("training", program, (), 4)]
-    cluster.do(RaiseFeatureLevel(4))
+    cluster.apply_steps(RaiseFeatureLevel(4))
     assert not template_error(cluster.state, item("w"))
 
 
@@ -41,5 +41,5 @@ def test_a_code_version_plays_only_at_level_4() -> None:
     )
     with pytest.raises(Problem):
         PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"])
-    cluster.do(RaiseFeatureLevel(4))
+    cluster.apply_steps(RaiseFeatureLevel(4))
     assert PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"]) == [f"build:{digest[:12]}"]

@@ -42,10 +42,10 @@ def pipeline(needs: Needs | None = None, *, has_model: bool = True, **selfplay: 
     """Build a cluster with one node of four slots and one config."""
     cluster = given(RaiseFeatureLevel(4), template(needs=needs or Needs()), game_config(), node("a", feature_level=4))
     config = replace(cluster.state.configs()[CONFIG], selfplay=Selfplay(Stage(template=TEMPLATE), **selfplay))
-    cluster.do(setting(f"config/{CONFIG}", config), setting("autoscaling", FILL))
+    cluster.apply_steps(setting(f"config/{CONFIG}", config), setting("autoscaling", FILL))
     if has_model:
-        cluster.do(*trained("first"), AddHolder(digest_of("first"), "a"))
-        cluster.do(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
+        cluster.apply_steps(*trained("first"), AddHolder(digest_of("first"), "a"))
+        cluster.apply_steps(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
     return cluster
 
 
@@ -73,7 +73,7 @@ def test_gpu_selfplay_gets_gpu_machines():
 def test_scaling_stops_before_selfplay_is_ahead_of_training(games, launched):
     cluster = pipeline(ahead_games=1_000)
     if games:
-        cluster.do(*played("games", games))
+        cluster.apply_steps(*played("games", games))
     decision = decided(cluster, FILL)
     assert types(decision) == launched
     assert "ahead_games" in decision.because
@@ -89,7 +89,7 @@ def test_scaling_stops_before_selfplay_is_ahead_of_training(games, launched):
 )
 def test_scaling_stops_while_selfplay_does_not_run(steps, named):
     cluster = pipeline()
-    cluster.do(*steps)
+    cluster.apply_steps(*steps)
     decision = decided(cluster, FILL)
     assert types(decision) == []
     assert named in decision.because
@@ -101,9 +101,9 @@ def test_nothing_is_launched_without_a_model_or_without_selfplay():
 
 def test_new_machines_get_selfplay_and_scaling_continues():
     cluster = pipeline()
-    cluster.do(rented("r", since_ms=0), node("r", slots=16, feature_level=4))
-    cluster.do(*queue_selfplay(cluster.state))
-    cluster.do(*place_work(cluster.state))
+    cluster.apply_steps(rented("r", since_ms=0), node("r", slots=16, feature_level=4))
+    cluster.apply_steps(*queue_selfplay(cluster.state))
+    cluster.apply_steps(*place_work(cluster.state))
     assert len(cluster.state.index.live_jobs_of("r")) == 16
     assert types(decided(cluster, replace(FILL, up_pause_ms=1))) == ["big", "big"]
 

@@ -46,22 +46,22 @@ def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
     reason = termination_blocked_reason(cluster.state, "r")
     assert numbers_in(reason) == {1}, "the number of jobs"
     assert step(cluster) == DrainNode(reason, 0)
-    cluster.do(DrainPeer("r", True))
+    cluster.apply_steps(DrainPeer("r", True))
     assert step(cluster) is None
     assert step(cluster, hurry=True) == DrainNode(reason, DRAIN_DEADLINE_MS)
-    cluster.do(DrainPeer("r", True, deadline_ms=DRAIN_DEADLINE_MS))
+    cluster.apply_steps(DrainPeer("r", True, deadline_ms=DRAIN_DEADLINE_MS))
     assert step(cluster, hurry=True) is None
 
 
 def test_voter_is_not_terminated_even_on_operator_request():
-    cluster = given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).after(600_000)
+    cluster = given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).advance_time(600_000)
     reason = termination_blocked_reason(cluster.state, "r")
     assert "ringrift-node voters remove r" in reason
     assert step(cluster) == DrainNode(reason, 0)
 
 
 def test_terminating_machine_is_destroyed_before_it_counts_as_gone():
-    cluster = given().after(HOUR_MS)
+    cluster = given().advance_time(HOUR_MS)
     assert step(cluster, there=(), gone=True) == TerminateMachine((ProviderInstance("r", "i-1"),))
     assert step(cluster, there=(), gone=True, call=ProviderCall("destroy", 1, "no such machine")) == RemoveMachine()
     assert step(cluster, there=(), gone=True, call=ProviderCall("destroy")) is None, "it still runs"
@@ -71,7 +71,7 @@ def test_terminating_machine_is_destroyed_before_it_counts_as_gone():
     ("ended_ms_ago", "failure", "again"), [(59_000, "x", 0), (61_000, "x", 1), (59_000, "", 0), (61_000, "", 1)]
 )
 def test_destroy_is_called_again_while_the_machine_is_there(ended_ms_ago, failure, again):
-    cluster = given().after(HOUR_MS)
+    cluster = given().advance_time(HOUR_MS)
     call = ProviderCall("destroy", cluster.now_ms - ended_ms_ago, failure)
     assert bool(step(cluster, call=call)) == again
 
@@ -111,12 +111,12 @@ def test_cost_is_independent_of_polling_frequency(minutes, cents):
 def test_a_price_that_rises_counts_from_then_on():
     cluster = given(RaiseFeatureLevel(3), setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000))))
     rentals = update_rentals(Rentals(), cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": 10}))
-    cluster.after(HOUR_MS)
+    cluster.advance_time(HOUR_MS)
     for price in (30, 20):
         rentals = update_rentals(
             rentals, cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": price})
         )
-    cluster.after(HOUR_MS)
+    cluster.advance_time(HOUR_MS)
     assert rental_costs(rentals, cluster.now_ms).day == 40
     assert rentals.machines["r"] == Rental("small", 30, HOUR_MS + 1_000, "failed")
 
@@ -141,9 +141,9 @@ def holding(kind: str = "model") -> StateMachineCluster:
 @pytest.mark.parametrize("kind", ["model", "games", "checkpoint", "project", "dataset"])
 def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
     cluster = holding(kind)
-    cluster.do(setting("artifacts", Artifacts(copies={"default": 0})))
+    cluster.apply_steps(setting("artifacts", Artifacts(copies={"default": 0})))
     assert step(cluster) is None
-    cluster.do(AddHolder(FILE, "other"))
+    cluster.apply_steps(AddHolder(FILE, "other"))
     assert step(cluster) == TerminateMachine(HERE)
 
 
@@ -152,7 +152,7 @@ def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
 )
 def test_a_copy_on_a_node_that_is_dead_or_leaving_does_not_release_a_machine(leaves):
     cluster = holding()
-    cluster.do(AddHolder(FILE, "other"), leaves)
+    cluster.apply_steps(AddHolder(FILE, "other"), leaves)
     assert step(cluster) is None
 
 
@@ -161,7 +161,7 @@ def test_a_copy_on_a_node_that_is_dead_or_leaving_does_not_release_a_machine(lea
 def test_only_games_are_given_up_for_the_budget_and_only_after_time_to_copy_them(kind, destroyed, budget):
     cluster = holding(kind)
     assert step(cluster, **{budget: True}) is None
-    cluster.after(COPY_MS, beating=["r"])
+    cluster.advance_time(COPY_MS, beating=["r"])
     assert step(cluster) is None
     assert (step(cluster, **{budget: True}) == TerminateMachine(HERE)) == destroyed
 
@@ -169,18 +169,18 @@ def test_only_games_are_given_up_for_the_budget_and_only_after_time_to_copy_them
 def test_a_free_machine_keeps_its_games_whatever_the_budget():
     cluster = holding("games")
     free = replace(ENDING, rented=Rented("small", 0, 1, "over"))
-    cluster.do(setting("machine/r", free), setting("rentals", Rentals()))
-    assert step(cluster.after(COPY_MS, beating=["r"]), free, hurry=True) is None
+    cluster.apply_steps(setting("machine/r", free), setting("rentals", Rentals()))
+    assert step(cluster.advance_time(COPY_MS, beating=["r"]), free, hurry=True) is None
 
 
 def test_unreachable_terminating_node_is_kept_until_retired_or_gone():
-    cluster = holding().after(2_000, beating=["r"])
-    assert step(cluster.after(60_000)) is None
-    assert step(cluster.after(180_000)) is None
+    cluster = holding().advance_time(2_000, beating=["r"])
+    assert step(cluster.advance_time(60_000)) is None
+    assert step(cluster.advance_time(180_000)) is None
     assert step(cluster, there=(), gone=True) == TerminateMachine(HERE)
-    cluster.do(RemovePeer("r"))
+    cluster.apply_steps(RemovePeer("r"))
     assert step(cluster) == TerminateMachine(HERE)
 
 
 def test_a_dead_machine_that_an_operator_gives_back_is_destroyed():
-    assert step(holding().after(240_000)) == TerminateMachine(HERE)
+    assert step(holding().advance_time(240_000)) == TerminateMachine(HERE)

@@ -74,7 +74,7 @@ def test_machines_on_their_way_count_and_are_waited_for():
     assert decided(cluster).coming == 1
     assert not decided(cluster).rent
     assert not decided(site(50, None, rented())).rent, "the last ones were rented a moment ago"
-    later = site(50, None, rented()).after(61_000, beating=["n0", "n1"])
+    later = site(50, None, rented()).advance_time(61_000, beating=["n0", "n1"])
     assert types(decided(later)) == ["cpu", "cpu"]
 
 
@@ -88,7 +88,7 @@ def test_the_budget_and_the_highest_number_are_kept():
 
 
 def test_nodes_that_are_silent_for_a_moment_are_not_replaced():
-    assert not decided(site(20).after(50_000)).rent
+    assert not decided(site(20).advance_time(50_000)).rent
 
 
 def test_nothing_is_rented_while_the_cluster_is_paused():
@@ -104,7 +104,7 @@ def ending(decision: ScalingDecision) -> dict[str, set[float]]:
 def silent(*more: Any, nodes: int = 3) -> StateMachineCluster:
     """Build a cluster with one rented node that has missed five heartbeats, while the other nodes are reachable."""
     cluster = site(0, None, rented(), node("r"), *more, nodes=nodes)
-    return cluster.after(75_000, beating=[f"n{n}" for n in range(nodes)])
+    return cluster.advance_time(75_000, beating=[f"n{n}" for n in range(nodes)])
 
 
 def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats():
@@ -112,7 +112,7 @@ def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats()
     assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 5}}
     assert not decided(cluster, idle_ms=HOUR_MS - 1).end
     assert not decided(cluster, idle_ms=HOUR_MS, ended_ms=299_999).end
-    cluster.do(node("r", incarnation=2))
+    cluster.apply_steps(node("r", incarnation=2))
     assert not decided(cluster, idle_ms=HOUR_MS).end
     assert decided(cluster, replace(POLICY, failed_checks=0), idle_ms=HOUR_MS).end
 
@@ -133,16 +133,16 @@ def test_protected_machines_are_never_terminated(kept):
 
 def test_a_machine_ends_when_no_node_joined_whatever_else_holds():
     rentals = Rentals({"r": Rental("cpu", 5, 0, "failed")}, {}, {"cpu": 1})
-    cluster = site(50, None, rented(), nodes=1).after(HOUR_MS, beating=["n0"])
+    cluster = site(50, None, rented(), nodes=1).advance_time(HOUR_MS, beating=["n0"])
     found = decided(cluster, ended_ms=0, rentals=rentals)
     assert ending(found) == {"r": {60}}
     assert found.coming == 0
 
 
 def test_a_dead_machine_ends_though_few_nodes_are_left_and_so_does_one_whose_node_was_removed():
-    cluster = site(0, None, rented(), node("r"), nodes=1).after(HOUR_MS, beating=["n0"])
+    cluster = site(0, None, rented(), node("r"), nodes=1).advance_time(HOUR_MS, beating=["n0"])
     assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 240}}
-    cluster.do(RemovePeer("r"))
+    cluster.apply_steps(RemovePeer("r"))
     joined = replace(PROVEN, machines={"r": Rental("cpu", 5, 0, "joined")})
     found = decided(cluster, idle_ms=HOUR_MS, rentals=joined)
     assert ending(found) == {"r": {60}}
@@ -158,7 +158,7 @@ def test_machine_type_is_suspended_after_two_join_failures(failures, rent):
 
 def test_exhausted_monthly_budget_stops_renting_and_scales_down():
     cluster = site(90, None, *(rented(f"r{n}", cents=50) for n in range(4)), *(node(f"r{n}") for n in range(4)))
-    cluster.after(10 * 60_000, beating=["n0", "n1", *(f"r{n}" for n in range(4))])
+    cluster.advance_time(10 * 60_000, beating=["n0", "n1", *(f"r{n}" for n in range(4))])
     policy = replace(POLICY, month_budget_cents=1_000)
     assert types(decided(cluster, policy)) == ["cpu"] * 3
     spent = replace(PROVEN, cent_ms={0: 880 * HOUR_MS})

@@ -12,9 +12,9 @@ from tests.support.state_machine import CONFIG, digest_of, files, game_config, g
 def test_a_retried_training_item_with_a_deleted_input_is_cancelled() -> None:
     name = f"training-{CONFIG}-g1-0"
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a"), *played("old"), *played("new"))
-    cluster.do(item(name, "training", inputs=files("old", "new"), unique=f"training/{CONFIG}"))
+    cluster.apply_steps(item(name, "training", inputs=files("old", "new"), unique=f"training/{CONFIG}"))
     assert queue_training(cluster.state) == []
-    cluster.do(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
-    cluster.do(*queue_training(cluster.state))
+    cluster.apply_steps(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
+    cluster.apply_steps(*queue_training(cluster.state))
     assert cluster.status(name) == "cancelled"
     assert unfinished_training(cluster.state, CONFIG) is None

@@ -52,51 +52,53 @@ def league(*names: str) -> StateMachineCluster:
     cluster = given(template(), game_config(), *(step for name in names for step in trained(name)))
     for number, name in enumerate(names):
         previous = digest_of(names[number - 1]) if number else ""
-        cluster.do(PromoteModel(CONFIG, digest_of(name), previous, Evidence("operator", note="by hand")))
-        cluster.after(1_000)
+        cluster.apply_steps(PromoteModel(CONFIG, digest_of(name), previous, Evidence("operator", note="by hand")))
+        cluster.advance_time(1_000)
     return cluster
 
 
 def test_old_champions_are_forgotten_but_the_latest_and_those_that_are_read() -> None:
     cluster = league("m1", "m2", "m3", "m4", "m5")
-    cluster.do(*trained("candidate"))
+    cluster.apply_steps(*trained("candidate"))
     assert forgotten(cluster) == []
-    cluster.do(setting("retention", Retention(former_models=1)))
-    cluster.do(item("e1", "evaluation", inputs=(Input("opponent", digest_of("m2")),)))
+    cluster.apply_steps(setting("retention", Retention(former_models=1)))
+    cluster.apply_steps(item("e1", "evaluation", inputs=(Input("opponent", digest_of("m2")),)))
     assert forgotten(cluster) == [digest_of("m1"), digest_of("m3")]
-    cluster.do(*expire_artifacts(cluster.state))
+    cluster.apply_steps(*expire_artifacts(cluster.state))
     assert forgotten(cluster) == []
 
 
 def test_rejected_models_are_forgotten_but_the_latest() -> None:
     cluster = league("m1")
     for number in range(4):
-        cluster.do(*trained(f"r{number}"))
-        cluster.do(StartGauntlet(f"g{number}", CONFIG, digest_of(f"r{number}"), "random"))
-        cluster.do(ConcludeGauntlet(f"g{number}", "abandoned", Evidence("gauntlet")))
+        cluster.apply_steps(*trained(f"r{number}"))
+        cluster.apply_steps(StartGauntlet(f"g{number}", CONFIG, digest_of(f"r{number}"), "random"))
+        cluster.apply_steps(ConcludeGauntlet(f"g{number}", "abandoned", Evidence("gauntlet")))
     assert forgotten(cluster) == []
-    cluster.do(setting("retention", Retention(rejected_models=3)))
+    cluster.apply_steps(setting("retention", Retention(rejected_models=3)))
     assert forgotten(cluster) == [digest_of("r0")]
-    cluster.do(setting("retention", Retention(rejected_models=0)))
+    cluster.apply_steps(setting("retention", Retention(rejected_models=0)))
     assert forgotten(cluster) == [digest_of(f"r{n}") for n in range(4)]
 
 
 def test_a_candidate_that_could_not_be_tested_is_kept_until_a_later_model_is_champion() -> None:
     cluster = league("m1")
-    cluster.do(RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)), *trained("c"), *trained("m2"))
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('m1')}@policy-only"))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(
+        RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)), *trained("c"), *trained("m2")
+    )
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('m1')}@policy-only"))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
     assert forgotten(cluster) == []
-    cluster.do(PromoteModel(CONFIG, digest_of("m2"), digest_of("m1"), Evidence("operator", note="by hand")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m2"), digest_of("m1"), Evidence("operator", note="by hand")))
     assert forgotten(cluster) == [digest_of("c")]
 
 
 def test_a_candidate_that_could_not_be_tested_is_kept_beside_an_untrained_champion() -> None:
     cluster = given(template(), game_config(), *trained("c"), *trained("untrained"))
-    cluster.do(RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)))
-    cluster.do(PromoteModel(CONFIG, digest_of("untrained"), "", Evidence("initial")))
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('untrained')}@policy-only"))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("untrained"), "", Evidence("initial")))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('untrained')}@policy-only"))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
     assert forgotten(cluster) == []
 
 
@@ -104,27 +106,29 @@ def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> No
     cluster = given(RaiseFeatureLevel(3), setting("retention", Retention(work_ms=60_000)))
     listed, old, read = (digest_of(name) for name in ("listed", "old", "read"))
     for digest in (listed, old, read):
-        cluster.do(RegisterArtifact(digest, 9, PROJECT, "", "a"))
-    cluster.do(project(ProjectVersion(listed)))
-    cluster.do(item("w", inputs=(Input("code", read),)))
+        cluster.apply_steps(RegisterArtifact(digest, 9, PROJECT, "", "a"))
+    cluster.apply_steps(project(ProjectVersion(listed)))
+    cluster.apply_steps(item("w", inputs=(Input("code", read),)))
     assert forgotten(cluster) == []
-    cluster.after(62_000)
+    cluster.advance_time(62_000)
     assert forgotten(cluster) == [old]
 
 
 def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None:
     cluster = given(RaiseFeatureLevel(3), node("a"), template(), game_config())
-    cluster.do(setting("retention", Retention(work_ms=60_000, former_models=1, window_multiple=1)))
+    cluster.apply_steps(setting("retention", Retention(work_ms=60_000, former_models=1, window_multiple=1)))
     for number in range(3):
-        cluster.do(*played(f"g{number}", 5_000))
-    cluster.do(*learnt(item("t", "training", inputs=files("g0")), "m"), ReproduceModel(digest_of("m"), "again", 1))
-    cluster.do(bound("again", "a"), completed("again", counts={}, outputs=(model_file("twin"),)))
+        cluster.apply_steps(*played(f"g{number}", 5_000))
+    cluster.apply_steps(
+        *learnt(item("t", "training", inputs=files("g0")), "m"), ReproduceModel(digest_of("m"), "again", 1)
+    )
+    cluster.apply_steps(bound("again", "a"), completed("again", counts={}, outputs=(model_file("twin"),)))
     assert forgotten(cluster) == [digest_of("g0"), digest_of("g1")]
-    cluster.do(KeepModel(digest_of("m"), keep=True))
+    cluster.apply_steps(KeepModel(digest_of("m"), keep=True))
     assert forgotten(cluster) == [digest_of("g1")]
-    cluster.after(120_000, beating=("a",))
+    cluster.advance_time(120_000, beating=("a",))
     assert forgotten(cluster) == [digest_of("g1"), digest_of("twin")]
-    cluster.do(*expire_artifacts(cluster.state))
+    cluster.apply_steps(*expire_artifacts(cluster.state))
 
 
 def playing(level: int = 4, **training: int) -> StateMachineCluster:
@@ -132,13 +136,13 @@ def playing(level: int = 4, **training: int) -> StateMachineCluster:
     cluster = league("m0")
     config = cluster.state.configs()[CONFIG]
     config = replace(config, training=replace(config.training, window_games=20, **training))
-    cluster.do(RaiseFeatureLevel(level), node("a"), setting(f"config/{CONFIG}", config))
-    cluster.do(setting("retention", Retention(window_multiple=1, work_ms=60_000, rejected_models=0)))
+    cluster.apply_steps(RaiseFeatureLevel(level), node("a"), setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(setting("retention", Retention(window_multiple=1, work_ms=60_000, rejected_models=0)))
     return cluster
 
 
 def play(cluster: StateMachineCluster, *names: str, config: str = CONFIG) -> None:
-    cluster.do(*(step for name in names for step in played(name, config=config)))
+    cluster.apply_steps(*(step for name in names for step in played(name, config=config)))
 
 
 def digests(*names: str) -> list[str]:
@@ -147,10 +151,10 @@ def digests(*names: str) -> list[str]:
 
 def test_a_model_that_plays_in_a_tournament_is_kept_until_the_tournament_ends() -> None:
     cluster = playing()
-    cluster.do(*trained("weak"), RefuseModel(CONFIG, digest_of("weak"), "it loses"))
-    cluster.do(StartPlan("cup", CONFIG, Format.FIXED, (participant("weak"), "random"), 4))
+    cluster.apply_steps(*trained("weak"), RefuseModel(CONFIG, digest_of("weak"), "it loses"))
+    cluster.apply_steps(StartPlan("cup", CONFIG, Format.FIXED, (participant("weak"), "random"), 4))
     assert forgotten(cluster) == []
-    cluster.do(EndPlan("cup", "cancelled"))
+    cluster.apply_steps(EndPlan("cup", "cancelled"))
     assert forgotten(cluster) == digests("weak")
 
 
@@ -165,7 +169,7 @@ def test_the_kept_games_grow_with_the_window(growth_percent: int, kept: int) -> 
 def test_an_import_displaces_no_played_games_and_expires_when_newer_games_fill_the_window(growth_percent: int) -> None:
     cluster = playing(window_growth_percent=growth_percent)
     play(cluster, "g0", "g1")
-    cluster.do(AddGames(digest_of("archive"), 9, CONFIG, "a", 100))
+    cluster.apply_steps(AddGames(digest_of("archive"), 9, CONFIG, "a", 100))
     assert forgotten(cluster) == []
     play(cluster, *(f"later{n}" for n in range(8)))
     assert set(forgotten(cluster)) >= set(digests("g0", "g1", "archive"))
@@ -174,22 +178,22 @@ def test_an_import_displaces_no_played_games_and_expires_when_newer_games_fill_t
 def test_lost_files_do_not_fill_the_window_and_are_kept_for_the_return_of_their_holder() -> None:
     cluster = playing()
     play(cluster, "g0", "g1", "g2", "lost0", "lost1")
-    cluster.do(*(DropHolder(digest, "a") for digest in digests("lost0", "lost1")))
+    cluster.apply_steps(*(DropHolder(digest, "a") for digest in digests("lost0", "lost1")))
     assert forgotten(cluster) == digests("g0")
-    cluster.do(*(AddHolder(digest, "a") for digest in digests("lost0", "lost1")))
+    cluster.apply_steps(*(AddHolder(digest, "a") for digest in digests("lost0", "lost1")))
     assert forgotten(cluster) == digests("g0", "g1", "g2")
 
 
 def test_an_idle_branch_holds_only_its_own_window_and_its_games_outlive_it_for_a_while() -> None:
     cluster, branch = playing(), f"{CONFIG}.idle"
     play(cluster, "g0", "g1")
-    cluster.do(StartBranches((BranchSpec(branch, CONFIG, "idle"),)))
+    cluster.apply_steps(StartBranches((BranchSpec(branch, CONFIG, "idle"),)))
     play(cluster, "b0", config=branch)
     play(cluster, "g2", "g3", "g4", "g5")
     assert forgotten(cluster) == digests("g0", "g2", "g3")
-    cluster.do(EndBranch(branch, "cancelled", "enough"))
+    cluster.apply_steps(EndBranch(branch, "cancelled", "enough"))
     assert forgotten(cluster) == digests("g0", "g1", "g2", "g3")
-    cluster.after(62_000, beating=("a",))
+    cluster.advance_time(62_000, beating=("a",))
     assert forgotten(cluster) == digests("g0", "g1", "g2", "g3", "b0")
 
 
@@ -197,23 +201,23 @@ def test_an_idle_branch_holds_only_its_own_window_and_its_games_outlive_it_for_a
 def test_a_branch_promotion_keeps_the_games_that_a_rollback_needs_for_a_while(changes: dict[str, str]) -> None:
     cluster, branch = playing(), f"{CONFIG}.better"
     play(cluster, "g0", "g1", "g2")
-    cluster.do(StartBranches((BranchSpec(branch, CONFIG, "better", changes),)))
+    cluster.apply_steps(StartBranches((BranchSpec(branch, CONFIG, "better", changes),)))
     play(cluster, "b0", "b1", config=branch)
-    cluster.do(TakeOverBranch(branch, "try"))
+    cluster.apply_steps(TakeOverBranch(branch, "try"))
     assert forgotten(cluster) == digests("g0")
-    rolled_back = cluster.restored()
-    rolled_back.do(TakeBackBranch(branch, "undo"))
+    rolled_back = cluster.copy_via_snapshot()
+    rolled_back.apply_steps(TakeBackBranch(branch, "undo"))
     assert set(forgotten(rolled_back)).isdisjoint(digests("g1", "g2"))
-    cluster.after(62_000, beating=("a",))
+    cluster.advance_time(62_000, beating=("a",))
     assert set(forgotten(cluster)) >= set(digests("g0", "g1", "g2"))
 
 
 def test_an_import_that_has_expired_stays_while_its_node_may_still_have_it_as_an_orphan() -> None:
     cluster = playing()
-    cluster.do(ReportOrphans("a", {"a": 1}), AddGames(digest_of("recovered"), 9, CONFIG, "a", 5))
+    cluster.apply_steps(ReportOrphans("a", {"a": 1}), AddGames(digest_of("recovered"), 9, CONFIG, "a", 5))
     play(cluster, "g0", "g1")
     assert forgotten(cluster) == []
-    cluster.do(ReportOrphans("a", {}))
+    cluster.apply_steps(ReportOrphans("a", {}))
     assert forgotten(cluster) == digests("recovered")
 
 
@@ -224,9 +228,9 @@ def output(name: str, kind: str = "dataset") -> Output:
 def export_and_train(cluster: StateMachineCluster, generation: int) -> None:
     """Make the export `d<generation>`, and from it the candidate `m<generation>` with the by-product `log...`."""
     name = f"training-{CONFIG}-g{generation}-0"
-    cluster.do(*ran(item(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))
+    cluster.apply_steps(*ran(item(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))
     training = item(name, "training", inputs=(Input("data", digest_of(f"d{generation}")),))
-    cluster.do(*ran(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
+    cluster.apply_steps(*ran(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
 
 
 @pytest.mark.parametrize("level", [3, 4])
@@ -234,12 +238,12 @@ def test_exports_expire_except_those_of_contenders_kept_models_and_the_latest(le
     cluster = playing(level)
     for generation in range(1, 6):
         export_and_train(cluster, generation)
-    cluster.do(PromoteModel(CONFIG, digest_of("m1"), digest_of("m0"), Evidence("operator", note="by hand")))
-    cluster.do(KeepModel(digest_of("m2"), keep=True))
-    cluster.do(*(RefuseModel(CONFIG, digest, "it loses") for digest in digests("m2", "m3", "m5")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m1"), digest_of("m0"), Evidence("operator", note="by hand")))
+    cluster.apply_steps(KeepModel(digest_of("m2"), keep=True))
+    cluster.apply_steps(*(RefuseModel(CONFIG, digest, "it loses") for digest in digests("m2", "m3", "m5")))
     assert set(forgotten(cluster)) == set(digests("m3", "m5", *(["d3"] if level == 4 else [])))
-    cluster.do(*expire_artifacts(cluster.state))
-    cluster.after(62_000, beating=("a",))
+    cluster.apply_steps(*expire_artifacts(cluster.state))
+    cluster.advance_time(62_000, beating=("a",))
     assert set(forgotten(cluster)) == (set(digests("d1", "d4", "d5", "log3", "log5")) if level == 4 else set())
 
 
@@ -248,9 +252,9 @@ def test_uploads_and_outputs_of_the_items_of_users_never_expire(kind: str) -> No
     cluster = playing()
     names = ("mine", "0123456789abcdef" * 2, f"export-{CONFIG}-1", f"training-{CONFIG}-mine", "training-other-g1-0-x")
     for name in names:
-        cluster.do(*ran(item(name, "export"), outputs=(output(name, kind),)))
-    cluster.do(RegisterArtifact(digest_of("upload"), 9, kind, CONFIG, "a"))
-    cluster.after(62_000, beating=("a",))
+        cluster.apply_steps(*ran(item(name, "export"), outputs=(output(name, kind),)))
+    cluster.apply_steps(RegisterArtifact(digest_of("upload"), 9, kind, CONFIG, "a"))
+    cluster.advance_time(62_000, beating=("a",))
     assert forgotten(cluster) == []
 
 
@@ -258,7 +262,7 @@ def test_the_checkpoints_of_an_unfinished_step_never_expire() -> None:
     cluster = playing()
     for number in range(2):
         name = f"training-{CONFIG}-g{number + 1}-0-export"
-        cluster.do(item(name, "export"), bound(name, "a"))
+        cluster.apply_steps(item(name, "export"), bound(name, "a"))
         job = cluster.state.jobs[f"{name}.1"]
-        cluster.do(SaveCheckpoint(job.job, job.fence, digest_of(name), 9))
+        cluster.apply_steps(SaveCheckpoint(job.job, job.fence, digest_of(name), 9))
     assert forgotten(cluster) == []

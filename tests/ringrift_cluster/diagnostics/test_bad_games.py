@@ -35,10 +35,14 @@ LOOP = GameConfig(STAGE, Selfplay(STAGE, ahead_games=20), Training(STAGE, games_
 def stuck(stage: str, error: str) -> StateMachineCluster:
     config = replace(LOOP, steps=(Step("export", STAGE),) if stage == "export" else ())
     cluster = given(RaiseFeatureLevel(4), node("a"), template(), setting(f"config/{CONFIG}", config))
-    cluster.do(*learnt(item("first", "initial"), "m"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
-    cluster.do(*played("own"), AddGames(digest_of("imported"), 9, CONFIG, "a", 10, "old.db"), *played("newest"))
+    cluster.apply_steps(
+        *learnt(item("first", "initial"), "m"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
+    )
+    cluster.apply_steps(
+        *played("own"), AddGames(digest_of("imported"), 9, CONFIG, "a", 10, "old.db"), *played("newest")
+    )
     commands = queue_training(cluster.state)
-    cluster.do(*commands, bound(commands[0].work, "a"), failed(commands[0].work, error=error))
+    cluster.apply_steps(*commands, bound(commands[0].work, "a"), failed(commands[0].work, error=error))
     return cluster
 
 
@@ -60,7 +64,7 @@ def test_the_bad_file_is_named_and_training_continues_at_once_without_it(stage: 
     cluster = stuck(stage, error)
     assert named(cluster, stage) == named(cluster, "selfplay") == [bad]
     assert queue_training(cluster.state) == []
-    cluster.do(RemoveArtifacts("", (digest_of(bad),)))
+    cluster.apply_steps(RemoveArtifacts("", (digest_of(bad),)))
     assert named(cluster, stage) == named(cluster, "selfplay") == []
     reader = queue_training(cluster.state)[0]
     games = [file.digest for file in reader.inputs if file.name != "init"]

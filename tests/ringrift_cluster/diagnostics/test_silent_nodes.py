@@ -25,16 +25,16 @@ def explanation(cluster: StateMachineCluster) -> str:
 @pytest.mark.parametrize("remedy", ["wait", "retire"])
 def test_why_states_the_remaining_wait_and_the_command_that_ends_it(nodes: int, remedy: str) -> None:
     cluster = given(RaiseFeatureLevel(5), setting("timing", TIMING), gang_node("gone"), gang_node("up"))
-    cluster.do(gang_item("w", nodes), bound("w", "gone") if nodes == 1 else placed("w", "up", "gone"))
-    cluster.after(12_000, beating=["up"])
+    cluster.apply_steps(gang_item("w", nodes), bound("w", "gone") if nodes == 1 else placed("w", "up", "gone"))
+    cluster.advance_time(12_000, beating=["up"])
     assert all(mentions(explanation(cluster), value) for value in ("suspect", 48))
     assert RETIRE not in explanation(cluster)
     if nodes == 2:
-        cluster.do(ReleaseJob("w.1", 1, "asked"))
-    cluster.after(10_000, beating=["up"])
+        cluster.apply_steps(ReleaseJob("w.1", 1, "asked"))
+    cluster.advance_time(10_000, beating=["up"])
     assert all(mentions(explanation(cluster), value) for value in ("dead", 38, RETIRE))
     if remedy == "retire":
-        cluster.do(RemovePeer("gone"))
+        cluster.apply_steps(RemovePeer("gone"))
     else:
-        cluster.after(38_000, beating=["up"])
+        cluster.advance_time(38_000, beating=["up"])
     assert cluster.status("w") == "pending"

@@ -160,7 +160,7 @@ def test_the_reasons_of_a_fleet_are_what_placement_does(
 def test_nodes_that_never_take_such_work_are_no_reason() -> None:
     voters = [node(name, slots=0) for name in ("v1", "v2", "v3", "v4", "v5")]
     cluster = placed(*voters, node("a", slots=1), node("b", slots=1), item("x"), item("y"), bound("x", "a"))
-    cluster.do(bound("y", "b"))
+    cluster.apply_steps(bound("y", "b"))
     found = why(cluster)
     assert [(one.code, one.count) for one in found.reasons] == [("slots", 2)]
 
@@ -174,7 +174,7 @@ def test_every_waiting_item_can_say_why() -> None:
     assert reason(placed(depends_on=("w0",)))[1] == "dependency_missing"
     assert reason(placed(item("w0"), depends_on=("w0",)))[1] == "dependency"
     training = given(item("t1", "training"), item("w1", "training", ""), item("w0", "training", ""), claimed("c1"))
-    training.do(claimed("c2"))
+    training.apply_steps(claimed("c2"))
     assert reason(training, "w0")[1] == "exclusive"
     assert reason(given(item("w1"), claimed("c1"), failed("w1")))[1] == "backoff"
     off = placed(node("a"), setting("controller/placement", Controller(enabled=False)))
@@ -209,7 +209,7 @@ def test_temporary_reason_reports_when_it_clears() -> None:
     assert "ringrift-node undrain c" in found.sentence
     full = placed(node("a", disk_bytes=2**40, disk_free_bytes=2**30), needs=Needs(disk_bytes=2**31))
     assert reason(full)[1] == "disk"
-    assert reason(placed(node("a")).after(46_000))[1] == "peer_suspect"
+    assert reason(placed(node("a")).advance_time(46_000))[1] == "peer_suspect"
 
 
 def test_a_host_for_tournaments_gets_other_work_only_when_the_item_asks_for_it() -> None:
@@ -253,7 +253,7 @@ def test_the_next_match_of_a_new_model_is_awaited() -> None:
     cluster = given(template(), node("a"), *trained("m"), item("w1"))
     assert reason(cluster)[1] == "verdict"
     assert idle(cluster).reasons[0].code == "verdict"
-    assert why(cluster.after(5_000, beating=("a",))).reasons == ()
+    assert why(cluster.advance_time(5_000, beating=("a",))).reasons == ()
 
 
 def test_a_training_names_the_jobs_that_end_before_it_and_others_name_the_training() -> None:
@@ -283,9 +283,9 @@ def test_a_gpu_that_gains_nothing_by_another_job_is_a_reason() -> None:
 def test_items_that_run_or_are_over_say_so_too() -> None:
     cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"))
     assert (why(cluster).status, "w1.1" in why(cluster).sentence) == ("running", True)
-    cluster.do(StopJob("w1.1", 1, "preempted"))
+    cluster.apply_steps(StopJob("w1.1", 1, "preempted"))
     assert "preempted" in why(cluster).sentence
-    cluster.do(completed("w1"))
+    cluster.apply_steps(completed("w1"))
     assert (why(cluster).status, why(cluster).reasons) == ("completed", ())
     assert reason(given(item("w1"), CancelWork("w1", "typo")))[0] == "typo"
 
@@ -300,11 +300,11 @@ def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
 def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
     cluster = given()
     assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
-    cluster.do(claimable("w1"))
+    cluster.apply_steps(claimable("w1"))
     found = SchedulingExplainer(cluster.state).explain_stalled_queue()
     assert found is not None
     assert (found.reasons[0].code, "w1" in found.sentence) == ("unclaimed", True)
-    cluster.do(item("w2"), claimed("c1"))
+    cluster.apply_steps(item("w2"), claimed("c1"))
     assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
     for before in ((), (claimable("w0"),)):
         assert SchedulingExplainer(placed(node("a"), *before).state).explain_stalled_queue() is None, (
@@ -317,7 +317,7 @@ def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = given(template(), item("w1"))
     row = node("p", slots=0)
     for number in range(250):
-        cluster.do(msgspec.structs.replace(row, peer=f"p{number}"))
+        cluster.apply_steps(msgspec.structs.replace(row, peer=f"p{number}"))
     assert [one.count for one in why(cluster).reasons] == [84]
 
 

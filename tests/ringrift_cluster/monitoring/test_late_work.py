@@ -37,13 +37,15 @@ LATE_MS = st.Timing().alarm_after_ms
 
 
 def late(cluster: StateMachineCluster, more_ms: int = 0) -> tuple[Alarm, ...]:
-    cluster.after(LATE_MS + more_ms, beating=tuple(cluster.state.peers))
+    cluster.advance_time(LATE_MS + more_ms, beating=tuple(cluster.state.peers))
     return find_late_work_alerts(cluster.state)
 
 
 def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() -> None:
     cluster = given(template(), node("a", slots=1), item("s"), bound("s", "a"), started("s"))
-    cluster.do(item("t1", "training", template="run"), item("t2", "training", config="hex8_3p", template="run"))
+    cluster.apply_steps(
+        item("t1", "training", template="run"), item("t2", "training", config="hex8_3p", template="run")
+    )
     assert find_late_work_alerts(cluster.state) == ()
     (alarm,) = late(cluster)
     assert (alarm.kind, alarm.work_type, alarm.count, alarm.waited_ms) == ("stalled", "training", 2, LATE_MS)
@@ -72,7 +74,7 @@ def test_lower_priority_work_alerts_only_when_overdue() -> None:
 def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
     cluster = busy()
     assert late(cluster) == ()
-    cluster.do(completed("s"))
+    cluster.apply_steps(completed("s"))
     assert find_late_work_alerts(cluster.state) == ()
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
 
@@ -111,7 +113,7 @@ def test_no_alert_for_a_work_type_with_running_jobs() -> None:
 
 def test_no_alert_for_work_waiting_on_a_dependency_or_operator() -> None:
     cluster = given(template(), node("a"), claimable("first", "export"), claimed("c1"))
-    cluster.do(item("w", depends_on=("first",)))
+    cluster.apply_steps(item("w", depends_on=("first",)))
     assert late(cluster) == ()
     cluster = given(template(), item("w"), PauseCluster(True, "a test"))
     assert late(cluster) == ()
@@ -125,12 +127,12 @@ def test_the_longest_wait_comes_first_and_only_some_are_explained() -> None:
 
 
 def test_the_first_of_each_config_is_looked_at() -> None:
-    cluster = given(claimable("new", config="hex8_3p", priority=90)).after(LATE_MS // 2)
-    cluster.do(claimable("late"))
-    (alarm,) = find_late_work_alerts(cluster.after(LATE_MS // 2).state)
+    cluster = given(claimable("new", config="hex8_3p", priority=90)).advance_time(LATE_MS // 2)
+    cluster.apply_steps(claimable("late"))
+    (alarm,) = find_late_work_alerts(cluster.advance_time(LATE_MS // 2).state)
     assert (alarm.count, alarm.waited_ms) == (2, LATE_MS)
-    cluster = given(claimable("again"), claimed("c1", "worker"), claimable("old", config="hex8_3p")).after(5_000)
-    cluster.do(failed("again", "stopped"))
+    cluster = given(claimable("again"), claimed("c1", "worker"), claimable("old", config="hex8_3p")).advance_time(5_000)
+    cluster.apply_steps(failed("again", "stopped"))
     assert late(cluster)[0].waited_ms == LATE_MS + 5_000
 
 
@@ -152,9 +154,11 @@ def test_a_peer_that_is_drained_is_counted_under_its_reason() -> None:
 def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm() -> None:
     cluster = given(template(), node("a"), item("w1"), bound("w1", "a"), started("w1"))
     moon, young = Needs(labels=("moon",)), item("young", config="hex8_4p", needs=Needs(labels=("sun",)))
-    cluster.do(item("w2", needs=moon), item("w3", config="hex8_3p", needs=moon), item("w4", config="", needs=moon))
+    cluster.apply_steps(
+        item("w2", needs=moon), item("w3", config="hex8_3p", needs=moon), item("w4", config="", needs=moon)
+    )
     assert late(cluster, 8 * LATE_MS) == ()
-    cluster.do(young)
+    cluster.apply_steps(young)
     (alarm,) = late(cluster)
     assert (alarm.kind, alarm.work_type, alarm.count, alarm.waited_ms) == (
         "starved",
@@ -165,7 +169,7 @@ def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm()
     assert {2, 50} <= numbers_in(alarm.headline)
     assert all(name in alarm.sentence for name in ("hex8_3p", "w3"))
     assert [(r.code, r.count) for r in alarm.reasons] == [("label", 1)]
-    cluster.do(CancelWork("w3"))
+    cluster.apply_steps(CancelWork("w3"))
     assert "w4" in find_late_work_alerts(cluster.state)[0].sentence
-    cluster.do(PauseCluster(True, "a test"))
+    cluster.apply_steps(PauseCluster(True, "a test"))
     assert find_late_work_alerts(cluster.state) == ()

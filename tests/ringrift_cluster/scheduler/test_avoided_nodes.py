@@ -32,7 +32,7 @@ TIMING = Timing(
 
 def cluster_of(*names: str) -> StateMachineCluster:
     settings = setting("timing", TIMING), setting("limits", Limits(failures_before_hold=1_000))
-    return given(RaiseFeatureLevel(5), *settings, *(gang_node(name, slots=1) for name in names)).after(1)
+    return given(RaiseFeatureLevel(5), *settings, *(gang_node(name, slots=1) for name in names)).advance_time(1)
 
 
 def run_until(cluster: StateMachineCluster, condition: Callable[[], object], fault: str, limit_ms: int) -> None:
@@ -40,10 +40,10 @@ def run_until(cluster: StateMachineCluster, condition: Callable[[], object], fau
     end_ms = cluster.now_ms + limit_ms
     while not condition():
         assert cluster.now_ms < end_ms
-        cluster.do(*place_work(cluster.state))
+        cluster.apply_steps(*place_work(cluster.state))
         for name in [name for names in cluster.state.index.live_jobs.values() for name in names]:
             advance_job(cluster, cluster.state.jobs[name], fault)
-        cluster.after(2_000, beating=cluster.state.peers)
+        cluster.advance_time(2_000, beating=cluster.state.peers)
 
 
 def advance_job(cluster: StateMachineCluster, job: Job, fault: str) -> None:
@@ -51,25 +51,27 @@ def advance_job(cluster: StateMachineCluster, job: Job, fault: str) -> None:
         return
     if job.desired == "stop":
         stopped = FailJob(job.job, job.fence, "stopped", "asked")
-        cluster.do(stopped if job.started_at_ms else ReleaseJob(job.job, job.fence, "asked"))
+        cluster.apply_steps(stopped if job.started_at_ms else ReleaseJob(job.job, job.fence, "asked"))
     elif job.peer == BAD:
-        cluster.do(*[FailJob(job.job, job.fence, "infrastructure", "no port")] * (fault == "fails"))
+        cluster.apply_steps(*[FailJob(job.job, job.fence, "infrastructure", "no port")] * (fault == "fails"))
     else:
-        cluster.do(ready(job) if job.gang and not job.gang.may_start else ReportJob(job.job, job.fence, "running"))
+        cluster.apply_steps(
+            ready(job) if job.gang and not job.gang.may_start else ReportJob(job.job, job.fence, "running")
+        )
 
 
 def fail_starts(cluster: StateMachineCluster, name: str, work_type: str = "evaluation") -> None:
     """Make two consecutive jobs fail to start on a node, which suspends it."""
     for work in (f"{name}-1", f"{name}-2"):
-        cluster.do(item(work, work_type), bound(work, name), failed(work, "infrastructure"), CancelWork(work))
+        cluster.apply_steps(item(work, work_type), bound(work, name), failed(work, "infrastructure"), CancelWork(work))
 
 
 def occupy(cluster: StateMachineCluster, name: str) -> None:
-    cluster.do(item(f"on-{name}", "export"), bound(f"on-{name}", name), started(f"on-{name}"))
+    cluster.apply_steps(item(f"on-{name}", "export"), bound(f"on-{name}", name), started(f"on-{name}"))
 
 
 def placements(cluster: StateMachineCluster) -> dict[str, set[str]]:
-    cluster.do(*place_work(cluster.state))
+    cluster.apply_steps(*place_work(cluster.state))
     nodes_by_item: dict[str, set[str]] = {}
     for job in cluster.state.jobs.values():
         if job.actual == "pending":
@@ -88,10 +90,10 @@ def test_only_the_first_item_loses_time_to_a_node_that_starts_nothing(work_type:
     cluster = cluster_of(BAD, "good1", "good2")
     grants = []
     for work in ("w1", "w2", "w3"):
-        cluster.do(gang_item(work, nodes, work_type=work_type))
+        cluster.apply_steps(gang_item(work, nodes, work_type=work_type))
         run_until(cluster, lambda work=work: cluster.status(work) == "running", fault, 4 * WINDOW_MS)
         grants.append(cluster.state.work[work].grants)
-        cluster.do(CancelWork(work))
+        cluster.apply_steps(CancelWork(work))
         run_until(cluster, lambda: not cluster.state.index.total_live_jobs, fault, WINDOW_MS)
     assert grants == [2, 1, 1]
 
@@ -103,11 +105,11 @@ def test_an_item_waits_for_a_busy_node_rather_than_use_a_suspended_node(work_typ
     fail_starts(cluster, BAD, "selfplay")
     occupy(cluster, "good1")
     occupy(cluster, "good2")
-    cluster.do(gang_item("w", nodes, work_type=work_type))
+    cluster.apply_steps(gang_item("w", nodes, work_type=work_type))
     assert placements(cluster) == {}
     explanation = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w"])
     assert "not_starting" in {reason.code for reason in explanation.reasons}
-    cluster.do(completed("on-good1"), completed("on-good2"))
+    cluster.apply_steps(completed("on-good1"), completed("on-good2"))
     assert placements(cluster)["w"] <= {"good1", "good2"}
 
 
@@ -115,8 +117,8 @@ def test_a_suspended_node_is_tried_again_later() -> None:
     cluster = cluster_of(BAD, "good")
     fail_starts(cluster, BAD)
     occupy(cluster, "good")
-    cluster.do(item("w"))
-    cluster.after(start_failures.MIN_SUSPENSION_MS, beating=cluster.state.peers)
+    cluster.apply_steps(item("w"))
+    cluster.advance_time(start_failures.MIN_SUSPENSION_MS, beating=cluster.state.peers)
     assert placements(cluster) == {"w": {BAD}}
 
 
@@ -125,22 +127,22 @@ def test_a_node_keeps_the_work_types_that_start_on_it() -> None:
     fail_starts(cluster, BAD)
     occupy(cluster, BAD)
     occupy(cluster, "good")
-    cluster.do(completed(f"on-{BAD}"), item("urgent", "evaluation", priority=900), item("other", "report"))
+    cluster.apply_steps(completed(f"on-{BAD}"), item("urgent", "evaluation", priority=900), item("other", "report"))
     assert placements(cluster) == {"other": {BAD}}
 
 
 def test_an_item_that_no_other_node_can_run_uses_a_suspended_node() -> None:
     cluster = cluster_of(BAD, "good")
     fail_starts(cluster, BAD)
-    cluster.do(item("w", needs=Needs(peers=(BAD,))))
+    cluster.apply_steps(item("w", needs=Needs(peers=(BAD,))))
     assert placements(cluster) == {"w": {BAD}}
 
 
 def test_a_gang_that_no_other_network_can_run_uses_a_suspended_node() -> None:
     cluster = cluster_of(BAD, "good")
-    cluster.do(gang_node("remote", network="west"))
+    cluster.apply_steps(gang_node("remote", network="west"))
     fail_starts(cluster, BAD)
-    cluster.do(gang_item("w"))
+    cluster.apply_steps(gang_item("w"))
     assert placements(cluster) == {"w": {BAD, "good"}}
 
 
@@ -148,17 +150,17 @@ def test_no_node_is_suspended_if_jobs_fail_to_start_on_most_nodes() -> None:
     cluster = cluster_of("a", "b", "c")
     fail_starts(cluster, "a")
     fail_starts(cluster, "b")
-    cluster.do(item("w1"), item("w2"), item("w3"))
+    cluster.apply_steps(item("w1"), item("w2"), item("w3"))
     assert placements(cluster) == {"w1": {"c"}, "w2": {"a"}, "w3": {"b"}}
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_an_alert_names_the_node_although_the_item_is_nearly_always_claimed(nodes: int) -> None:
     cluster = cluster_of(*(BAD, "good")[:nodes])
-    cluster.do(gang_item("w", nodes, max_attempts=10))
+    cluster.apply_steps(gang_item("w", nodes, max_attempts=10))
     run_until(cluster, lambda: alerts(cluster), "hangs", start_failures.MIN_SUSPENSION_MS + 6 * WINDOW_MS)
     (alert,) = alerts(cluster)
     assert (alert.count, alert.work_type) == (1, "training")
     assert mentions(alert.headline, BAD)
-    cluster.do(DrainPeer(BAD, True))
+    cluster.apply_steps(DrainPeer(BAD, True))
     assert alerts(cluster) == []

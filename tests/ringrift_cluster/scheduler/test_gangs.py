@@ -65,12 +65,12 @@ def busy(work: str, peer: str, work_type: str = "selfplay") -> tuple[Step, ...]:
 
 def schedule(cluster: StateMachineCluster) -> None:
     """Apply one scheduling pass, all of whose commands must be valid."""
-    cluster.do(*place_work(cluster.state))
+    cluster.apply_steps(*place_work(cluster.state))
 
 
 def finish(cluster: StateMachineCluster, job: Job) -> None:
     outputs = (model_file(job.job),) if job.work_type == "training" else ()
-    cluster.do(CompleteJob(job.job, job.fence, {"games": 1}, outputs=outputs))
+    cluster.apply_steps(CompleteJob(job.job, job.fence, {"games": 1}, outputs=outputs))
 
 
 def why(cluster: StateMachineCluster, work: str) -> Why:
@@ -100,15 +100,15 @@ def test_the_next_attempt_avoids_the_node_that_failed() -> None:
     cluster = fleet(*(gang_node(name) for name in "abc"), gang_item("w"))
     schedule(cluster)
     first, second = start_gang(cluster, "w")
-    cluster.do(*(FailJob(job.job, job.fence, "user", "it broke") for job in (second, first)))
-    schedule(cluster.after(TIMING.backoff_ms))
+    cluster.apply_steps(*(FailJob(job.job, job.fence, "user", "it broke") for job in (second, first)))
+    schedule(cluster.advance_time(TIMING.backoff_ms))
     assert {job.peer for job in latest_members(cluster, "w")} == {*"abc"} - {second.peer}
 
 
 @pytest.mark.parametrize("work_type", ["training", "task"])
 def test_a_gang_keeps_a_free_node_until_the_other_is_free(work_type: str) -> None:
     cluster = fleet(gang_node("a", gpus=1), gang_node("b", gpus=1), *busy("old", "b"))
-    cluster.do(gang_item("w", gpus=1, work_type=work_type, priority=60), gpu_item("small"))
+    cluster.apply_steps(gang_item("w", gpus=1, work_type=work_type, priority=60), gpu_item("small"))
     assert place_work(cluster.state) == []
     assert codes(cluster, "w") == {"room_kept"}
     assert [
@@ -122,23 +122,23 @@ def test_a_gang_keeps_a_free_node_until_the_other_is_free(work_type: str) -> Non
 def test_a_gang_that_can_never_fit_reserves_nothing_and_rents_nothing() -> None:
     cluster = fleet(gang_node("a", gpus=1), gang_node("b", gpus=1), gang_item("w", nodes=3, gpus=1))
     assert pending_demands(cluster.state) == []
-    cluster.after(TIMING.yield_after_ms).do(gpu_item("s1"), gpu_item("s2"))
+    cluster.advance_time(TIMING.yield_after_ms).apply_steps(gpu_item("s1"), gpu_item("s2"))
     assert len(place_work(cluster.state)) == 2
     assert codes(cluster, "w") == {"gang_size"}
 
 
 def test_only_one_gang_per_network_holds_a_reservation() -> None:
     cluster = fleet(*(gang_node(name, gpus=1) for name in "abcd"), *(step for n in "abcd" for step in busy(n, n)))
-    cluster.do(gang_item("w1", gpus=1), gang_item("w2", gpus=1, config="hex8_2p"))
+    cluster.apply_steps(gang_item("w1", gpus=1), gang_item("w2", gpus=1, config="hex8_2p"))
     assert list(plan_scheduling_pass(cluster.state).given) == ["w1"]
 
 
 @pytest.mark.parametrize(("other_type", "stopped"), [("selfplay", {"on-a.1", "on-b.1"}), ("task", set())])
 def test_selfplay_is_preempted_only_if_the_whole_gang_then_fits(other_type: str, stopped: set[str]) -> None:
     cluster = fleet(gang_node("a", gpus=1), gang_node("b", gpus=1), *busy("on-a", "a"), *busy("on-b", "b", other_type))
-    cluster.do(gang_item("w", gpus=1))
+    cluster.apply_steps(gang_item("w", gpus=1))
     assert preempt_selfplay(cluster.state) == []
-    cluster.after(TIMING.yield_after_ms)
+    cluster.advance_time(TIMING.yield_after_ms)
     assert {getattr(command, "job", "") for command in preempt_selfplay(cluster.state)} == stopped
 
 
@@ -148,13 +148,13 @@ def test_a_stream_of_more_urgent_training_does_not_starve_a_gang(work_type: str)
     cluster = fleet(*(gang_node(name, gpus=1) for name in "abc"))
     for number in range(GANG_STARVATION_MS // step_ms + 8):
         if number == 1:
-            cluster.do(gang_item("w", nodes=3, gpus=1, work_type=work_type, priority=1))
-        cluster.do(*(gpu_item(f"t{number}-{n}", "training", config=f"c{n}", priority=99) for n in range(4)))
+            cluster.apply_steps(gang_item("w", nodes=3, gpus=1, work_type=work_type, priority=1))
+        cluster.apply_steps(*(gpu_item(f"t{number}-{n}", "training", config=f"c{n}", priority=99) for n in range(4)))
         schedule(cluster)
         if number and cluster.status("w") != "pending":
             break
         finish(cluster, rng.choice([job for job in cluster.state.jobs.values() if not job.finished_at_ms]))
-        cluster.after(step_ms)
+        cluster.advance_time(step_ms)
     assert cluster.status("w") == "claimed"
     assert number > 1, "the gang did not have to wait"
 
@@ -168,24 +168,24 @@ def test_gangs_over_their_fair_share_yield_to_selfplay(work: str, work_type: str
     cluster = fleet(game_config(), gang_node("a", gpus=1), gang_node("b", gpus=1), *gangs)
     schedule(cluster)
     members = start_gang(cluster, "first")
-    cluster.do(gpu_item("s1"), gpu_item("s2"))
-    cluster.after(2 * GANG_STARVATION_MS)
+    cluster.apply_steps(gpu_item("s1"), gpu_item("s2"))
+    cluster.advance_time(2 * GANG_STARVATION_MS)
     for job in members:
         finish(cluster, job)
-    schedule(cluster.after(NEXT_STEP_MS))
+    schedule(cluster.advance_time(NEXT_STEP_MS))
     assert (cluster.status(work), cluster.status("s1")) == (
         ("claimed", "pending") if goes_first else ("pending", "claimed")
     )
     assert preempt_selfplay(cluster.state) == []
     if not goes_first:
         # The gang gets its turn once self-play has caught up.
-        assert work in plan_scheduling_pass(cluster.after(12 * GANG_STARVATION_MS).state).given
+        assert work in plan_scheduling_pass(cluster.advance_time(12 * GANG_STARVATION_MS).state).given
 
 
 def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:
     cluster = fleet(node("nat", gpus=1), gang_item("w", gpus=1))
     assert codes(cluster, "w") == {"gang_network"}
-    cluster.do(
+    cluster.apply_steps(
         gang_node("far", "west", gpus=1), gang_node("a", gpus=1), gang_node("b", gpus=1), *busy("old", "b", "task")
     )
     assert "east" in why(cluster, "w").sentence
@@ -194,7 +194,7 @@ def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:
     finish(cluster, cluster.job("old"))
     schedule(cluster)
     first, second = latest_members(cluster, "w")
-    cluster.do(ready(first))
+    cluster.apply_steps(ready(first))
     assert f"rank 1 on {second.peer}" in why(cluster, "w").sentence
-    cluster.do(FailJob(first.job, first.fence, "user", "the program crashed"))
+    cluster.apply_steps(FailJob(first.job, first.fence, "user", "the program crashed"))
     assert "the program crashed" in why(cluster, "w").sentence

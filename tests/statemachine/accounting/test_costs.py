@@ -21,8 +21,8 @@ def machine(name="a", **fields):
 
 def an_hour_on(facts, needs, gpus=(), *steps):
     cluster = given(RaiseFeatureLevel(3), node("a", **facts), *steps, item("w", needs=needs), bound("w", "a", gpus))
-    cluster.do(started("w"))
-    cluster.after(HOUR, beating=("a",)).do(completed("w"))
+    cluster.apply_steps(started("w"))
+    cluster.advance_time(HOUR, beating=("a",)).apply_steps(completed("w"))
     return cluster
 
 
@@ -67,11 +67,11 @@ def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
     job, end = cluster.job("w"), cluster.now_ms
     assert costs.job_cost(cluster.state, job, end - HOUR // 4) == Cost(HOUR // 4, 10 * HOUR // 4)
     assert costs.job_cost(cluster.state, job, end + 1) == Cost()
-    cluster.do(item("lost"), bound("lost", "a"), started("lost"))
-    cluster.after(HOUR)
+    cluster.apply_steps(item("lost"), bound("lost", "a"), started("lost"))
+    cluster.advance_time(HOUR)
     lost = cluster.state.jobs["lost.1"]
     assert (lost.actual, costs.job_cost(cluster.state, lost)) == ("lost", Cost())
-    cluster.do(RemovePeer("a"))
+    cluster.apply_steps(RemovePeer("a"))
     assert costs.job_cost(cluster.state, job) == Cost(HOUR, 0, HOUR), "nobody knows how large the machine was"
 
 

@@ -32,42 +32,42 @@ def billed_flags(cluster, name="a"):
 
 def test_each_part_of_a_job_keeps_the_price_of_its_time():
     cluster = running_job(machine(cents=10))
-    cluster.after(MINUTE, beating=("a",)).do(machine(price_per_hour="0.384"))
-    cluster.after(MINUTE, beating=("a",)).do(completed("w"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(machine(price_per_hour="0.384"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("w"))
     expected = Cost(2 * MINUTE, 10 * MINUTE + 384 * MINUTE // 10)
     assert job_cost(cluster) == expected
-    cluster.do(machine(cents=10_000))
-    cluster.after(10 * MINUTE).do(RemovePeer("a"), ChangeSetting("machine/a", ""))
+    cluster.apply_steps(machine(cents=10_000))
+    cluster.advance_time(10 * MINUTE).apply_steps(RemovePeer("a"), ChangeSetting("machine/a", ""))
     assert job_cost(cluster) == expected
 
 
 def test_the_first_price_also_applies_to_earlier_time():
     cluster = running_job()
-    cluster.after(MINUTE, beating=("a",)).do(completed("w"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("w"))
     assert job_cost(cluster) == Cost(MINUTE, 0, MINUTE)
-    cluster.do(machine(cents=7), machine(cents=70))
+    cluster.apply_steps(machine(cents=7), machine(cents=70))
     assert job_cost(cluster) == Cost(MINUTE, 7 * MINUTE)
 
 
 def test_the_history_starts_at_level_4_with_the_current_price():
     rentals = setting("rentals", st.Rentals({"booting": st.Rental("l4", 12, 0)}))
     cluster = running_job(node("dead"), machine(cents=7), rentals, level=3)
-    cluster.after(10 * MINUTE, beating=("a",)).do(completed("w"))
+    cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(completed("w"))
     assert not cluster.state.prices
-    cluster.do(RaiseFeatureLevel(4), machine(cents=70))
+    cluster.apply_steps(RaiseFeatureLevel(4), machine(cents=70))
     assert job_cost(cluster) == Cost(10 * MINUTE, 70 * MINUTE)
     assert (billed_flags(cluster, "dead"), billed_flags(cluster, "booting")) == ([True, False], [True])
 
 
 def test_a_machine_is_billed_while_its_node_is_up_or_its_provider_lists_it():
     cluster = given(RaiseFeatureLevel(4), machine(cents=1), machine("absent", cents=1), node("a"), node("a"))
-    cluster.after(10 * MINUTE)
-    cluster.after(MINUTE, beating=("a",))
+    cluster.advance_time(10 * MINUTE)
+    cluster.advance_time(MINUTE, beating=("a",))
     assert billed_flags(cluster) == [True, False, True]
-    cluster.do(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0)})))
-    cluster.after(10 * MINUTE)
+    cluster.apply_steps(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0)})))
+    cluster.advance_time(10 * MINUTE)
     assert billed_flags(cluster) == [True, False, True]
-    cluster.do(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0, gone=True)})))
+    cluster.apply_steps(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0, gone=True)})))
     assert billed_flags(cluster) == [True, False, True, False]
     assert list(cluster.state.prices) == ["a"]
 
@@ -81,11 +81,11 @@ def test_a_rented_machine_has_its_exact_price_until_the_provider_raises_it(renta
 def test_old_periods_and_the_histories_of_departed_machines_are_deleted(monkeypatch):
     retention = setting("retention", st.Retention(work_ms=MINUTE))
     cluster = given(RaiseFeatureLevel(4), retention, node("a"), node("gone"), machine(cents=1), machine(cents=2))
-    cluster.after(10 * MINUTE, beating=("a",)).do(node("new"), machine(cents=3))
+    cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(node("new"), machine(cents=3))
     assert sorted(cluster.state.prices) == ["a", "new"]
     assert [period.microcents for period in cluster.state.prices["a"].periods] == [2_000_000, 3_000_000]
     monkeypatch.setattr(prices, "MAX_PERIODS", 2)
-    cluster.do(machine(cents=4))
+    cluster.apply_steps(machine(cents=4))
     assert [period.microcents for period in cluster.state.prices["a"].periods] == [3_000_000, 4_000_000]
 
 
@@ -105,10 +105,10 @@ def test_the_currency_is_a_setting():
 def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
     steps = (node("a", slots=3), machine(cents=1), item("w", needs=Needs()), bound("w", "a"), started("w"))
     cluster = given(RaiseFeatureLevel(3), *steps)
-    cluster.after(2, beating=("a",)).after(1).do(completed("w"))
+    cluster.advance_time(2, beating=("a",)).advance_time(1).apply_steps(completed("w"))
     expected = job_cost(cluster)
     assert expected == Cost(3, 1)
-    cluster.after(10 * MINUTE)
+    cluster.advance_time(10 * MINUTE)
     assert (cluster.state.peers["a"].status, job_cost(cluster)) == ("dead", expected)
 
 
@@ -118,5 +118,5 @@ def test_a_pilot_is_not_billed_while_it_is_queued():
 
     cluster = given(RaiseFeatureLevel(4), pilot(queued_ms=1))
     assert not cluster.state.prices
-    cluster.do(pilot(queued_ms=1, started_ms=2), pilot(queued_ms=3))
+    cluster.apply_steps(pilot(queued_ms=1, started_ms=2), pilot(queued_ms=3))
     assert billed_flags(cluster) == [True, False]

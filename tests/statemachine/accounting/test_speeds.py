@@ -49,11 +49,11 @@ def played(
     ends: bool = True,
 ) -> int:
     """Run an item whose number of games depends on the machine, and return the number assigned."""
-    cluster.do(item(work, params={"games": "auto"}, needs=SHARED if gpus else None), bound(work, "a", gpus))
+    cluster.apply_steps(item(work, params={"games": "auto"}, needs=SHARED if gpus else None), bound(work, "a", gpus))
     given_games = cluster.job(work).games
-    cluster.do(started(work))
+    cluster.apply_steps(started(work))
     if ends:
-        cluster.after(minutes * MINUTE, beating=("a",)).do(completed(work, games))
+        cluster.advance_time(minutes * MINUTE, beating=("a",)).apply_steps(completed(work, games))
     return given_games
 
 
@@ -94,30 +94,30 @@ def test_a_speed_belongs_to_the_number_of_jobs_that_share_the_gpu():
     assert played(cluster, "second", games=40, minutes=10) == 30, "half of what one plays alone, until it was measured"
     assert speed(cluster, sharers=2) == 240
     played(cluster, "third", games=0, minutes=0, ends=False)
-    cluster.do(completed("stays", 40))
+    cluster.apply_steps(completed("stays", 40))
     alone = cluster.state.speeds[speed_key("selfplay", CONFIG, "L4", 1)]
     assert alone.games_per_hour == (360,), "a job that began alone and ended beside another says nothing"
 
 
 def test_a_worker_that_claims_items_gets_games_for_its_own_speed():
     cluster = learning(*(item(f"w{n}", params={"games": "auto", "seed": "7"}) for n in range(2)))
-    (first,) = cluster.do(claimed("c1", "theirs"))
+    (first,) = cluster.apply_steps(claimed("c1", "theirs"))
     assert first["params"] == {"games": "10", "seed": "7"}
-    cluster.do(started("w0"))
-    cluster.after(MINUTE).do(completed("w0", 2))
-    (second,) = cluster.do(claimed("c2", "theirs"))
+    cluster.apply_steps(started("w0"))
+    cluster.advance_time(MINUTE).apply_steps(completed("w0", 2))
+    (second,) = cluster.apply_steps(claimed("c2", "theirs"))
     assert second["params"]["games"] == "20"
 
 
 def test_a_retry_on_another_machine_gets_another_number_and_the_agent_is_told_it():
     cluster = learning()
     played(cluster, "known", games=60, minutes=1)
-    cluster.do(item("w", params={"games": "auto"}, needs=SHARED), bound("w", "a", ("gpu0",)))
+    cluster.apply_steps(item("w", params={"games": "auto"}, needs=SHARED), bound("w", "a", ("gpu0",)))
     row = cluster.state.work["w"]
     assert speeds.with_job_params(row, cluster.job("w")).spec.params == {"games": "600"}
-    cluster.do(failed("w", "infrastructure"))
-    cluster.after(MINUTE)
-    cluster.do(claimed("c", "theirs"))
+    cluster.apply_steps(failed("w", "infrastructure"))
+    cluster.advance_time(MINUTE)
+    cluster.apply_steps(claimed("c", "theirs"))
     assert speeds.job_params(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
 
 
@@ -137,20 +137,20 @@ def test_without_a_time_a_job_plays_what_its_config_says(config, games):
 def test_below_feature_level_2_nothing_is_learnt():
     cluster = given(node("a", gpus=1), item("w", params={"games": "auto"}, needs=SHARED), bound("w", "a", ("gpu0",)))
     assert cluster.job("w").games is UNSET
-    cluster.do(started("w"))
-    cluster.after(MINUTE, beating=("a",)).do(completed("w", 10))
+    cluster.apply_steps(started("w"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("w", 10))
     assert not cluster.state.speeds
     assert not cluster.state.usage
 
 
 def test_jobs_without_games_or_without_a_start_or_of_an_unknown_config_say_nothing():
     cluster = learning(item("unstarted"), bound("unstarted", "a"))
-    cluster.after(MINUTE, beating=("a",)).do(completed("unstarted"))
-    cluster.do(item("at-once"), bound("at-once", "a"), started("at-once"), completed("at-once"))
-    cluster.do(item("other", config="unheard"), bound("other", "a"), started("other"))
-    cluster.after(MINUTE, beating=("a",)).do(completed("other"))
-    cluster.do(item("export", "export"), bound("export", "a"), started("export"))
-    cluster.after(MINUTE, beating=("a",)).do(completed("export", counts={"files": 3}))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("unstarted"))
+    cluster.apply_steps(item("at-once"), bound("at-once", "a"), started("at-once"), completed("at-once"))
+    cluster.apply_steps(item("other", config="unheard"), bound("other", "a"), started("other"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("other"))
+    cluster.apply_steps(item("export", "export"), bound("export", "a"), started("export"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("export", counts={"files": 3}))
     assert not cluster.state.speeds
 
 
@@ -158,10 +158,10 @@ def test_a_full_table_evicts_the_least_recently_written_entry(monkeypatch):
     monkeypatch.setattr(speeds, "MAX_ROWS", 2)
     cluster = learning()
     for worker in ("x", "y", "x", "z"):
-        cluster.do(item(f"w{cluster.index}"), claimed(f"c{cluster.index}", worker))
+        cluster.apply_steps(item(f"w{cluster.index}"), claimed(f"c{cluster.index}", worker))
         (name,) = (job.work for job in cluster.state.jobs.values() if job.actual == "pending")
-        cluster.do(started(name))
-        cluster.after(MINUTE).do(completed(name))
+        cluster.apply_steps(started(name))
+        cluster.advance_time(MINUTE).apply_steps(completed(name))
     assert [row.device for row in cluster.state.speeds.values()] == ["worker x", "worker z"]
 
 
@@ -174,9 +174,9 @@ def test_an_unknown_device_is_a_gpu_without_a_name():
 def test_jobs_are_shorter_while_more_configs_wait_than_jobs_run():
     cluster = learning()
     played(cluster, "known", games=60, minutes=1)
-    cluster.do(item("other0", config="other0_2p"))
+    cluster.apply_steps(item("other0", config="other0_2p"))
     assert played(cluster, "of-two", games=300, minutes=5) == 300, "five minutes instead of ten"
-    cluster.do(bound("other0", "a"), started("other0"))
+    cluster.apply_steps(bound("other0", "a"), started("other0"))
     assert played(cluster, "beside-it", games=600, minutes=10) == 600, "each config has a machine"
-    cluster.do(*(item(f"more{n}", config=f"more{n}_2p") for n in range(20)))
+    cluster.apply_steps(*(item(f"more{n}", config=f"more{n}_2p") for n in range(20)))
     assert played(cluster, "of-many", games=150, minutes=3) == 150, "a quarter at least, since each start takes time"

@@ -11,7 +11,7 @@ from tests.support.state_machine import CONFIG, bound, completed, given, item, n
 @pytest.mark.parametrize(("level", "config", "is_counted"), [(3, "", True), (4, "", False), (4, CONFIG, True)])
 def test_from_level_4_only_jobs_of_a_config_count_as_spending(level, config, is_counted):
     cluster = given(RaiseFeatureLevel(level), node("a"), item("w", "export", config), bound("w", "a"), started("w"))
-    cluster.after(10_000, beating=("a",)).do(completed("w"))
+    cluster.advance_time(10_000, beating=("a",)).apply_steps(completed("w"))
     totals = cluster.state.totals.get(config)
     spent_ms = totals.spent.machine_ms if totals and totals.spent else 0
     assert (spent_ms > 0) == is_counted

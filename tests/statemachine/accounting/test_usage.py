@@ -15,9 +15,9 @@ SHARED = Needs(gpus=1, vram_bytes=2**30)
 
 def test_jobs_count_their_time_whether_they_succeed_or_fail():
     cluster = given(RaiseFeatureLevel(2), node("a"), item("good"), bound("good", "a"), started("good"))
-    cluster.after(2 * MINUTE, beating=("a",)).do(completed("good", 7))
-    cluster.do(item("bad"), bound("bad", "a"), started("bad"))
-    cluster.after(MINUTE, beating=("a",)).do(failed("bad"))
+    cluster.advance_time(2 * MINUTE, beating=("a",)).apply_steps(completed("good", 7))
+    cluster.apply_steps(item("bad"), bound("bad", "a"), started("bad"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(failed("bad"))
     (row,) = cluster.state.usage.values()
     assert (row.work_type, row.config, row.on_gpu, row.games) == ("selfplay", CONFIG, False, 7)
     assert row.total_ms == 3 * MINUTE
@@ -27,15 +27,15 @@ def test_jobs_count_their_time_whether_they_succeed_or_fail():
 def test_jobs_that_share_a_gpu_share_its_time():
     cluster = given(RaiseFeatureLevel(2), node("a", gpus=1))
     for name in ("one", "two"):
-        cluster.do(item(name, needs=SHARED), bound(name, "a", ("gpu0",)), started(name))
-    cluster.after(MINUTE, beating=("a",)).do(completed("two"))
+        cluster.apply_steps(item(name, needs=SHARED), bound(name, "a", ("gpu0",)), started(name))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("two"))
     (row,) = cluster.state.usage.values()
     assert (row.on_gpu, row.total_ms) == (True, MINUTE // 2)
 
 
 def test_a_lost_job_counts_nothing():
     cluster = given(RaiseFeatureLevel(2), node("a"), item("w"), bound("w", "a"), started("w"))
-    cluster.after(400_000)
+    cluster.advance_time(400_000)
     assert cluster.status("w") == "pending"
     assert not cluster.state.usage
 

@@ -49,14 +49,16 @@ def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> 
     (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_template", 4)
     assert mentions(alarm.sentence, CONFIG, "template/mine")
-    cluster.do(*trained("m", work_type="initial"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.apply_steps(
+        *trained("m", work_type="initial"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
+    )
     assert active_alarms(cluster.state)[0].count == 3, "it needs no first model any more"
-    cluster.do(setting(f"config/{CONFIG}", msgspec.structs.replace(config, enabled=False)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", msgspec.structs.replace(config, enabled=False)))
     assert active_alarms(cluster.state) == ()
     step = Step("export", Stage("export"))
-    cluster.do(setting(f"config/{CONFIG}", msgspec.structs.replace(config, steps=(step,))), template("mine"))
+    cluster.apply_steps(setting(f"config/{CONFIG}", msgspec.structs.replace(config, steps=(step,))), template("mine"))
     assert "template/export" in active_alarms(cluster.state)[0].sentence
-    cluster.do(template("export"))
+    cluster.apply_steps(template("export"))
     assert active_alarms(cluster.state) == ()
 
 
@@ -70,55 +72,57 @@ def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons()
 def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:
     cluster = given(node("a", not_ready="low disk"), node("b"))
     assert [(alarm.kind, alarm.count) for alarm in active_alarms(cluster.state)] == [("not_ready", 1)]
-    assert active_alarms(cluster.after(st.Timing().dead_after_ms, beating=("b",)).state) == ()
+    assert active_alarms(cluster.advance_time(st.Timing().dead_after_ms, beating=("b",)).state) == ()
     cluster = given(node("a", not_ready="low disk"), node("a"))
     assert active_alarms(cluster.state) == ()
 
 
 def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verdict() -> None:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("old"), *trained("new"), *trained("late"))
-    cluster.do(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
 
     def found() -> list[Alarm]:
         return [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "failed_tests"]
 
     against = f"{digest_of('old')}@policy-only"
-    cluster.do(StartGauntlet("g1", CONFIG, digest_of("new"), against))
+    cluster.apply_steps(StartGauntlet("g1", CONFIG, digest_of("new"), against))
     assert found() == []
-    cluster.do(ConcludeGauntlet("g1", "abandoned", Evidence("gauntlet", note="4 failed: no such option --bord")))
+    cluster.apply_steps(
+        ConcludeGauntlet("g1", "abandoned", Evidence("gauntlet", note="4 failed: no such option --bord"))
+    )
     (alarm,) = found()
     assert alarm.count == 1
     assert "no such option --bord" in alarm.sentence
     assert f"gauntlet start {CONFIG} --model {digest_of('new')}" in alarm.sentence
-    cluster.do(PromoteModel(CONFIG, digest_of("late"), digest_of("old"), Evidence("operator", note="good")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("late"), digest_of("old"), Evidence("operator", note="good")))
     assert found() == []
 
 
 def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_next_promotion() -> None:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("old"), *trained("new"), *trained("late"))
     old, new, late = digest_of("old"), digest_of("new"), digest_of("late")
-    cluster.do(PromoteModel(CONFIG, old, "", Evidence("initial")))
+    cluster.apply_steps(PromoteModel(CONFIG, old, "", Evidence("initial")))
 
     def found() -> list[Alarm]:
         return [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "rolled_back"]
 
     def tested(name: str, verdict: str, wins: int = 0, losses: int = 0) -> Evidence:
         games = 2 * (wins + losses)
-        cluster.do(StartGauntlet(name, CONFIG, new, participant("old"), floor_games=2))
-        cluster.do(item(f"{name}-0", "evaluation", gauntlet=name), claimed(name, work_types=("evaluation",)))
-        cluster.do(completed(f"{name}-0", match=pairs(participant("new"), participant("old"), wins, losses)))
+        cluster.apply_steps(StartGauntlet(name, CONFIG, new, participant("old"), floor_games=2))
+        cluster.apply_steps(item(f"{name}-0", "evaluation", gauntlet=name), claimed(name, work_types=("evaluation",)))
+        cluster.apply_steps(completed(f"{name}-0", match=pairs(participant("new"), participant("old"), wins, losses)))
         evidence = Evidence("gauntlet", name, games, games // 2, 3_000, -2_944, 2_944)
-        cluster.do(ConcludeGauntlet(name, verdict, evidence))
+        cluster.apply_steps(ConcludeGauntlet(name, verdict, evidence))
         return evidence
 
-    cluster.do(PromoteModel(CONFIG, new, old, tested("g", "accepted", wins=9)))
+    cluster.apply_steps(PromoteModel(CONFIG, new, old, tested("g", "accepted", wins=9)))
     watch = regression_check_for(cluster.state, cluster.state.models[new])
     assert watch is not None
     tested(watch[0], "rejected", losses=9)
     assert found() == []
-    cluster.do(RollbackModel(CONFIG, old, new, "it lost"))
+    cluster.apply_steps(RollbackModel(CONFIG, old, new, "it lost"))
     (alarm,) = found()
     assert alarm.count == 1
     assert watch[0] in alarm.sentence
-    cluster.do(PromoteModel(CONFIG, late, old, Evidence("operator", note="good")))
+    cluster.apply_steps(PromoteModel(CONFIG, late, old, Evidence("operator", note="good")))
     assert found() == []

@@ -79,7 +79,7 @@ def test_honest_nodes_fit_whatever_their_luck():
 
 def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_taken_out():
     cluster = fleet(0.45)
-    cluster.do(match(999, "idle", 1, 0))
+    cluster.apply_steps(match(999, "idle", 1, 0))
     rows = deviations.node_score_deviations(recent_pair_results(cluster.state))
     assert "idle" not in {row.node_id for row in rows}
     assert [(row.node_id, row.verdict) for row in rows if row.verdict != "fits"] == [("node4", "deviating")]
@@ -88,8 +88,8 @@ def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_take
     assert "node4" in alarm.sentence
     assert "matches void --node node4" in alarm.sentence
 
-    assert cluster.do(VoidNodeMatches("node4", "its memory is broken")) == 40
-    assert cluster.do(VoidNodeMatches("node4", "again")) == 0
+    assert cluster.apply_steps(VoidNodeMatches("node4", "its memory is broken")) == 40
+    assert cluster.apply_steps(VoidNodeMatches("node4", "again")) == 0
     assert cluster.events("NodeMatchesVoided") == ["node4"]
     assert {row.verdict for row in deviations.node_score_deviations(recent_pair_results(cluster.state))} == {"fits"}
     (standing,) = cluster.state.standings.values()
@@ -98,20 +98,20 @@ def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_take
 
 def test_only_the_matches_of_one_node_in_a_period_are_voided():
     cluster = given(match(1, "a", 3, 1))
-    cluster.after(10_000)
-    cluster.do(match(2, "a", 3, 1), match(3, "b", 3, 1))
-    assert cluster.do(VoidNodeMatches("a", "new driver", cluster.now_ms - 5_000)) == 1
+    cluster.advance_time(10_000)
+    cluster.apply_steps(match(2, "a", 3, 1), match(3, "b", 3, 1))
+    assert cluster.apply_steps(VoidNodeMatches("a", "new driver", cluster.now_ms - 5_000)) == 1
     assert [row.voided for row in cluster.state.matches.values()] == ["", "new driver", ""]
 
 
 def test_voiding_the_matches_of_a_node_corrects_gauntlets_that_still_run():
     cluster = given(node("a"), node("b"), game_config(), *trained("m"))
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
     for number, peer in enumerate("ab"):
         result = pairs(participant("m"), "random", wins=number + 1)
         work = f"e{number}"
-        cluster.do(item(work, "evaluation", gauntlet="g"), bound(work, peer), completed(work, match=result))
-    cluster.do(VoidNodeMatches("b", "broken"))
+        cluster.apply_steps(item(work, "evaluation", gauntlet="g"), bound(work, peer), completed(work, match=result))
+    cluster.apply_steps(VoidNodeMatches("b", "broken"))
     assert cluster.state.gauntlets["g"].histogram == (0, 0, 0, 0, 1)
 
 
@@ -142,10 +142,10 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
 def repeated(first: MatchResult, second: MatchResult) -> StateMachineCluster:
     """Build a cluster with an evaluation on node `a` and its audit on node `b`."""
     cluster = given(RaiseFeatureLevel(2), node("a"), node("b"), game_config())
-    cluster.do(item("e", "evaluation"), bound("e", "a"), completed("e", match=first))
+    cluster.apply_steps(item("e", "evaluation"), bound("e", "a"), completed("e", match=first))
     (name,) = cluster.state.matches
     again = item("audit/1", "audit", params={"audited": name})
-    cluster.do(again, bound("audit/1", "b"), completed("audit/1", match=second))
+    cluster.apply_steps(again, bound("audit/1", "b"), completed("audit/1", match=second))
     return cluster
 
 
@@ -159,15 +159,15 @@ def test_a_repeated_evaluation_is_compared_and_counts_nowhere(wins, losses, verd
     told = [one.sentence for one in active_alarms(cluster.state) if one.kind == "differing_audits"]
     assert len(told) == (verdict == "different")
     assert all(found.repeated_by in words_in(text) for text in told)
-    assert cluster.restored().state.index.audits == cluster.state.index.audits
-    cluster.do(VoidNodeMatches("a", "it is the wrong one"))
+    assert cluster.copy_via_snapshot().state.index.audits == cluster.state.index.audits
+    cluster.apply_steps(VoidNodeMatches("a", "it is the wrong one"))
     assert list(deviations.repeated_evaluations(cluster.state)) == []
 
 
 def test_the_sums_by_node_are_the_same_after_a_snapshot():
     cluster = fleet(0.6)
-    cluster.do(VoidNodeMatches("node1", "test"), match(999, "node1", 3, 1))
-    again = cluster.restored().state.index.results_by_node
+    cluster.apply_steps(VoidNodeMatches("node1", "test"), match(999, "node1", 3, 1))
+    again = cluster.copy_via_snapshot().state.index.results_by_node
     assert again == cluster.state.index.results_by_node
 
 

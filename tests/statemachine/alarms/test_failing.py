@@ -27,7 +27,7 @@ MINUTE = 60_000
 def fail(cluster: StateMachineCluster, *names: str) -> None:
     for name in names:
         work = f"selfplay-{CONFIG}-{name}"
-        cluster.do(item(work, max_attempts=1), claimed(f"claim-{name}"), failed(work, error="no such flag"))
+        cluster.apply_steps(item(work, max_attempts=1), claimed(f"claim-{name}"), failed(work, error="no such flag"))
 
 
 def pause_ms(cluster: StateMachineCluster) -> int:
@@ -36,13 +36,13 @@ def pause_ms(cluster: StateMachineCluster) -> int:
 
 
 def hopeless() -> StateMachineCluster:
-    cluster = given(template(), game_config()).after(MINUTE)
+    cluster = given(template(), game_config()).advance_time(MINUTE)
     fail(cluster, *"abc")
     return cluster
 
 
 def test_one_failure_or_two_change_nothing() -> None:
-    cluster = given(template(), game_config()).after(MINUTE)
+    cluster = given(template(), game_config()).advance_time(MINUTE)
     fail(cluster, *"ab")
     assert len("ab") < MIN_CONSECUTIVE_FAILURES
     assert failing_selfplay(cluster.state, CONFIG) is None
@@ -53,7 +53,7 @@ def test_the_pause_doubles_with_each_failure_up_to_a_limit() -> None:
     cluster = hopeless()
     pauses = [pause_ms(cluster)]
     for name in "defghi":
-        cluster.after(pauses[-1])
+        cluster.advance_time(pauses[-1])
         assert pause_ms(cluster) == 0
         fail(cluster, name)
         pauses.append(pause_ms(cluster))
@@ -65,7 +65,7 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     cluster = hopeless()
     (alarm,) = [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "failing_selfplay"]
     assert mentions(alarm.sentence, 3, 10, f"selfplay-{CONFIG}-c", "no such flag")
-    cluster.after(MIN_BACKOFF_MS)
+    cluster.advance_time(MIN_BACKOFF_MS)
     found = failing_selfplay(cluster.state, CONFIG)
     assert found is not None
     assert found.retry_at_ms <= cluster.now_ms
@@ -74,23 +74,23 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
 
 
 def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:
-    cluster = hopeless().after(MINUTE)
-    cluster.do(item("good"), claimed("c"), completed("good", outputs=(games_file("g", 10),)))
+    cluster = hopeless().advance_time(MINUTE)
+    cluster.apply_steps(item("good"), claimed("c"), completed("good", outputs=(games_file("g", 10),)))
     assert failing_selfplay(cluster.state, CONFIG) is None
     stage = Stage(template="run")
     more = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), weight=20)
     for change in (setting(f"config/{CONFIG}", more), template(nice=5)):
-        cluster = hopeless().after(MINUTE)
-        cluster.do(change)
+        cluster = hopeless().advance_time(MINUTE)
+        cluster.apply_steps(change)
         assert failing_selfplay(cluster.state, CONFIG) is None
     cluster = hopeless()
-    cluster.do(RetryWork(f"selfplay-{CONFIG}-a"))
+    cluster.apply_steps(RetryWork(f"selfplay-{CONFIG}-a"))
     assert failing_selfplay(cluster.state, CONFIG) is None
 
 
 def test_failures_of_what_people_added_do_not_count() -> None:
-    cluster = given(template(), game_config()).after(MINUTE)
+    cluster = given(template(), game_config()).advance_time(MINUTE)
     for name in "abcd":
-        cluster.do(item(name, max_attempts=1), claimed(f"claim-{name}"), failed(name))
+        cluster.apply_steps(item(name, max_attempts=1), claimed(f"claim-{name}"), failed(name))
     assert failing_selfplay(cluster.state, CONFIG) is None
     assert failing_selfplay(cluster.state, "nothing") is None

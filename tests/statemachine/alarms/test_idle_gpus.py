@@ -34,7 +34,7 @@ def counts(cluster: StateMachineCluster) -> list[int]:
 
 def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> None:
     cluster = running().when(report("gpu0", "gpu1"), beat("a"))
-    (alarm,) = idle_gpu_alarms(cluster.restored().state)
+    (alarm,) = idle_gpu_alarms(cluster.copy_via_snapshot().state)
     assert (alarm.kind, alarm.count) == ("idle_gpus", 1)
     assert all(name in alarm.sentence for name in ("gpu0", "w.1"))
     assert counts(cluster.when(report())) == []
@@ -43,7 +43,7 @@ def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> 
 
 def test_a_report_ends_when_its_node_restarts_or_is_silent() -> None:
     assert counts(running().when(report("gpu0"), node("a", gpus=2, incarnation=2, feature_level=4))) == []
-    assert counts(running().when(report("gpu0")).after(60_000)) == []
+    assert counts(running().when(report("gpu0")).advance_time(60_000)) == []
 
 
 def test_nothing_is_stored_below_feature_level_4() -> None:

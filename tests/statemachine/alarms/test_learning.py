@@ -45,7 +45,7 @@ MINUTE_MS = 60_000
 def learning(*trainings: dict[str, str]) -> StateMachineCluster:
     """Build a cluster with a champion and one trained model for each set of metrics."""
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("first", work_type="initial"))
-    cluster.do(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
     for number, metrics in enumerate(trainings):
         train(cluster, f"m{number}", metrics)
     return cluster
@@ -53,19 +53,19 @@ def learning(*trainings: dict[str, str]) -> StateMachineCluster:
 
 def train(cluster: StateMachineCluster, name: str, metrics: dict[str, str]) -> None:
     work = f"train-{name}"
-    cluster.do(item(work, "training"), claimed(f"claim-{work}", "trainer", work_types=("training",)))
-    cluster.do(completed(work, counts={}, metrics=metrics, outputs=(model_file(name),)))
+    cluster.apply_steps(item(work, "training"), claimed(f"claim-{work}", "trainer", work_types=("training",)))
+    cluster.apply_steps(completed(work, counts={}, metrics=metrics, outputs=(model_file(name),)))
 
 
 def reject(cluster: StateMachineCluster, name: str) -> None:
-    cluster.do(StartGauntlet(name, CONFIG, digest_of(name), participant("first"), floor_games=2))
+    cluster.apply_steps(StartGauntlet(name, CONFIG, digest_of(name), participant("first"), floor_games=2))
     row = cluster.state.config(CONFIG)
     assert row is not None
-    cluster.do(setting(f"config/{CONFIG}", replace(row, gate=replace(row.gate, floor_games=2))))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(row, gate=replace(row.gate, floor_games=2))))
     evaluation = f"{name}-0"
-    cluster.do(item(evaluation, "evaluation", gauntlet=name), claimed(evaluation, work_types=("evaluation",)))
-    cluster.do(completed(evaluation, match=pairs(participant(name), participant("first"), losses=9)))
-    cluster.do(ConcludeGauntlet(name, "rejected", Evidence("gauntlet", name, 18, 9, -3_000, -2_944, 2_944)))
+    cluster.apply_steps(item(evaluation, "evaluation", gauntlet=name), claimed(evaluation, work_types=("evaluation",)))
+    cluster.apply_steps(completed(evaluation, match=pairs(participant(name), participant("first"), losses=9)))
+    cluster.apply_steps(ConcludeGauntlet(name, "rejected", Evidence("gauntlet", name, 18, 9, -3_000, -2_944, 2_944)))
 
 
 def found(cluster: StateMachineCluster) -> dict[str, Alarm]:
@@ -90,7 +90,7 @@ def test_every_config_is_counted_and_those_that_are_off_are_not() -> None:
     cluster = learning(*[{**LEARNT, "validation_value_loss": "1"}] * WORSE_IN_A_ROW)
     row = cluster.state.config(CONFIG)
     assert row is not None
-    cluster.do(setting(f"config/{CONFIG}", replace(row, enabled=False)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(row, enabled=False)))
     assert found(cluster) == {}
 
 
@@ -125,24 +125,24 @@ def test_candidates_that_are_all_rejected_are_an_alarm_until_one_is_champion() -
     assert (reason.code, reason.count) == ("rejected", REJECTED_IN_A_ROW)
     train(cluster, "good", LEARNT)
     assert "not_learning" in found(cluster), "it has no verdict yet"
-    cluster.do(PromoteModel(CONFIG, digest_of("good"), digest_of("first"), Evidence("operator", note="good")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("good"), digest_of("first"), Evidence("operator", note="good")))
     assert found(cluster) == {}
 
 
 def test_a_config_that_has_not_trained_for_much_longer_than_usual_is_an_alarm() -> None:
     cluster = learning(LEARNT)
-    cluster.after(30 * MINUTE_MS)
+    cluster.advance_time(30 * MINUTE_MS)
     train(cluster, "m1", LEARNT)
-    cluster.after(IDLE_FACTOR * 30 * MINUTE_MS - MINUTE_MS)
+    cluster.advance_time(IDLE_FACTOR * 30 * MINUTE_MS - MINUTE_MS)
     assert found(cluster) == {}
-    cluster.after(MINUTE_MS)
+    cluster.advance_time(MINUTE_MS)
     (reason,) = found(cluster)["not_learning"].reasons
     assert reason.code == "idle"
     assert mentions(reason.detail, 150)
-    cluster.do(PauseCluster(True, "a test"))
+    cluster.apply_steps(PauseCluster(True, "a test"))
     assert found(cluster) == {}
 
 
 def test_the_first_trainings_of_a_config_may_take_their_time() -> None:
     cluster = learning()
-    assert found(cluster.after(2 * IDLE_ALARMS * st.Timing().alarm_after_ms)) == {}
+    assert found(cluster.advance_time(2 * IDLE_ALARMS * st.Timing().alarm_after_ms)) == {}

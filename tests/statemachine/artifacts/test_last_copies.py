@@ -51,10 +51,10 @@ def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
     )
     holders = [*cluster.state.peers, "store:bucket"]
     for number in range(10):
-        cluster.do(RegisterArtifact(digest_of(str(number)), 1, "games", CONFIG, rng.choice(holders)))
+        cluster.apply_steps(RegisterArtifact(digest_of(str(number)), 1, "games", CONFIG, rng.choice(holders)))
     for _ in range(60):
         digest, holder = digest_of(str(rng.randrange(10))), rng.choice(holders)
-        cluster.do(
+        cluster.apply_steps(
             rng.choice((AddHolder(digest, holder), DropHolder(digest, holder), DoubtHolder(digest, holder, "a")))
         )
     for name in cluster.state.peers:
@@ -76,9 +76,9 @@ def test_a_summary_lists_models_first_and_counts_everything():
 def test_last_copies_of_any_kind_are_copied_without_a_storage_node(kind):
     cluster = holding(node("other"), setting("artifacts", Artifacts(copies={"default": 0})), kind=kind)
     assert targets(cluster) == []
-    cluster.do(DRAIN)
+    cluster.apply_steps(DRAIN)
     assert targets(cluster) == ["other"]
-    cluster.do(AddHolder(X, "other"))
+    cluster.apply_steps(AddHolder(X, "other"))
     assert targets(cluster) == []
 
 
@@ -102,28 +102,28 @@ def test_a_bucket_takes_a_last_copy_in_place_of_a_worker():
 def test_last_copies_come_first_in_the_plan_and_do_not_overfill_a_target():
     older, second = (RegisterArtifact(digest_of(n), 500, "games", CONFIG, n) for n in ("a", "w"))
     cluster = given(node("w"), node("a", store_bytes=1_100), node("b"), older, second)
-    cluster.do(RegisterArtifact(X, 500, "model", CONFIG, "w"), DRAIN)
+    cluster.apply_steps(RegisterArtifact(X, 500, "model", CONFIG, "w"), DRAIN)
     assert [(c.digest, c.target) for c in plan_copies(cluster.state).copies] == [(X, "b"), (second.digest, "a")]
 
 
 def test_every_other_node_becomes_the_fallback_in_turn():
     cluster, seen = holding(*map(node, "abc"), setting("artifacts", Artifacts(collect_ms=1_000)), DRAIN), set()
     for _ in range(2):
-        seen |= {copy.target for copy in plan_copies(cluster.after(FALLBACK_FOR * 1_000).state).fallbacks}
+        seen |= {copy.target for copy in plan_copies(cluster.advance_time(FALLBACK_FOR * 1_000).state).fallbacks}
     assert (targets(cluster), seen) == (["a"], {"b", "c"})
 
 
 def test_copying_that_does_not_finish_raises_an_alert_with_the_hourly_cost():
     cluster = holding(node("other"), setting("machine/w", Machine(rented=Rented("gpu", 249, 1, "idle"))))
-    cluster.do(setting("rentals", Rentals({"w": Rental("gpu", 249, 0, "joined", ending_ms=1)})))
-    cluster.after(COPY_MS, beating=["w", "other"]).do(DRAIN)
+    cluster.apply_steps(setting("rentals", Rentals({"w": Rental("gpu", 249, 0, "joined", ending_ms=1)})))
+    cluster.advance_time(COPY_MS, beating=["w", "other"]).apply_steps(DRAIN)
     assert alert(cluster, "last_copies") is None
-    raised = alert(cluster.after(6 * COPY_MS, beating=["w", "other"]), "last_copies")
+    raised = alert(cluster.advance_time(6 * COPY_MS, beating=["w", "other"]), "last_copies")
     assert raised is not None
     assert "249" in raised.headline
     assert X[:12] in raised.sentence
     assert alert(cluster, "machines_not_ended") is None
-    cluster.do(AddHolder(X, "other"))
+    cluster.apply_steps(AddHolder(X, "other"))
     assert alert(cluster, "last_copies") is None
 
 
@@ -142,20 +142,20 @@ def test_a_model_that_stays_under_replicated_raises_an_alert():
         return alert(cluster, "under_replicated_models") is not None
 
     assert not raised()
-    cluster.after(COPY_MS, beating=["w", "s1", "s2"])
+    cluster.advance_time(COPY_MS, beating=["w", "s1", "s2"])
     assert raised()
-    cluster.do(AddHolder(X, "s2"), RegisterArtifact(digest_of("new"), 1, "model", CONFIG, "w"))
+    cluster.apply_steps(AddHolder(X, "s2"), RegisterArtifact(digest_of("new"), 1, "model", CONFIG, "w"))
     assert not raised()
     for harm, repair in (
         (DoubtHolder(X, "s2", "w"), AddHolder(X, "s2")),
         (LeavePeer("s2", 1), AddHolder(X, "store:b")),
     ):
-        cluster.do(harm)
+        cluster.apply_steps(harm)
         assert raised()
-        cluster.do(repair)
+        cluster.apply_steps(repair)
         assert not raised()
 
 
 def test_a_single_node_cannot_have_more_copies():
     cluster = given(replace(node("v"), role="voter"), RegisterArtifact(X, 1, "model", CONFIG, "v"))
-    assert alert(cluster.after(COPY_MS, beating=["v"]), "under_replicated_models") is None
+    assert alert(cluster.advance_time(COPY_MS, beating=["v"]), "under_replicated_models") is None

@@ -37,7 +37,7 @@ def file(digest: str, peer: str, size: int = 500, kind: str = "games") -> Regist
 
 def test_a_manifest_counts_what_a_node_holds_by_kind_and_config():
     cluster = given(node("a", store_bytes=9_000), node("b"), file(X, "a"), file(Y, "a", 70), file(M, "a", 5, "model"))
-    cluster.do(AddHolder(X, "b"), AddHolder(X, S3), DoubtHolder(X, "b", "a"), AddHolder(Y, "worker"))
+    cluster.apply_steps(AddHolder(X, "b"), AddHolder(X, S3), DoubtHolder(X, "b", "a"), AddHolder(Y, "worker"))
     games = Share("games", CONFIG, 1, 500)
     rows, after = list_holder_manifests(cluster.state, "", 10)
     assert rows == [
@@ -47,7 +47,7 @@ def test_a_manifest_counts_what_a_node_holds_by_kind_and_config():
         Manifest("worker", "unknown", 1, 70, 0, 0, (Share("games", CONFIG, 1, 70),)),
     ]
     assert after == ""
-    cluster.do(DropHolder(X, "b"), ForgetArtifact(Y))
+    cluster.apply_steps(DropHolder(X, "b"), ForgetArtifact(Y))
     assert [(row.files, row.size_bytes) for row in list_holder_manifests(cluster.state, "", 10)[0]] == [
         (2, 505),
         (0, 0),
@@ -68,7 +68,7 @@ def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
     cluster = given(item("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
     assert manifest_file(row, "a") == File("x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False)
-    cluster.do(DoubtHolder(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
+    cluster.apply_steps(DoubtHolder(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
     assert manifest_file(cluster.state.artifacts[X], "a").doubted
     brought = manifest_file(cluster.state.artifacts[Y], "a")
     assert (brought.path, brought.board, brought.players, brought.game_count) == (Y, "", 0, 0)
@@ -76,13 +76,13 @@ def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
 
 def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_it_say_so():
     cluster = given(template(), node("a"), node("b"), *trained("m"), PromoteModel(CONFIG, M, "", Evidence("initial")))
-    cluster.do(*(DropHolder(M, holder) for holder in cluster.state.artifacts[M].holders))
-    cluster.do(AddHolder(M, "a"))
-    cluster.do(item("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
+    cluster.apply_steps(*(DropHolder(M, holder) for holder in cluster.state.artifacts[M].holders))
+    cluster.apply_steps(AddHolder(M, "a"))
+    cluster.apply_steps(item("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
     assert active_alarms(cluster.state) == ()
     ready = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
     assert "input_unserved" not in [reason.code for reason in ready.reasons]
-    cluster.after(200_000, beating=("b",))
+    cluster.advance_time(200_000, beating=("b",))
     (lost,) = active_alarms(cluster.state)
     assert (lost.kind, lost.count) == ("unserved_champion", 1)
     assert mentions(lost.sentence, M[:12], CONFIG)
@@ -90,13 +90,13 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     why = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
     assert why.reasons[0].code == "input_unserved"
     assert M[:12] in why.sentence
-    cluster.do(DropHolder(M, "a"))
+    cluster.apply_steps(DropHolder(M, "a"))
     (unheld,) = active_alarms(cluster.state)
     assert unheld.kind == "unserved_champion"
     assert unheld.sentence != lost.sentence
-    cluster.do(AddHolder(M, S3))
+    cluster.apply_steps(AddHolder(M, S3))
     assert active_alarms(cluster.state), "nobody who is there has access to the store"
-    cluster.do(node("c", labels=(S3,)))
+    cluster.apply_steps(node("c", labels=(S3,)))
     assert active_alarms(cluster.state) == ()
     assert queries.resolve_input(cluster.state, "model", M).store_nodes == (("c", "http://c:8770"),)
 
@@ -106,12 +106,14 @@ def test_the_alarm_of_a_lost_champion_names_the_last_one_that_can_be_had():
     cluster = given(node("a"))
     for number, name in enumerate(names):
         before = digest_of(names[number - 1]) if number else ""
-        cluster.do(*trained(name), PromoteModel(CONFIG, digest_of(name), before, Evidence("operator", note="by hand")))
-        cluster.after(1_000, beating=("a",))
-    cluster.do(AddHolder(digest_of("first"), "a"), AddHolder(digest_of("second"), "a"))
+        cluster.apply_steps(
+            *trained(name), PromoteModel(CONFIG, digest_of(name), before, Evidence("operator", note="by hand"))
+        )
+        cluster.advance_time(1_000, beating=("a",))
+    cluster.apply_steps(AddHolder(digest_of("first"), "a"), AddHolder(digest_of("second"), "a"))
     (alarm,) = active_alarms(cluster.state)
     assert f"ringrift-node models rollback {CONFIG} {digest_of('second')} --reason lost" in alarm.sentence
 
 
 def test_no_node_may_have_the_name_of_an_object_store():
-    given().refuses(JoinPeer(S3, 1, "boot", "follower", "http://c:1", PeerFacts()), Code.INVALID, S3)
+    given().assert_refused(JoinPeer(S3, 1, "boot", "follower", "http://c:1", PeerFacts()), Code.INVALID, S3)

@@ -95,7 +95,7 @@ def test_a_model_whose_file_was_forgotten_keeps_its_record() -> None:
 @pytest.mark.parametrize("kind", ["model", "games"])
 def test_models_and_games_need_a_config(kind: str) -> None:
     cluster = cluster_with(RegisterOrphan(NEW, 9, "project", ("a",)))
-    cluster.refuses(RegisterOrphan(OLD, 9, kind, ("a",)), Code.INVALID)
+    cluster.assert_refused(RegisterOrphan(OLD, 9, kind, ("a",)), Code.INVALID)
     assert list(cluster.state.artifacts) == [NEW]
 
 
@@ -103,5 +103,5 @@ def test_the_latest_former_champion_stands_in_until_the_champion_is_registered()
     cluster = cluster_with(model(OLD, status=FORMER), model(OWN, status=FORMER))
     assert queries.champion_history(cluster.state, CONFIG) == [OWN, OLD]
     assert queries.champion_digest(cluster.state, CONFIG) == OWN
-    cluster.do(model(NEW, status=CHAMPION), model(digest_of("late"), status=FORMER))
+    cluster.apply_steps(model(NEW, status=CHAMPION), model(digest_of("late"), status=FORMER))
     assert queries.champion_digest(cluster.state, CONFIG) == NEW

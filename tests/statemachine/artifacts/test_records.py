@@ -32,8 +32,10 @@ SGF = replace(games_file("sgf", 10), kind="records")
 def with_games(level: int = 4) -> StateMachineCluster:
     """Build a cluster with one self-play job that wrote games and records, and one evaluation that wrote games."""
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
-    cluster.do(*ran(item("play"), games=10, outputs=(games_file("rows", 10), SGF)))
-    cluster.do(*ran(item("test", "evaluation"), match=pairs("x", "y", wins=2), outputs=(games_file("match", 4),)))
+    cluster.apply_steps(*ran(item("play"), games=10, outputs=(games_file("rows", 10), SGF)))
+    cluster.apply_steps(
+        *ran(item("test", "evaluation"), match=pairs("x", "y", wins=2), outputs=(games_file("match", 4),))
+    )
     return cluster
 
 
@@ -44,7 +46,7 @@ def test_evaluation_games_stay_out_of_the_window_from_level_4(level: int, expect
 
 def test_repeated_records_do_not_reduce_the_game_total() -> None:
     cluster = with_games()
-    cluster.do(*ran(item("again"), games=10, outputs=(games_file("more", 10), SGF)))
+    cluster.apply_steps(*ran(item("again"), games=10, outputs=(games_file("more", 10), SGF)))
     assert cluster.state.totals[CONFIG].games == 20
 
 
@@ -56,13 +58,13 @@ def test_the_listing_shows_each_game_once() -> None:
 
     assert names() == ["match.npz", "sgf.npz", "rows.npz"]
     assert names(after=SGF.digest) == names(kind="games") == ["rows.npz"]
-    cluster.do(template(outputs=(OutputRule("*.sgf", "records"),)))
+    cluster.apply_steps(template(outputs=(OutputRule("*.sgf", "records"),)))
     assert names() == names(kind="records") == ["match.npz", "sgf.npz"]
 
 
 def test_records_expire_with_their_work_item_but_uploads_do_not() -> None:
     cluster = with_games()
-    cluster.do(RegisterArtifact(digest_of("upload"), 1, "records", CONFIG, "a"))
+    cluster.apply_steps(RegisterArtifact(digest_of("upload"), 1, "records", CONFIG, "a"))
     assert not list(expired_artifacts(cluster.state))
-    cluster.after(cluster.state.retention.work_ms + 1)
+    cluster.advance_time(cluster.state.retention.work_ms + 1)
     assert {digest for digest, _ in expired_artifacts(cluster.state)} == {SGF.digest, digest_of("match")}

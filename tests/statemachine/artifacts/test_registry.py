@@ -70,37 +70,37 @@ def test_a_counted_attempt_registers_its_files_with_where_they_came_from():
 def test_an_uploaded_model_is_a_candidate_of_its_config():
     cluster = given(*trained("first"))
     brought = RegisterArtifact(X, 500, "model", CONFIG, "a")
-    assert cluster.do(brought) is True
+    assert cluster.apply_steps(brought) is True
     model = cluster.state.models[X]
     assert (model.status, model.config, model.generation, model.work) == ("candidate", CONFIG, 2, "")
-    assert cluster.do(replace(brought, peer="b", config="")) is False
+    assert cluster.apply_steps(replace(brought, peer="b", config="")) is False
     assert cluster.state.models[X] == model
     assert cluster.state.artifacts[X].holders == ("a", "b")
 
 
 def test_an_uploaded_model_must_specify_exactly_one_config():
     cluster = given(RegisterArtifact(X, 500, "model", CONFIG, "a"))
-    cluster.refuses(RegisterArtifact(digest_of("y"), 500, "model", "", "a"), Code.INVALID, digest_of("y")[:12])
-    cluster.refuses(RegisterArtifact(X, 500, "model", "hex8_3p", "a"), Code.CONFLICT, "hex8_3p", CONFIG)
+    cluster.assert_refused(RegisterArtifact(digest_of("y"), 500, "model", "", "a"), Code.INVALID, digest_of("y")[:12])
+    cluster.assert_refused(RegisterArtifact(X, 500, "model", "hex8_3p", "a"), Code.CONFLICT, "hex8_3p", CONFIG)
 
 
 def test_a_file_known_as_something_else_does_not_become_a_model():
     cluster = given(registered())
-    cluster.refuses(replace(registered(), artifact_kind="model"), Code.CONFLICT, "games")
+    cluster.assert_refused(replace(registered(), artifact_kind="model"), Code.CONFLICT, "games")
     assert not cluster.state.models
 
 
 def test_the_same_bytes_made_twice_are_one_file_with_two_holders():
     cluster = given(item("w1"), claimed("c1", "b"), completed("w1", outputs=(games_file("x", 10),)))
-    cluster.do(item("w2"), claimed("c2", "a"), completed("w2", outputs=(games_file("x", 10),)))
+    cluster.apply_steps(item("w2"), claimed("c2", "a"), completed("w2", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
     assert (row.holders, row.job) == (("a", "b"), "w1.1")
 
 
 def test_a_file_that_no_job_made_is_registered_once():
     cluster = given()
-    assert cluster.do(registered("b")) is True
-    assert cluster.do(registered("a")) is False
+    assert cluster.apply_steps(registered("b")) is True
+    assert cluster.apply_steps(registered("a")) is False
     assert cluster.state.artifacts[X].holders == ("a", "b")
     assert cluster.events("ArtifactRegistered") == [X]
 
@@ -109,7 +109,7 @@ def test_the_games_of_a_file_that_no_job_made_count_once():
     cluster = given(item("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("y", 10),)))
     before = cluster.state.totals[CONFIG].games
     added = AddGames(X, 500, CONFIG, "a", 740, "old.db")
-    assert [cluster.do(added), cluster.do(replace(added, peer="b", games=9))] == [True, False]
+    assert [cluster.apply_steps(added), cluster.apply_steps(replace(added, peer="b", games=9))] == [True, False]
     assert cluster.state.totals[CONFIG].games == before + 740
     row = cluster.state.artifacts[X]
     assert (row.kind, row.counts, row.name, row.holders) == ("games", {"games": 740}, "old.db", ("a", "b"))
@@ -117,7 +117,7 @@ def test_the_games_of_a_file_that_no_job_made_count_once():
 
 def test_games_that_were_uploaded_as_a_file_count_when_they_are_added():
     cluster = given(registered("b"))
-    assert cluster.do(AddGames(X, 500, CONFIG, "a", 740, "old.db")) is True
+    assert cluster.apply_steps(AddGames(X, 500, CONFIG, "a", 740, "old.db")) is True
     assert cluster.state.totals[CONFIG].games == 740
     assert cluster.state.artifacts[X].holders == ("a", "b")
 
@@ -128,33 +128,33 @@ def test_games_that_were_uploaded_as_a_file_count_when_they_are_added():
     ids=["of another config", "of another kind"],
 )
 def test_a_file_that_is_something_else_cannot_become_games(known, word):
-    given(known).refuses(AddGames(X, 500, "hex8_2p", "a", 1), Code.CONFLICT, X, word, "hex8_2p")
+    given(known).assert_refused(AddGames(X, 500, "hex8_2p", "a", 1), Code.CONFLICT, X, word, "hex8_2p")
 
 
 def test_one_digest_cannot_have_two_lengths():
-    given(registered()).refuses(registered(size=501), Code.CONFLICT, X, "500", "501")
+    given(registered()).assert_refused(registered(size=501), Code.CONFLICT, X, "500", "501")
 
 
 def test_holders_come_and_go_one_by_one():
     cluster = given(registered("b"))
-    assert cluster.do(AddHolder(X, "a")) is True
-    assert cluster.do(AddHolder(X, "a")) is False
+    assert cluster.apply_steps(AddHolder(X, "a")) is True
+    assert cluster.apply_steps(AddHolder(X, "a")) is False
     assert cluster.state.artifacts[X].holders == ("a", "b")
-    assert cluster.do(DropHolder(X, "b")) is True
-    assert cluster.do(DropHolder(X, "b")) is False
+    assert cluster.apply_steps(DropHolder(X, "b")) is True
+    assert cluster.apply_steps(DropHolder(X, "b")) is False
     assert cluster.state.artifacts[X].holders == ("a",)
 
 
 @pytest.mark.parametrize("command", [AddHolder(X, "a"), DropHolder(X, "a")])
 def test_nobody_holds_a_file_that_is_not_known(command):
-    given().refuses(command, Code.NOT_FOUND, X)
+    given().assert_refused(command, Code.NOT_FOUND, X)
 
 
 def test_a_file_is_forgotten_once():
     cluster = made("w1")
-    assert cluster.do(ForgetArtifact(X, "old")) is True
+    assert cluster.apply_steps(ForgetArtifact(X, "old")) is True
     before = rows_digest(cluster.state)
-    assert cluster.do(ForgetArtifact(X, "old")) is False
+    assert cluster.apply_steps(ForgetArtifact(X, "old")) is False
     assert rows_digest(cluster.state) == before
     assert cluster.events("ArtifactForgotten") == [X]
     assert cluster.state.index.artifacts == {}
@@ -162,20 +162,22 @@ def test_a_file_is_forgotten_once():
 
 def test_a_file_that_an_open_item_reads_is_kept():
     cluster = made("w1")
-    cluster.do(item("t1", "training", inputs=(Input("games", X),)))
-    cluster.refuses(ForgetArtifact(X), Code.CONFLICT, X, 1)
-    cluster.do(claimed("c1"))
-    cluster.refuses(ForgetArtifact(X), Code.CONFLICT, X)
-    cluster.do(completed("t1", counts={}, outputs=(games_file("y", 1), model_file("m"))))
-    cluster.do(ForgetArtifact(X))
+    cluster.apply_steps(item("t1", "training", inputs=(Input("games", X),)))
+    cluster.assert_refused(ForgetArtifact(X), Code.CONFLICT, X, 1)
+    cluster.apply_steps(claimed("c1"))
+    cluster.assert_refused(ForgetArtifact(X), Code.CONFLICT, X)
+    cluster.apply_steps(completed("t1", counts={}, outputs=(games_file("y", 1), model_file("m"))))
+    cluster.apply_steps(ForgetArtifact(X))
 
 
 def test_a_model_is_kept_until_it_is_rejected():
     cluster = given(*trained("m"), *trained("n"))
     m = digest_of("m")
-    cluster.refuses(ForgetArtifact(m), Code.CONFLICT, m, "candidate")
-    cluster.do(StartGauntlet("g", CONFIG, m, "random"), ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
-    cluster.do(ForgetArtifact(m))
+    cluster.assert_refused(ForgetArtifact(m), Code.CONFLICT, m, "candidate")
+    cluster.apply_steps(
+        StartGauntlet("g", CONFIG, m, "random"), ConcludeGauntlet("g", "abandoned", Evidence("gauntlet"))
+    )
+    cluster.apply_steps(ForgetArtifact(m))
     assert m in cluster.state.models
 
 
@@ -184,15 +186,15 @@ def test_the_latest_former_champions_are_kept_and_one_that_was_forgotten_does_no
     cluster = given(*(step for name in names for step in trained(name)))
     for before, name in zip(("", *names), names, strict=False):
         evidence = Evidence("operator", note="by hand")
-        cluster.do(PromoteModel(CONFIG, digest_of(name), digest_of(before) if before else "", evidence))
-        cluster.after(1_000)
-    cluster.refuses(ForgetArtifact(digest_of("m4")), Code.CONFLICT, "champion")
-    cluster.refuses(ForgetArtifact(digest_of("m1")), Code.CONFLICT, "former")
-    cluster.do(setting("retention", Retention(former_models=2)), ForgetArtifact(digest_of("m1")))
-    cluster.refuses(ForgetArtifact(digest_of("m2")), Code.CONFLICT, "former")
+        cluster.apply_steps(PromoteModel(CONFIG, digest_of(name), digest_of(before) if before else "", evidence))
+        cluster.advance_time(1_000)
+    cluster.assert_refused(ForgetArtifact(digest_of("m4")), Code.CONFLICT, "champion")
+    cluster.assert_refused(ForgetArtifact(digest_of("m1")), Code.CONFLICT, "former")
+    cluster.apply_steps(setting("retention", Retention(former_models=2)), ForgetArtifact(digest_of("m1")))
+    cluster.assert_refused(ForgetArtifact(digest_of("m2")), Code.CONFLICT, "former")
     back = RollbackModel(CONFIG, digest_of("m1"), digest_of("m4"), "worse")
-    cluster.refuses(back, Code.CONFLICT, back.model[:12])
-    cluster.do(replace(back, model=digest_of("m2")))
+    cluster.assert_refused(back, Code.CONFLICT, back.model[:12])
+    cluster.apply_steps(replace(back, model=digest_of("m2")))
 
 
 def stored(*labels_of: tuple[str, str], holders: str = "ab"):
@@ -203,9 +205,9 @@ def stored(*labels_of: tuple[str, str], holders: str = "ab"):
 
 def test_a_copy_is_released_while_another_is_on_a_live_node():
     cluster = stored(("a", ""), ("b", ""))
-    assert cluster.do(ReleaseHolder(X, "a")) is True
+    assert cluster.apply_steps(ReleaseHolder(X, "a")) is True
     assert cluster.state.artifacts[X].holders == ("b",)
-    assert cluster.do(ReleaseHolder(X, "a")) is False
+    assert cluster.apply_steps(ReleaseHolder(X, "a")) is False
 
 
 def test_of_two_nodes_that_release_the_last_two_copies_at_once_the_log_keeps_one():
@@ -219,59 +221,59 @@ def test_of_two_nodes_that_release_the_last_two_copies_at_once_the_log_keeps_one
 
 def test_copies_on_dead_drained_or_unverified_holders_do_not_count():
     cluster = stored(("a", ""), ("b", ""))
-    cluster.do(DoubtHolder(X, "b", "c"))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
-    cluster.do(AddHolder(X, "b"), DrainPeer("b", True))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
-    cluster.do(DrainPeer("b", False))
-    cluster.after(200_000, beating=("a",))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
-    cluster.refuses(ReleaseHolder(digest_of("none"), "a"), Code.NOT_FOUND)
+    cluster.apply_steps(DoubtHolder(X, "b", "c"))
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
+    cluster.apply_steps(AddHolder(X, "b"), DrainPeer("b", True))
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
+    cluster.apply_steps(DrainPeer("b", False))
+    cluster.advance_time(200_000, beating=("a",))
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
+    cluster.assert_refused(ReleaseHolder(digest_of("none"), "a"), Code.NOT_FOUND)
 
 
 def test_a_copy_on_a_node_that_does_not_answer_lets_nobody_delete_another():
     cluster = stored(("a", ""), ("b", ""))
-    cluster.after(60_000, beating=("a",))
+    cluster.advance_time(60_000, beating=("a",))
     assert cluster.state.peers["b"].status == "suspect"
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
-    cluster.after(2_000, beating=("a", "b"))
-    assert cluster.do(ReleaseHolder(X, "a")) is True
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
+    cluster.advance_time(2_000, beating=("a", "b"))
+    assert cluster.apply_steps(ReleaseHolder(X, "a")) is True
 
 
 def test_a_storage_node_keeps_what_is_wanted_there():
     cluster = stored(("a", "storage"), ("b", "storage"), ("c", ""), holders="ac")
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, 0, 1)
-    cluster.do(AddHolder(X, "b"), ReleaseHolder(X, "a"))
-    cluster.do(AddHolder(X, "a"), ChangeSetting("artifacts", '{"copies": {"games": 2}}'))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, 2)
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X, 0, 1)
+    cluster.apply_steps(AddHolder(X, "b"), ReleaseHolder(X, "a"))
+    cluster.apply_steps(AddHolder(X, "a"), ChangeSetting("artifacts", '{"copies": {"games": 2}}'))
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X, 2)
 
 
 def test_a_copy_in_an_object_store_allows_a_release_and_counts_as_a_lasting_one():
     cluster = stored(("a", ""), holders="a")
-    cluster.do(AddHolder(X, "store:bucket"), DoubtHolder(X, "store:bucket", "a"))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
-    cluster.do(AddHolder(X, "store:bucket"), ReleaseHolder(X, "a"))
+    cluster.apply_steps(AddHolder(X, "store:bucket"), DoubtHolder(X, "store:bucket", "a"))
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
+    cluster.apply_steps(AddHolder(X, "store:bucket"), ReleaseHolder(X, "a"))
     cluster = stored(("a", "storage"), holders="a")
-    cluster.do(AddHolder(X, "store:bucket"), ReleaseHolder(X, "a"))
+    cluster.apply_steps(AddHolder(X, "store:bucket"), ReleaseHolder(X, "a"))
     assert cluster.state.artifacts[X].holders == ("store:bucket",)
 
 
 def test_a_copy_is_marked_unverified_once_until_it_is_checked_again():
     cluster = given(registered("a"), registered("b"))
-    assert cluster.do(DoubtHolder(X, "a", "c")) is True
-    assert cluster.do(DoubtHolder(X, "a", "d")) is False
-    assert cluster.do(DoubtHolder(X, "nobody", "d")) is False
+    assert cluster.apply_steps(DoubtHolder(X, "a", "c")) is True
+    assert cluster.apply_steps(DoubtHolder(X, "a", "d")) is False
+    assert cluster.apply_steps(DoubtHolder(X, "nobody", "d")) is False
     assert cluster.state.artifacts[X].doubted == ("a",)
     assert cluster.events("ArtifactDoubted") == [X]
-    assert cluster.do(AddHolder(X, "a")) is True
+    assert cluster.apply_steps(AddHolder(X, "a")) is True
     assert (cluster.state.artifacts[X].holders, cluster.state.artifacts[X].doubted) == (("a", "b"), ())
-    cluster.do(DoubtHolder(X, "b", "c"), DropHolder(X, "b"))
+    cluster.apply_steps(DoubtHolder(X, "b", "c"), DropHolder(X, "b"))
     assert (cluster.state.artifacts[X].holders, cluster.state.artifacts[X].doubted) == (("a",), ())
 
 
 def test_all_nodes_see_a_file_scan_request():
     cluster = given()
-    assert [cluster.do(RequestSync("after the move")) for _ in range(2)] == [1, 2]
+    assert [cluster.apply_steps(RequestSync("after the move")) for _ in range(2)] == [1, 2]
     assert cluster.state.cluster.syncs == 2
     assert cluster.events("SyncRequested") == ["cluster", "cluster"]
 
@@ -286,8 +288,8 @@ LEAVING = {
 @pytest.mark.parametrize("leaving", LEAVING.values(), ids=LEAVING)
 def test_a_copy_on_a_leaving_node_allows_no_release_from_level_5_on(leaving):
     cluster = given(RaiseFeatureLevel(4), node("a", feature_level=5), node("b", feature_level=5), leaving)
-    cluster.do(registered("a"), registered("b"))
-    assert cluster.restored().do(ReleaseHolder(X, "a")) is True
-    cluster.do(RaiseFeatureLevel(5))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
-    assert cluster.do(ReleaseHolder(X, "b")) is True
+    cluster.apply_steps(registered("a"), registered("b"))
+    assert cluster.copy_via_snapshot().apply_steps(ReleaseHolder(X, "a")) is True
+    cluster.apply_steps(RaiseFeatureLevel(5))
+    cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
+    assert cluster.apply_steps(ReleaseHolder(X, "b")) is True

@@ -44,13 +44,13 @@ def removal(*names: str) -> RemoveArtifacts:
 def with_games() -> StateMachineCluster:
     """Ten played games in `own`, and a hundred imported ones in `old`."""
     cluster = given(RaiseFeatureLevel(4), node("a"), template(), game_config(), *played("own"))
-    cluster.do(AddGames(digest_of("old"), 9, CONFIG, "a", 100))
+    cluster.apply_steps(AddGames(digest_of("old"), 9, CONFIG, "a", 100))
     return cluster
 
 
 def test_removing_an_import_undoes_its_count_and_played_games_stay_counted() -> None:
     cluster = with_games()
-    assert cluster.do(removal("old", "own", "old")) == {
+    assert cluster.apply_steps(removal("old", "own", "old")) == {
         "removed": [digest_of("old"), digest_of("own")],
         "cancelled": [],
     }
@@ -61,30 +61,32 @@ def test_removing_an_import_undoes_its_count_and_played_games_stay_counted() -> 
 
 def test_the_total_of_a_branch_is_not_reduced() -> None:
     cluster, branch = with_games(), f"{CONFIG}.b"
-    cluster.do(
+    cluster.apply_steps(
         StartBranches((BranchSpec(branch, CONFIG, "b", anew=True),)), AddGames(digest_of("x"), 9, branch, "a", 5)
     )
-    cluster.do(removal("x"))
+    cluster.apply_steps(removal("x"))
     assert cluster.state.totals[branch].games == 5
 
 
 @pytest.mark.parametrize("while_running", [False, True])
 def test_the_next_training_does_not_wait_for_removed_games_to_be_played_again(while_running: bool) -> None:
     cluster = with_games()
-    cluster.do(item("t", "training", inputs=files("own"), params={"games_seen": "110"}, unique=UNIQUE), bound("t", "a"))
+    cluster.apply_steps(
+        item("t", "training", inputs=files("own"), params={"games_seen": "110"}, unique=UNIQUE), bound("t", "a")
+    )
     steps = [completed("t", counts={}, outputs=(model_file("m"),)), removal("old")]
-    cluster.do(*(steps[::-1] if while_running else steps), *played("later", 7))
+    cluster.apply_steps(*(steps[::-1] if while_running else steps), *played("later", 7))
     assert cluster.state.totals[CONFIG].untrained_game_count == 7
 
 
 @pytest.mark.parametrize("export_done", [False, True])
 def test_a_training_that_reads_the_file_through_a_step_is_cancelled(export_done: bool) -> None:
     cluster = with_games()
-    cluster.do(item("t-export", "export", inputs=files("own", "old")), bound("t-export", "a"))
-    cluster.do(item("t", "training", depends_on=("t-export",), unique=UNIQUE))
+    cluster.apply_steps(item("t-export", "export", inputs=files("own", "old")), bound("t-export", "a"))
+    cluster.apply_steps(item("t", "training", depends_on=("t-export",), unique=UNIQUE))
     if export_done:
-        cluster.do(completed("t-export"))
-    assert cluster.do(removal("old"))["cancelled"] == (["t"] if export_done else ["t", "t-export"])
+        cluster.apply_steps(completed("t-export"))
+    assert cluster.apply_steps(removal("old"))["cancelled"] == (["t"] if export_done else ["t", "t-export"])
     assert cluster.status("t") == "cancelled"
     assert not cluster.state.index.readers
 
@@ -117,15 +119,15 @@ GUARDS = {
 @pytest.mark.parametrize("guard", GUARDS)
 def test_nothing_is_removed_or_cancelled_if_one_file_is_needed(guard: str) -> None:
     cluster = with_games()
-    cluster.do(*GUARDS[guard], item("t", "training", inputs=files("old"), unique=UNIQUE))
-    cluster.refuses(removal("old", "x"), Code.CONFLICT, digest_of("x"))
+    cluster.apply_steps(*GUARDS[guard], item("t", "training", inputs=files("old"), unique=UNIQUE))
+    cluster.assert_refused(removal("old", "x"), Code.CONFLICT, digest_of("x"))
 
 
 def test_nothing_is_removed_if_one_file_is_unknown() -> None:
-    with_games().refuses(removal("old", "x"), Code.NOT_FOUND)
+    with_games().assert_refused(removal("old", "x"), Code.NOT_FOUND)
 
 
 def test_an_upload_of_the_kind_checkpoint_is_an_ordinary_file() -> None:
     cluster = with_games()
-    cluster.do(RegisterArtifact(digest_of("x"), 9, "checkpoint", CONFIG, "a"))
-    assert cluster.do(removal("x"))["removed"] == [digest_of("x")]
+    cluster.apply_steps(RegisterArtifact(digest_of("x"), 9, "checkpoint", CONFIG, "a"))
+    assert cluster.apply_steps(removal("x"))["removed"] == [digest_of("x")]

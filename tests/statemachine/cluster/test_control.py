@@ -48,19 +48,19 @@ def test_one_step_of_the_clock_is_bounded():
 
 
 def test_nothing_expires_because_a_leader_was_missing():
-    cluster = given(node("a"), claimable("w1", ttl_ms=10_000)).after(9_000)
+    cluster = given(node("a"), claimable("w1", ttl_ms=10_000)).advance_time(9_000)
     before = cluster.now_ms
     cluster.term, cluster.elapsed_ms = cluster.term + 1, 86_400_000
     cluster.apply()
     assert cluster.now_ms == before
     assert cluster.status("w1") == "pending"
-    cluster.after(1_000)
+    cluster.advance_time(1_000)
     assert cluster.now_ms == before + 1_000
     assert cluster.status("w1") == "expired"
 
 
 def test_a_stamp_of_an_older_term_or_an_older_moment_moves_nothing():
-    cluster = given().new_leader().after(500)
+    cluster = given().elect_new_leader().advance_time(500)
     row = cluster.state.cluster
     cluster.term, cluster.elapsed_ms = 1, 999_999
     cluster.apply()
@@ -76,7 +76,7 @@ def test_a_stamp_of_an_older_term_or_an_older_moment_moves_nothing():
 def test_a_pause_emits_one_event_and_keeps_its_reason():
     cluster = given(PauseCluster(True, "moving racks"), PauseCluster(True, "again"))
     assert (cluster.state.cluster.paused, cluster.state.cluster.pause_reason) == (True, "moving racks")
-    cluster.do(PauseCluster(False, "done"), PauseCluster(False))
+    cluster.apply_steps(PauseCluster(False, "done"), PauseCluster(False))
     assert (cluster.state.cluster.paused, cluster.state.cluster.pause_reason) == (False, "")
     assert cluster.events() == ["ClusterPaused", "ClusterResumed"]
 
@@ -88,31 +88,31 @@ def test_reports_go_on_while_the_cluster_is_paused():
 
 def test_the_feature_level_only_rises():
     cluster = given(RaiseFeatureLevel(3))
-    assert cluster.do(RaiseFeatureLevel(3)) == 3
-    cluster.refuses(RaiseFeatureLevel(2), Code.ILLEGAL_TRANSITION, "3", "2")
+    assert cluster.apply_steps(RaiseFeatureLevel(3)) == 3
+    cluster.assert_refused(RaiseFeatureLevel(2), Code.ILLEGAL_TRANSITION, "3", "2")
     assert cluster.events("FeatureLevelRaised") == ["cluster"]
 
 
 def test_the_feature_level_waits_for_every_node_that_may_come_back():
     cluster = given(node("old", release="1.0"), node("new", feature_level=2))
-    cluster.refuses(RaiseFeatureLevel(2), Code.CONFLICT, "'old'", "1.0", 2)
-    cluster.do(node("old", incarnation=2, feature_level=2))
-    assert cluster.do(RaiseFeatureLevel(2)) == 2
+    cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'old'", "1.0", 2)
+    cluster.apply_steps(node("old", incarnation=2, feature_level=2))
+    assert cluster.apply_steps(RaiseFeatureLevel(2)) == 2
 
 
 def test_of_many_nodes_that_hold_the_feature_level_back_some_are_named():
     cluster = given(*(node(f"n{n:02}") for n in range(12)))
-    told = cluster.refuses(RaiseFeatureLevel(2), Code.CONFLICT, "'n00'", "'n09'", 2)
+    told = cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'n00'", "'n09'", 2)
     assert "'n10'" not in told
 
 
 def test_a_dead_node_holds_the_feature_level_back_only_while_it_votes():
-    cluster = given(ConfigureVoters((voter("old"),)), node("old"), node("new", feature_level=2)).after(200_000)
+    cluster = given(ConfigureVoters((voter("old"),)), node("old"), node("new", feature_level=2)).advance_time(200_000)
     assert cluster.state.peers["old"].status == "dead"
-    cluster.do(node("new", feature_level=2))
-    cluster.refuses(RaiseFeatureLevel(2), Code.CONFLICT, "'old'")
-    cluster.do(ConfigureVoters((voter("new"),)))
-    assert cluster.do(RaiseFeatureLevel(2)) == 2
+    cluster.apply_steps(node("new", feature_level=2))
+    cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'old'")
+    cluster.apply_steps(ConfigureVoters((voter("new"),)))
+    assert cluster.apply_steps(RaiseFeatureLevel(2)) == 2
 
 
 # --- voters -----------------------------------------------------------------------------------------
@@ -125,16 +125,16 @@ def voter(name: str, log: str = "") -> VoterInfo:
 def test_voters_are_stored_with_the_entry_that_set_them():
     cluster = given()
     assert cluster.state.voters.voters == ()
-    index = cluster.do(ConfigureVoters((voter("a", "l1"), voter("b")), "r1"))
+    index = cluster.apply_steps(ConfigureVoters((voter("a", "l1"), voter("b")), "r1"))
     assert cluster.state.voters.index == index
     assert (cluster.state.voters.request, cluster.state.voters.voters) == ("r1", (voter("a", "l1"), voter("b")))
 
 
 def test_added_removed_and_reinitialized_voters_emit_events():
     cluster = given(ConfigureVoters((voter("a", "l1"), voter("b"))))
-    cluster.do(ConfigureVoters((voter("a", "l1"), voter("b", "l2"))))
+    cluster.apply_steps(ConfigureVoters((voter("a", "l1"), voter("b", "l2"))))
     assert cluster.events() == ["VoterAdded", "VoterAdded"]
-    cluster.do(ConfigureVoters((voter("a", "l9"), voter("c", "l3"))))
+    cluster.apply_steps(ConfigureVoters((voter("a", "l9"), voter("c", "l3"))))
     assert cluster.events()[2:] == ["VoterAdded", "VoterRemoved", "VoterAdded"]
 
 
@@ -143,17 +143,17 @@ def test_added_removed_and_reinitialized_voters_emit_events():
 
 def test_a_setting_takes_effect_and_counts_its_versions():
     cluster = given()
-    assert cluster.do(setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
+    assert cluster.apply_steps(setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
     assert cluster.state.timing.backoff_ms == 77
-    assert cluster.do(setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
-    assert cluster.do(setting("timing", st.Timing(backoff_ms=78), version=1)) == {"version": 2}
+    assert cluster.apply_steps(setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
+    assert cluster.apply_steps(setting("timing", st.Timing(backoff_ms=78), version=1)) == {"version": 2}
     assert cluster.events("SettingChanged") == ["timing", "timing"]
 
 
 @pytest.mark.parametrize(("level", "told"), [(2, {}), (3, {"fields": "backoff_ms,grace_ms"})])
 def test_an_event_names_the_fields_of_a_setting_that_changed(level, told):
     cluster = given(RaiseFeatureLevel(2), RaiseFeatureLevel(level), setting("timing", st.Timing(backoff_ms=77)))
-    cluster.do(setting("timing", replace(st.Timing(), grace_ms=9_000)))
+    cluster.apply_steps(setting("timing", replace(st.Timing(), grace_ms=9_000)))
     first, second = (event.detail for event in cluster.state.events.values() if event.kind == "SettingChanged")
     assert "fields" not in first
     assert second.items() - first.items() == {("version", "2"), *told.items()}
@@ -161,8 +161,8 @@ def test_an_event_names_the_fields_of_a_setting_that_changed(level, told):
 
 def test_two_operators_do_not_overwrite_each_other_unseen():
     cluster = given(setting("limits", st.Limits(events=50)))
-    cluster.refuses(setting("limits", st.Limits(events=60), version=0), Code.CONFLICT, "'limits'", "1", "0")
-    cluster.do(setting("limits", st.Limits(events=60), version=1))
+    cluster.assert_refused(setting("limits", st.Limits(events=60), version=0), Code.CONFLICT, "'limits'", "1", "0")
+    cluster.apply_steps(setting("limits", st.Limits(events=60), version=1))
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_two_operators_do_not_overwrite_each_other_unseen():
     ],
 )
 def test_an_invalid_value_is_rejected_with_the_setting_name(name, value, word):
-    given().refuses(ChangeSetting(name, value), Code.INVALID, word)
+    given().assert_refused(ChangeSetting(name, value), Code.INVALID, word)
 
 
 def test_a_gate_whose_cap_is_below_its_floor_is_refused():
@@ -195,7 +195,7 @@ def test_a_gate_whose_cap_is_below_its_floor_is_refused():
     config = cluster.state.config("square8_2p")
     assert config is not None
     bad = replace(config, gate=replace(config.gate, floor_games=10, cap_games=9))
-    cluster.refuses(setting("config/square8_2p", bad), Code.INVALID, "config/square8_2p", "floor_games")
+    cluster.assert_refused(setting("config/square8_2p", bad), Code.INVALID, "config/square8_2p", "floor_games")
 
 
 def test_a_lease_without_an_entry_of_its_own_is_the_default():
@@ -213,7 +213,7 @@ def test_a_config_whose_selfplay_would_stop_before_the_next_training_is_refused(
         return setting("config/hex8_2p", GameConfig(stage, selfplay, training, Gate(stage)))
 
     cluster = given(bounded(0), bounded(1_000))
-    cluster.refuses(bounded(999), Code.INVALID, "hex8_2p", "ahead_games")
+    cluster.assert_refused(bounded(999), Code.INVALID, "hex8_2p", "ahead_games")
 
 
 def test_keyed_settings_are_found_by_their_key():
@@ -241,14 +241,14 @@ def test_machines_are_found_by_name_however_long_it_is():
 
 def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
     cluster = given(setting("controller/judge", st.Controller()))
-    cluster.refuses(ChangeSetting("machine/a", ""), Code.INVALID, "machine/a")
-    cluster.do(RaiseFeatureLevel(2), setting("machine/a", st.Machine()))
-    cluster.refuses(ChangeSetting("machine/a", "", expected_version=2), Code.CONFLICT, "'machine/a'")
-    assert cluster.do(ChangeSetting("machine/a", "", expected_version=1, by="ann")) == {"version": 0}
-    assert cluster.do(ChangeSetting("machine/a", "")) == {"version": 0}
+    cluster.assert_refused(ChangeSetting("machine/a", ""), Code.INVALID, "machine/a")
+    cluster.apply_steps(RaiseFeatureLevel(2), setting("machine/a", st.Machine()))
+    cluster.assert_refused(ChangeSetting("machine/a", "", expected_version=2), Code.CONFLICT, "'machine/a'")
+    assert cluster.apply_steps(ChangeSetting("machine/a", "", expected_version=1, by="ann")) == {"version": 0}
+    assert cluster.apply_steps(ChangeSetting("machine/a", "")) == {"version": 0}
     assert cluster.events("SettingRemoved") == ["machine/a"]
     assert (cluster.state.machines(), "machine/a" in cluster.state.settings) == ({}, False)
-    cluster.refuses(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
+    cluster.assert_refused(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
     # An older release that reads these commands from a newer release's log recognizes only the first.
     assert not undecodable_setting_error([ChangeSetting("machine/a", "")])
     assert undecodable_setting_error([ChangeSetting("template/judge", "")])
@@ -256,8 +256,8 @@ def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
 
 def test_the_setting_of_a_controller_can_be_removed_from_feature_level_4():
     cluster = given(setting("controller/judge", st.Controller(enabled=False)), *map(RaiseFeatureLevel, (2, 3)))
-    cluster.refuses(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
-    cluster.do(RaiseFeatureLevel(4), ChangeSetting("controller/judge", ""))
+    cluster.assert_refused(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
+    cluster.apply_steps(RaiseFeatureLevel(4), ChangeSetting("controller/judge", ""))
     assert "controller/judge" not in cluster.state.settings
     assert cluster.state.controller("judge").enabled
 
@@ -265,20 +265,22 @@ def test_the_setting_of_a_controller_can_be_removed_from_feature_level_4():
 def test_autoscaling_is_off_until_somebody_turns_it_on():
     cluster = given(RaiseFeatureLevel(2))
     assert not cluster.state.autoscaling.enabled
-    cluster.do(setting("autoscaling", st.Autoscaling(enabled=True, max_nodes=5)))
+    cluster.apply_steps(setting("autoscaling", st.Autoscaling(enabled=True, max_nodes=5)))
     assert cluster.state.autoscaling.max_nodes == 5
-    cluster.refuses(ChangeSetting("autoscaling", '{"min_nodes": 51}'), Code.INVALID, "min_nodes", "max_nodes")
+    cluster.assert_refused(ChangeSetting("autoscaling", '{"min_nodes": 51}'), Code.INVALID, "min_nodes", "max_nodes")
 
 
 def test_a_changed_timeout_applies_to_peers_that_are_silent_already():
-    cluster = given(node("a")).after(40_000)
-    cluster.do(setting("timing", st.Timing(heartbeat_ms=1_000, suspect_after_ms=20_000, dead_after_ms=30_000)))
-    cluster.after(1_000)
+    cluster = given(node("a")).advance_time(40_000)
+    cluster.apply_steps(setting("timing", st.Timing(heartbeat_ms=1_000, suspect_after_ms=20_000, dead_after_ms=30_000)))
+    cluster.advance_time(1_000)
     assert cluster.state.peers["a"].status == "dead"
 
 
 def test_a_changed_retention_applies_to_what_is_finished_already():
-    cluster = given(claimable("w1"), CancelWork("w1"), setting("retention", st.Retention(work_ms=5_000))).after(5_000)
+    cluster = given(claimable("w1"), CancelWork("w1"), setting("retention", st.Retention(work_ms=5_000))).advance_time(
+        5_000
+    )
     assert cluster.state.work == {}
 
 
@@ -291,40 +293,40 @@ def once(command, request="r1", expires=60_000) -> Once:
 
 def test_a_retried_request_takes_effect_once_and_is_answered_alike():
     cluster = given(claimable("w1"), claimable("w2"))
-    first = cluster.do(once(ClaimWork("c1", "worker")))
+    first = cluster.apply_steps(once(ClaimWork("c1", "worker")))
     assert cluster.state.requests["r1"].kind == "work.claim"
-    assert cluster.do(once(ClaimWork("c2", "worker"))) == first
+    assert cluster.apply_steps(once(ClaimWork("c2", "worker"))) == first
     assert cluster.status("w2") == "pending"
 
 
 def test_a_request_id_is_not_used_for_another_kind_of_command():
     cluster = given(claimable("w1"), once(CancelWork("w1")))
-    cluster.refuses(once(ClaimWork("c1", "worker")), Code.CONFLICT, "'r1'", "work.cancel")
+    cluster.assert_refused(once(ClaimWork("c1", "worker")), Code.CONFLICT, "'r1'", "work.cancel")
 
 
 def test_a_refused_request_is_not_remembered_so_it_may_be_tried_again():
     cluster = given()
-    cluster.refuses(once(CancelWork("w1")), Code.NOT_FOUND)
-    cluster.do(claimable("w1"))
-    assert cluster.do(once(CancelWork("w1"))) == "cancelled"
+    cluster.assert_refused(once(CancelWork("w1")), Code.NOT_FOUND)
+    cluster.apply_steps(claimable("w1"))
+    assert cluster.apply_steps(once(CancelWork("w1"))) == "cancelled"
 
 
 def test_a_request_past_its_expiry_is_refused_and_not_run():
-    cluster = given(claimable("w1")).after(59_000)
-    cluster.refuses(once(CancelWork("w1"), expires=cluster.now_ms), Code.EXPIRED, "'r1'", str(cluster.now_ms))
+    cluster = given(claimable("w1")).advance_time(59_000)
+    cluster.assert_refused(once(CancelWork("w1"), expires=cluster.now_ms), Code.EXPIRED, "'r1'", str(cluster.now_ms))
     assert cluster.status("w1") == "pending"
 
 
 def test_a_request_is_forgotten_at_its_expiry_and_refused_from_then_on():
-    cluster = given(claimable("w1"), once(CancelWork("w1"))).after(60_000)
+    cluster = given(claimable("w1"), once(CancelWork("w1"))).advance_time(60_000)
     assert cluster.state.requests == {}
-    cluster.refuses(once(CancelWork("w1")), Code.EXPIRED)
+    cluster.assert_refused(once(CancelWork("w1")), Code.EXPIRED)
 
 
 def test_the_memory_for_requests_is_bounded():
     cluster = given(setting("limits", st.Limits(requests=1)), claimable("w1"), once(CancelWork("w1")))
-    cluster.refuses(once(CancelWork("w1"), "r2"), Code.LIMIT, 1)
-    assert cluster.do(once(CancelWork("w1"))) == "cancelled"
+    cluster.assert_refused(once(CancelWork("w1"), "r2"), Code.LIMIT, 1)
+    assert cluster.apply_steps(once(CancelWork("w1"))) == "cancelled"
 
 
 def test_a_result_and_its_request_id_are_stored_atomically():
@@ -336,7 +338,7 @@ def test_a_result_and_its_request_id_are_stored_atomically():
 
 
 def test_a_refusal_names_the_missing_row_and_changes_nothing():
-    given().refuses(CancelWork("w1"), Code.NOT_FOUND, "w1")
+    given().assert_refused(CancelWork("w1"), Code.NOT_FOUND, "w1")
 
 
 def test_a_template_that_names_exit_codes_is_written_with_all_its_fields():

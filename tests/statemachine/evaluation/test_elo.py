@@ -214,15 +214,15 @@ def test_the_same_counts_give_the_same_table_in_any_order_of_matches():
 def test_a_voided_match_is_gone_from_the_ratings():
     cluster = given(RecordMatch("m1", CONFIG, pairs("a", "random", wins=5)))
     before = rankings(config_results(cluster.state, CONFIG))
-    cluster.do(RecordMatch("m2", CONFIG, pairs("a", "random", losses=90)), VoidMatch("m2", "broken"))
+    cluster.apply_steps(RecordMatch("m2", CONFIG, pairs("a", "random", losses=90)), VoidMatch("m2", "broken"))
     assert rankings(config_results(cluster.state, CONFIG)) == before
-    cluster.do(VoidMatch("m1", "broken too"))
+    cluster.apply_steps(VoidMatch("m1", "broken too"))
     assert rankings(config_results(cluster.state, CONFIG)) == []
 
 
 def test_a_table_holds_one_config_and_knows_its_models():
     cluster = given(*trained("m"), RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=5)))
-    cluster.do(RecordMatch("m2", "hex8_3p", pairs("a", "b", wins=5)))
+    cluster.apply_steps(RecordMatch("m2", "hex8_3p", pairs("a", "b", wins=5)))
     best, worst = rankings(config_results(cluster.state, CONFIG))
     assert (best.participant, best.generation, best.status) == (participant("m"), 1, "candidate")
     assert (worst.participant, worst.model, worst.generation, worst.status) == ("random", "", -1, "baseline")
@@ -347,13 +347,13 @@ def promoted_by_test(fresh: int) -> StateMachineCluster:
     """Build a model that was promoted after winning 100 pairs, and then scored 50 % in `fresh` further pairs."""
     cluster = given(RaiseFeatureLevel(2), *trained("old"), *trained("new"))
     old, new = participant("old"), participant("new")
-    cluster.do(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("new"), old), item("e", "evaluation", gauntlet="g"))
-    cluster.do(claimed("c", work_types=("evaluation",)), completed("e", match=pairs(new, old, wins=100)))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), old), item("e", "evaluation", gauntlet="g"))
+    cluster.apply_steps(claimed("c", work_types=("evaluation",)), completed("e", match=pairs(new, old, wins=100)))
     evidence = Evidence("gauntlet", "g", 200, 100, 3_000, -2_944, 2_944)
-    cluster.do(ConcludeGauntlet("g", "accepted", evidence))
-    cluster.do(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
-    cluster.do(RecordMatch("later", CONFIG, pairs(old, new, wins=fresh // 2, losses=fresh // 2)))
+    cluster.apply_steps(ConcludeGauntlet("g", "accepted", evidence))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
+    cluster.apply_steps(RecordMatch("later", CONFIG, pairs(old, new, wins=fresh // 2, losses=fresh // 2)))
     return cluster
 
 
@@ -413,9 +413,9 @@ def test_games_that_tell_most_make_a_ladder_more_certain_than_games_of_the_newes
 def test_the_sums_of_a_config_are_read_again_only_after_one_of_them_was_written():
     cluster = given(*trained("m"), RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=5)))
     table = config_results(cluster.state, CONFIG)
-    cluster.do(RecordMatch("m2", "hex8_2p", pairs("heuristic", "random", wins=5)))
+    cluster.apply_steps(RecordMatch("m2", "hex8_2p", pairs("heuristic", "random", wins=5)))
     assert config_results(cluster.state, CONFIG) is table
-    cluster.do(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=1)))
+    cluster.apply_steps(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=1)))
     assert [row.matches for row in config_results(cluster.state, CONFIG).standings] == [2]
 
 
@@ -423,15 +423,15 @@ def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
     cluster = given(RaiseFeatureLevel(3), template(), game_config(), *trained("m"), *trained("n"))
     assert target_reached_reason(cluster.state, "hex8_4p") == ""
     config = replace(cluster.state.configs()[CONFIG], target_elo=600)
-    cluster.do(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(setting(f"config/{CONFIG}", config))
     assert target_reached_reason(cluster.state, CONFIG) == "", "it has no champion"
-    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
-    cluster.do(RecordMatch("m1", CONFIG, pairs(participant("m"), participant("n"), wins=90, losses=10)))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.apply_steps(RecordMatch("m1", CONFIG, pairs(participant("m"), participant("n"), wins=90, losses=10)))
     assert target_reached_reason(cluster.state, CONFIG) == "", "no games tie it to a baseline"
-    cluster.do(RecordMatch("m2", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
+    cluster.apply_steps(RecordMatch("m2", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
     rating, target = integers_in(target_reached_reason(cluster.state, CONFIG))
     assert (rating // 100, target) == (7, 600)
-    cluster.do(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=10, losses=90)))
+    cluster.apply_steps(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=10, losses=90)))
     assert target_reached_reason(cluster.state, CONFIG) == ""
 
 
@@ -458,11 +458,11 @@ def test_weights_of_a_heuristic_are_rated_and_are_no_model():
 
 def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("m"), *trained("n"))
-    cluster.do(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
-    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
-    cluster.do(RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.apply_steps(RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
     assert not target_reached_reason(cluster.state, CONFIG)
     for rating, reached in ((599, False), (600, True), (None, False)):
-        cluster.do(RecordRating(CONFIG, digest_of("m"), rating))
-        assert bool(target_reached_reason(cluster.restored().state, CONFIG)) is reached
-    cluster.refuses(RecordRating(CONFIG, digest_of("n"), 900), Code.CONFLICT)
+        cluster.apply_steps(RecordRating(CONFIG, digest_of("m"), rating))
+        assert bool(target_reached_reason(cluster.copy_via_snapshot().state, CONFIG)) is reached
+    cluster.assert_refused(RecordRating(CONFIG, digest_of("n"), 900), Code.CONFLICT)

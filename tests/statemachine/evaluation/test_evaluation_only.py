@@ -12,7 +12,7 @@ from tests.support.state_machine import CONFIG, game_config, given, setting
 def test_a_config_with_only_an_evaluation_needs_level_4_and_cannot_train() -> None:
     cluster = given(RaiseFeatureLevel(3), game_config())
     config = replace(cluster.state.configs()[CONFIG], enabled=False, evaluation_only=True)
-    cluster.refuses(setting(f"config/{CONFIG}", config), Code.INVALID)
-    cluster.do(RaiseFeatureLevel(4), setting(f"config/{CONFIG}", config))
+    cluster.assert_refused(setting(f"config/{CONFIG}", config), Code.INVALID)
+    cluster.apply_steps(RaiseFeatureLevel(4), setting(f"config/{CONFIG}", config))
     assert [*cluster.state.configs()[CONFIG].stages] == ["evaluation"]
-    cluster.refuses(setting(f"config/{CONFIG}", replace(config, enabled=True)), Code.INVALID, "enabled")
+    cluster.assert_refused(setting(f"config/{CONFIG}", replace(config, enabled=True)), Code.INVALID, "enabled")

@@ -43,7 +43,7 @@ def gauntlet() -> StateMachineCluster:
 
 def played(cluster: StateMachineCluster, work: str, result: MatchResult, gauntlet: str = "g") -> StateMachineCluster:
     """Complete an evaluation of the gauntlet with this result."""
-    cluster.do(
+    cluster.apply_steps(
         item(work, "evaluation", gauntlet=gauntlet),
         claimed(f"claim-{work}", work_types=("evaluation",)),
         completed(work, match=result),
@@ -57,22 +57,22 @@ def verdict(word: str, games: int = 0, groups: int = 0, llr: int = 3_000, upper:
 
 def test_a_gauntlet_is_started_once():
     cluster = gauntlet()
-    assert cluster.do(START) == {"gauntlet": "g", "status": "running", "repeat": True}
-    cluster.refuses(replace(START, cap_games=50), Code.CONFLICT, "'g'")
+    assert cluster.apply_steps(START) == {"gauntlet": "g", "status": "running", "repeat": True}
+    cluster.assert_refused(replace(START, cap_games=50), Code.CONFLICT, "'g'")
     assert cluster.events("GauntletStarted") == ["g"]
 
 
 def test_a_candidate_is_a_known_model_of_the_config_and_not_its_own_opponent():
     cluster = given(*trained("new"))
-    cluster.refuses(replace(START, candidate=digest_of("ghost")), Code.NOT_FOUND)
-    cluster.refuses(replace(START, config="hex8_3p"), Code.INVALID, "hex8_3p", CONFIG)
-    cluster.refuses(replace(START, opponent=NEW), Code.INVALID, START.candidate[:12])
+    cluster.assert_refused(replace(START, candidate=digest_of("ghost")), Code.NOT_FOUND)
+    cluster.assert_refused(replace(START, config="hex8_3p"), Code.INVALID, "hex8_3p", CONFIG)
+    cluster.assert_refused(replace(START, opponent=NEW), Code.INVALID, START.candidate[:12])
 
 
 def test_a_test_that_could_decide_nothing_is_refused():
     cluster = given(*trained("old"), *trained("new"))
-    cluster.refuses(replace(START, elo0=70, elo1=70), Code.INVALID, "elo1")
-    cluster.refuses(replace(START, cap_games=9), Code.INVALID, "'g'")
+    cluster.assert_refused(replace(START, elo0=70, elo1=70), Code.INVALID, "elo1")
+    cluster.assert_refused(replace(START, cap_games=9), Code.INVALID, "'g'")
 
 
 def test_games_are_added_from_the_candidates_side_whoever_was_named_first():
@@ -93,8 +93,8 @@ def test_games_against_baselines_are_counted_apart():
 
 def test_a_match_without_the_candidate_does_not_belong_to_its_gauntlet():
     cluster = gauntlet()
-    cluster.do(item("e1", "evaluation", gauntlet="g"), claimed("c", work_types=("evaluation",)))
-    cluster.refuses(completed("e1", match=pairs(OLD, "random", wins=9)), Code.INVALID, "'g'")
+    cluster.apply_steps(item("e1", "evaluation", gauntlet="g"), claimed("c", work_types=("evaluation",)))
+    cluster.assert_refused(completed("e1", match=pairs(OLD, "random", wins=9)), Code.INVALID, "'g'")
     assert cluster.status("e1") == "claimed"
 
 
@@ -113,48 +113,48 @@ def test_a_voided_match_is_taken_out_of_a_gauntlet_that_is_still_open():
     played(cluster, "e2", pairs(OLD, NEW, wins=9))
     played(cluster, "e3", pairs(NEW, "random", wins=2))
     second, third = list(cluster.state.matches)[1:]
-    cluster.do(VoidMatch(second, "broken engine"), VoidMatch(third, "broken engine"))
+    cluster.apply_steps(VoidMatch(second, "broken engine"), VoidMatch(third, "broken engine"))
     assert replace(cluster.state.gauntlets["g"], baseline_games={}) == before
     assert cluster.state.gauntlets["g"].baseline_games == {"random": 0}
 
 
 def test_a_verdict_stays_when_a_match_is_voided_after_it():
     cluster = played(gauntlet(), "e1", pairs(NEW, OLD, wins=10))
-    cluster.do(verdict("accepted", 20, 10))
+    cluster.apply_steps(verdict("accepted", 20, 10))
     before = cluster.state.gauntlets["g"]
-    cluster.do(VoidMatch(next(iter(cluster.state.matches)), "too late"))
+    cluster.apply_steps(VoidMatch(next(iter(cluster.state.matches)), "too late"))
     assert cluster.state.gauntlets["g"] == before
 
 
 def test_a_match_that_no_gauntlet_counted_is_not_taken_out_of_a_later_one():
     cluster = given(*trained("old"), *trained("new"))
     played(cluster, "early", pairs(NEW, OLD, wins=2))
-    cluster.do(START, VoidMatch(next(iter(cluster.state.matches)), "early"))
+    cluster.apply_steps(START, VoidMatch(next(iter(cluster.state.matches)), "early"))
     assert cluster.state.gauntlets["g"].tally == ()
 
 
 @pytest.mark.parametrize("word", ["accepted", "rejected", "inconclusive"])
 def test_zero_games_are_no_verdict(word):
-    gauntlet().refuses(verdict(word), Code.EVIDENCE, 0, 10)
+    gauntlet().assert_refused(verdict(word), Code.EVIDENCE, 0, 10)
 
 
 def test_a_verdict_made_from_other_games_than_the_table_holds_is_refused():
     cluster = played(gauntlet(), "e1", pairs(NEW, OLD, wins=10))
     for games, groups in ((18, 10), (20, 9), (22, 11), (0, 0)):
-        cluster.refuses(verdict("accepted", games, groups), Code.EVIDENCE, games, 20)
+        cluster.assert_refused(verdict("accepted", games, groups), Code.EVIDENCE, games, 20)
 
 
 @pytest.mark.parametrize(("llr", "upper"), [(2_943, 2_944), (0, 0), (-1, -2)])
 def test_a_likelihood_ratio_below_the_bound_accepts_nobody(llr, upper):
     cluster = played(gauntlet(), "e1", pairs(NEW, OLD, wins=10))
-    cluster.refuses(verdict("accepted", 20, 10, llr, upper), Code.EVIDENCE, str(llr))
+    cluster.assert_refused(verdict("accepted", 20, 10, llr, upper), Code.EVIDENCE, str(llr))
 
 
 @pytest.mark.parametrize("word", ["rejected", "inconclusive", "abandoned"])
 def test_a_candidate_that_is_not_accepted_is_rejected(word):
     cluster = played(gauntlet(), "e1", pairs(NEW, OLD, losses=10))
-    assert cluster.do(verdict(word, 20, 10)) == word
-    assert cluster.do(verdict(word, 20, 10)) == word
+    assert cluster.apply_steps(verdict(word, 20, 10)) == word
+    assert cluster.apply_steps(verdict(word, 20, 10)) == word
     assert cluster.state.models[digest_of("new")].status is ModelStatus.REJECTED
     assert cluster.events("CandidateRejected") == [digest_of("new")]
     assert cluster.state.gauntlets["g"].finished_at_ms == cluster.now_ms
@@ -162,36 +162,36 @@ def test_a_candidate_that_is_not_accepted_is_rejected(word):
 
 def test_a_model_that_an_operator_promoted_meanwhile_is_not_rejected_by_its_gauntlet():
     cluster = gauntlet()
-    cluster.do(PromoteModel(CONFIG, digest_of("new"), "", Evidence("initial")), verdict("abandoned"))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), "", Evidence("initial")), verdict("abandoned"))
     assert cluster.state.models[digest_of("new")].status is ModelStatus.CHAMPION
 
 
 def test_an_accepted_candidate_waits_for_its_promotion():
     cluster = played(gauntlet(), "e1", pairs(NEW, OLD, wins=10))
-    cluster.do(verdict("accepted", 20, 10))
+    cluster.apply_steps(verdict("accepted", 20, 10))
     assert cluster.state.gauntlets["g"].status is GauntletStatus.ACCEPTED
     assert cluster.state.models[digest_of("new")].status is ModelStatus.CANDIDATE
 
 
 def test_a_second_verdict_is_refused_and_so_is_an_unknown_word():
     cluster = gauntlet()
-    cluster.refuses(verdict("passed"), Code.INVALID, "'passed'", "accepted")
-    cluster.refuses(verdict("running"), Code.INVALID, "'running'")
-    cluster.refuses(replace(verdict("abandoned"), gauntlet="x"), Code.NOT_FOUND, "'x'")
-    cluster.do(verdict("abandoned"))
-    cluster.refuses(verdict("accepted"), Code.ILLEGAL_TRANSITION, "abandoned")
+    cluster.assert_refused(verdict("passed"), Code.INVALID, "'passed'", "accepted")
+    cluster.assert_refused(verdict("running"), Code.INVALID, "'running'")
+    cluster.assert_refused(replace(verdict("abandoned"), gauntlet="x"), Code.NOT_FOUND, "'x'")
+    cluster.apply_steps(verdict("abandoned"))
+    cluster.assert_refused(verdict("accepted"), Code.ILLEGAL_TRANSITION, "abandoned")
 
 
 def test_the_indexes_do_not_remember_in_which_order_evaluations_were_taken_up():
     cluster = gauntlet().when(item("e1", "evaluation", gauntlet="g"), item("e2", "evaluation", gauntlet="g"))
-    cluster.do(claimed("c1", work_types=("evaluation",)))
+    cluster.apply_steps(claimed("c1", work_types=("evaluation",)))
     assert cluster.state.index.gauntlet_work == {"g": {"e1": None, "e2": None}}
-    assert plain_indexes(cluster.state.index) == plain_indexes(cluster.restored().state.index)
+    assert plain_indexes(cluster.state.index) == plain_indexes(cluster.copy_via_snapshot().state.index)
 
 
 def test_a_superseded_gauntlet_leaves_its_candidate_to_be_tested_anew():
     cluster = gauntlet()
-    assert cluster.do(verdict("superseded")) == "superseded"
+    assert cluster.apply_steps(verdict("superseded")) == "superseded"
     assert cluster.state.models[digest_of("new")].status is ModelStatus.CANDIDATE
     assert cluster.events("CandidateRejected") == []
 
@@ -205,8 +205,8 @@ def gate(floor: int = 10, cap: int = 40) -> StateMachineCluster:
     config = cluster.state.config(CONFIG)
     assert config is not None
     rules = replace(config, gate=replace(config.gate, floor_games=floor, cap_games=cap))
-    cluster.do(setting(f"config/{CONFIG}", rules))
-    cluster.do(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")), START)
+    cluster.apply_steps(setting(f"config/{CONFIG}", rules))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")), START)
     return cluster
 
 
@@ -217,20 +217,22 @@ def new(cluster: StateMachineCluster) -> Model:
 def test_a_test_that_failed_is_no_verdict_on_its_candidate():
     cluster = gate()
     why = Evidence("gauntlet", note="4 evaluations failed: no such option")
-    cluster.do(ConcludeGauntlet("g", "abandoned", why))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", why))
     assert (new(cluster).status, new(cluster).failed_tests) == ("candidate", FailedTests(1, cluster.now_ms, why.note))
-    cluster.do(replace(START, gauntlet="g2"), ConcludeGauntlet("g2", "abandoned", Evidence("gauntlet", note="again")))
+    cluster.apply_steps(
+        replace(START, gauntlet="g2"), ConcludeGauntlet("g2", "abandoned", Evidence("gauntlet", note="again"))
+    )
     assert new(cluster).failed_tests == FailedTests(2, cluster.now_ms, "again")
     assert cluster.events("CandidateNotTested") == [digest_of("new")] * 2
     assert cluster.events("CandidateRejected") == []
-    assert new(cluster.restored()) == new(cluster)
+    assert new(cluster.copy_via_snapshot()) == new(cluster)
 
 
 def test_a_champion_whose_test_fails_late_is_not_noted_as_untested():
     cluster = gate()
-    cluster.do(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), Evidence("operator", note="by hand")))
-    cluster.do(replace(START, gauntlet="g2", candidate=digest_of("old"), opponent=NEW))
-    cluster.do(ConcludeGauntlet("g2", "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), Evidence("operator", note="by hand")))
+    cluster.apply_steps(replace(START, gauntlet="g2", candidate=digest_of("old"), opponent=NEW))
+    cluster.apply_steps(ConcludeGauntlet("g2", "abandoned", Evidence("gauntlet")))
     assert cluster.state.models[digest_of("old")].failed_tests is UNSET
 
 
@@ -246,14 +248,14 @@ def test_a_champion_whose_test_fails_late_is_not_noted_as_untested():
 )
 def test_a_candidate_is_rejected_only_with_the_games_that_the_gate_asks_for(word, floor, cap, status):
     cluster = played(gate(floor, cap), "e1", pairs(NEW, OLD, losses=10))
-    cluster.do(verdict(word, 20, 10))
+    cluster.apply_steps(verdict(word, 20, 10))
     assert new(cluster).status == status
 
 
 @pytest.mark.parametrize("level", [2, 3])
 def test_a_rejected_candidate_is_kept_with_the_score_that_rejected_it(level):
     cluster = played(gate(10, 40), "e1", pairs(NEW, OLD, wins=1, losses=9))
-    cluster.do(*[RaiseFeatureLevel(3)] * (level - 2), verdict("rejected", 20, 10))
+    cluster.apply_steps(*[RaiseFeatureLevel(3)] * (level - 2), verdict("rejected", 20, 10))
     (event,) = (event for event in cluster.state.events.values() if event.kind == "CandidateRejected")
     if level == 2:
         assert (new(cluster).evidence, event.detail.keys()) == (None, {"config", "generation"})
@@ -266,49 +268,49 @@ def test_a_rejected_candidate_is_kept_with_the_score_that_rejected_it(level):
 
 def test_a_test_against_somebody_else_than_the_champion_rejects_nobody():
     cluster = gate(floor=2, cap=4)
-    cluster.do(replace(START, gauntlet="g2", opponent="random"))
+    cluster.apply_steps(replace(START, gauntlet="g2", opponent="random"))
     played(cluster, "e1", pairs(NEW, "random", losses=10), "g2")
-    cluster.do(replace(verdict("rejected", 20, 10), gauntlet="g2"))
+    cluster.apply_steps(replace(verdict("rejected", 20, 10), gauntlet="g2"))
     assert new(cluster).status == "candidate"
 
 
 def test_a_config_without_settings_has_no_gate_that_could_ask_for_more_games():
     cluster = given(RaiseFeatureLevel(2), *trained("old"), *trained("new"))
-    cluster.do(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")), START)
-    played(cluster, "e1", pairs(NEW, OLD, losses=10)).do(verdict("rejected", 20, 10))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")), START)
+    played(cluster, "e1", pairs(NEW, OLD, losses=10)).apply_steps(verdict("rejected", 20, 10))
     assert new(cluster).status == "rejected"
 
 
 def test_an_undecided_test_goes_on_with_what_it_has_played():
     cluster = played(gate(2, 20), "e1", pairs(NEW, OLD, wins=5, losses=5))
-    cluster.refuses(ResumeGauntlet("g9", 40), Code.NOT_FOUND, "'g9'")
-    assert cluster.do(ResumeGauntlet("g", 40)) is False, "it has not ended"
-    cluster.do(verdict("inconclusive", 20, 10))
-    cluster.refuses(ResumeGauntlet("g", 20), Code.INVALID, "'g'", 20)
-    assert cluster.do(ResumeGauntlet("g", 40)) is True
+    cluster.assert_refused(ResumeGauntlet("g9", 40), Code.NOT_FOUND, "'g9'")
+    assert cluster.apply_steps(ResumeGauntlet("g", 40)) is False, "it has not ended"
+    cluster.apply_steps(verdict("inconclusive", 20, 10))
+    cluster.assert_refused(ResumeGauntlet("g", 20), Code.INVALID, "'g'", 20)
+    assert cluster.apply_steps(ResumeGauntlet("g", 40)) is True
     row = played(cluster, "e2", pairs(NEW, OLD, wins=5)).state.gauntlets["g"]
     assert (row.status, row.spec.cap_games, row.evidence, sum(t.games for t in row.tally)) == ("running", 40, None, 30)
     assert cluster.events("GauntletResumed") == ["g"]
-    cluster.do(verdict("rejected", 30, 15))
-    cluster.refuses(ResumeGauntlet("g", 99), Code.ILLEGAL_TRANSITION, "rejected")
+    cluster.apply_steps(verdict("rejected", 30, 15))
+    cluster.assert_refused(ResumeGauntlet("g", 99), Code.ILLEGAL_TRANSITION, "rejected")
 
 
 def test_a_match_that_is_voided_after_the_verdict_leaves_the_sum_that_the_ratings_subtract():
     cluster = played(gate(), "e1", pairs(NEW, OLD, wins=10))
-    cluster.do(verdict("accepted", 20, 10), VoidMatch(next(iter(cluster.state.matches)), "too late"))
+    cluster.apply_steps(verdict("accepted", 20, 10), VoidMatch(next(iter(cluster.state.matches)), "too late"))
     row = cluster.state.gauntlets["g"]
     assert (row.status, row.tally) == ("accepted", ())
 
 
 def test_a_champion_that_a_test_promoted_is_watched_under_a_name_of_its_own():
     cluster = played(gate(), "e1", pairs(NEW, OLD, wins=10))
-    cluster.do(verdict("accepted", 20, 10))
+    cluster.apply_steps(verdict("accepted", 20, 10))
     evidence = Evidence("gauntlet", "g", 20)
-    cluster.do(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
     assert regression_check_for(cluster.state, new(cluster)) == (
         f"watch-{CONFIG}-g2-{digest_of('new')[:8]}-{digest_of('old')[:8]}",
         OLD,
     )
     assert regression_check_for(cluster.state, cluster.state.models[digest_of("old")]) is None
-    cluster.do(*trained("fresh"))
+    cluster.apply_steps(*trained("fresh"))
     assert regression_check_for(cluster.state, cluster.state.models[digest_of("fresh")]) is None

@@ -80,12 +80,12 @@ def test_the_expected_length_depends_on_the_bounds_and_for_logistic_elo_on_the_d
 @pytest.mark.parametrize(("level", "exact", "gauntlet_llr"), [(3, False, 1777), (4, True, 35.86)])
 def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, gauntlet_llr):
     cluster = given(RaiseFeatureLevel(level), *trained("new"))
-    cluster.do(
+    cluster.apply_steps(
         StartGauntlet("g", CONFIG, digest_of("new"), "random"),
         StartPlan("t", CONFIG, Format.SEQUENTIAL, ("a", "b"), 100),
         RaiseFeatureLevel(4),
     )
-    state = cluster.restored().state
+    state = cluster.copy_via_snapshot().state
     gauntlet = replace(state.gauntlets["g"], tally=(Tally(1, 1, 199, 1, 0),), histogram=(1, 0, 199))
     assert evaluate_sprt(gauntlet).llr == pytest.approx(gauntlet_llr, rel=0.001)
     assert plan_sprt(state.plans["t"]) == Sprt(0, 35, 0.025, 0.05, exact=exact, two_sided=True)
@@ -97,27 +97,27 @@ def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, 
 )
 def test_a_one_sided_test_names_the_player_to_keep(wins, losses, over, winner):
     cluster = given(RaiseFeatureLevel(4), ONE_SIDED)
-    cluster.do(RecordMeeting("m", "t", "test", pairs("new", "base", wins, losses)))
+    cluster.apply_steps(RecordMeeting("m", "t", "test", pairs("new", "base", wins, losses)))
     outcome = read(cluster.state.plans["t"], plan_results(cluster.state, "t"))
     assert (outcome.over, outcome.winner) == (over, winner)
 
 
 def test_invalid_hypotheses_are_refused_and_a_repeat_must_have_the_same_hypotheses():
     cluster = given(RaiseFeatureLevel(4))
-    cluster.refuses(replace(ONE_SIDED, format=Format.FIXED), Code.INVALID, "fixed")
-    cluster.refuses(replace(ONE_SIDED, sprt=OneSidedSprt(5, 5)), Code.INVALID, "elo1")
-    cluster.refuses(replace(ONE_SIDED, sprt=OneSidedSprt(0, 200_001, normalized=True)), Code.INVALID, 200)
-    cluster.do(ONE_SIDED)
-    assert cluster.do(ONE_SIDED)["repeat"]
-    cluster.refuses(replace(ONE_SIDED, sprt=OneSidedSprt(0, 2_000)), Code.CONFLICT)
-    cluster.refuses(replace(ONE_SIDED, sprt=None), Code.CONFLICT)
-    cluster.do(replace(ONE_SIDED, plan="two-sided", sprt=None))
+    cluster.assert_refused(replace(ONE_SIDED, format=Format.FIXED), Code.INVALID, "fixed")
+    cluster.assert_refused(replace(ONE_SIDED, sprt=OneSidedSprt(5, 5)), Code.INVALID, "elo1")
+    cluster.assert_refused(replace(ONE_SIDED, sprt=OneSidedSprt(0, 200_001, normalized=True)), Code.INVALID, 200)
+    cluster.apply_steps(ONE_SIDED)
+    assert cluster.apply_steps(ONE_SIDED)["repeat"]
+    cluster.assert_refused(replace(ONE_SIDED, sprt=OneSidedSprt(0, 2_000)), Code.CONFLICT)
+    cluster.assert_refused(replace(ONE_SIDED, sprt=None), Code.CONFLICT)
+    cluster.apply_steps(replace(ONE_SIDED, plan="two-sided", sprt=None))
     assert cluster.state.plans["two-sided"].sprt is UNSET
 
 
 def test_a_plan_stores_the_options_of_its_players() -> None:
     cluster, start = given(RaiseFeatureLevel(4)), replace(ONE_SIDED, options={"new": {"Skill Level": "3"}})
-    cluster.refuses(replace(start, options={"other": {"Hash": "1"}}), Code.INVALID, "other")
-    cluster.do(start, start)
-    assert cluster.restored().state.plans["t"].options == start.options
-    cluster.refuses(replace(start, options={"new": {"Skill Level": "4"}}), Code.CONFLICT)
+    cluster.assert_refused(replace(start, options={"other": {"Hash": "1"}}), Code.INVALID, "other")
+    cluster.apply_steps(start, start)
+    assert cluster.copy_via_snapshot().state.plans["t"].options == start.options
+    cluster.assert_refused(replace(start, options={"new": {"Skill Level": "4"}}), Code.CONFLICT)

@@ -37,7 +37,7 @@ def cup() -> StateMachineCluster:
 
 
 def played(cluster: StateMachineCluster, work: str, meeting: str, result: MatchResult) -> StateMachineCluster:
-    cluster.do(
+    cluster.apply_steps(
         item(work, "evaluation", gauntlet="cup", params={"meeting": meeting} if meeting else {}),
         claimed(f"claim-{work}", work_types=("evaluation",)),
         completed(work, match=result),
@@ -47,8 +47,8 @@ def played(cluster: StateMachineCluster, work: str, meeting: str, result: MatchR
 
 def test_a_plan_is_started_once():
     cluster = cup()
-    assert cluster.do(START) == {"plan": "cup", "status": "running", "repeat": True}
-    cluster.refuses(replace(START, games=6), Code.CONFLICT, "'cup'")
+    assert cluster.apply_steps(START) == {"plan": "cup", "status": "running", "repeat": True}
+    cluster.assert_refused(replace(START, games=6), Code.CONFLICT, "'cup'")
     assert cluster.events("PlanStarted") == ["cup"]
 
 
@@ -64,7 +64,7 @@ def test_a_plan_is_started_once():
 )
 def test_a_plan_that_could_not_be_played_is_refused(change, code, word):
     cluster = given(*trained("a"), *trained("b"), StartGauntlet("g", CONFIG, digest_of("a"), "random"))
-    cluster.refuses(replace(START, **change), code, word)
+    cluster.assert_refused(replace(START, **change), code, word)
 
 
 def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
@@ -85,24 +85,24 @@ def test_an_evaluation_that_names_no_match_counts_for_the_ratings_alone():
 def test_a_result_that_does_not_fit_the_plan_is_refused():
     cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
     stranger = RecordMeeting("m1", "cup", "1.1", pairs("heuristic", "random", wins=2))
-    cluster.refuses(stranger, Code.INVALID, "heuristic")
+    cluster.assert_refused(stranger, Code.INVALID, "heuristic")
     wide = MatchResult(B, "random", (Tally(1, 1, 4, 0, 0),), (0,) * 8 + (1,))
-    cluster.refuses(RecordMeeting("m1", "cup", "1.1", wide), Code.INVALID, "1.1", 2)
-    cluster.refuses(RecordMeeting("m1", "cap", "1.1", wide), Code.NOT_FOUND, "'cap'")
+    cluster.assert_refused(RecordMeeting("m1", "cup", "1.1", wide), Code.INVALID, "1.1", 2)
+    cluster.assert_refused(RecordMeeting("m1", "cap", "1.1", wide), Code.NOT_FOUND, "'cap'")
 
 
 def test_games_from_outside_count_once():
     cluster = cup()
     found = RecordMeeting("m1", "cup", "1.1", pairs("random", B, wins=2), "arena")
-    assert cluster.do(found) == {"match": "m1"}
-    assert cluster.do(found) == {"match": "m1", "repeat": True}
+    assert cluster.apply_steps(found) == {"match": "m1"}
+    assert cluster.apply_steps(found) == {"match": "m1", "repeat": True}
     (row,) = plan_results(cluster.state, "cup").values()
     assert sum(t.games for t in row.tally) == 4
 
 
 def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
     cluster = cup()
-    cluster.do(
+    cluster.apply_steps(
         RecordMeeting("m2", "cup", "1.1", MatchResult(B, "random", (Tally(1, 1, 1, 0, 0),))),
         RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)),
         RecordMeeting("m3", "cup", "1.2", pairs(A, "random", wins=2)),
@@ -111,16 +111,18 @@ def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
     check_indexes(cluster.state)
     (row, _) = plan_results(cluster.state, "cup").values()
     assert (row.matches, row.histogram) == (1, ())
-    cluster.do(VoidMatch("m2", "broken engine"), VoidMatch("m3", "broken engine"))
+    cluster.apply_steps(VoidMatch("m2", "broken engine"), VoidMatch("m3", "broken engine"))
     assert cluster.state.index.meetings == {}
     check_indexes(cluster.state)
-    assert cluster.restored().state.index.meetings == {}
+    assert cluster.copy_via_snapshot().state.index.meetings == {}
 
 
 def test_a_match_that_is_over_stays_as_it_is():
     cluster = cup()
-    cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
-    cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1")
+    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
+    cluster.assert_refused(
+        RecordMeeting("m2", "cup", "1.1", pairs("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1"
+    )
     played(cluster, "late", "1.1", pairs("random", B, wins=9))
     (row,) = plan_results(cluster.state, "cup").values()
     assert row.matches == 1
@@ -130,33 +132,37 @@ def test_a_match_that_is_over_stays_as_it_is():
 def test_a_forfeit_is_recorded_once_for_a_player_and_once_for_a_match():
     cluster = cup()
     gone = ForfeitMatch("cup", "1.1", "its file is broken", A)
-    assert [cluster.do(gone), cluster.do(replace(gone, meeting="2.1"))] == [True, False]
+    assert [cluster.apply_steps(gone), cluster.apply_steps(replace(gone, meeting="2.1"))] == [True, False]
     open_ = ForfeitMatch("cup", "1.1", "timeout")
-    assert [cluster.do(open_), cluster.do(open_), cluster.do(replace(open_, meeting="2.1"))] == [True, False, True]
-    cluster.refuses(replace(gone, player="nobody"), Code.INVALID, "nobody")
+    assert [
+        cluster.apply_steps(open_),
+        cluster.apply_steps(open_),
+        cluster.apply_steps(replace(open_, meeting="2.1")),
+    ] == [True, False, True]
+    cluster.assert_refused(replace(gone, player="nobody"), Code.INVALID, "nobody")
     for number in range(MAX_FORFEITS - 3):
-        cluster.do(replace(open_, meeting=f"x{number}"))
-    cluster.refuses(replace(open_, meeting="more"), Code.LIMIT, "'cup'")
+        cluster.apply_steps(replace(open_, meeting=f"x{number}"))
+    cluster.assert_refused(replace(open_, meeting="more"), Code.LIMIT, "'cup'")
 
 
 def test_a_plan_is_completed_by_what_its_games_say():
     cluster = cup()
-    cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
-    cluster.refuses(EndPlan("cup", "completed", winner=B, games=2), Code.EVIDENCE, 4, 2)
-    cluster.refuses(EndPlan("cup", "running"), Code.INVALID, "'running'")
-    cluster.refuses(EndPlan("cap", "cancelled"), Code.NOT_FOUND, "'cap'")
+    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
+    cluster.assert_refused(EndPlan("cup", "completed", winner=B, games=2), Code.EVIDENCE, 4, 2)
+    cluster.assert_refused(EndPlan("cup", "running"), Code.INVALID, "'running'")
+    cluster.assert_refused(EndPlan("cap", "cancelled"), Code.NOT_FOUND, "'cap'")
     end = EndPlan("cup", "completed", winner=B, games=4)
-    assert [cluster.do(end), cluster.do(end)] == ["completed", "completed"]
-    cluster.refuses(EndPlan("cup", "cancelled"), Code.ILLEGAL_TRANSITION, "completed")
-    cluster.refuses(ForfeitMatch("cup", "1.1", "late"), Code.ILLEGAL_TRANSITION)
-    cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs(B, "random", wins=2)), Code.ILLEGAL_TRANSITION)
-    assert cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))["repeat"]
+    assert [cluster.apply_steps(end), cluster.apply_steps(end)] == ["completed", "completed"]
+    cluster.assert_refused(EndPlan("cup", "cancelled"), Code.ILLEGAL_TRANSITION, "completed")
+    cluster.assert_refused(ForfeitMatch("cup", "1.1", "late"), Code.ILLEGAL_TRANSITION)
+    cluster.assert_refused(RecordMeeting("m2", "cup", "1.1", pairs(B, "random", wins=2)), Code.ILLEGAL_TRANSITION)
+    assert cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))["repeat"]
     assert (cluster.state.plans["cup"].winner, cluster.events("PlanEnded")) == (B, ["cup"])
 
 
 def test_games_that_end_after_the_plan_count_for_the_ratings_alone():
     cluster = cup()
-    cluster.do(EndPlan("cup", "cancelled", "not needed"))
+    cluster.apply_steps(EndPlan("cup", "cancelled", "not needed"))
     played(cluster, "e1", "1.1", pairs(B, "random", wins=2))
     assert plan_results(cluster.state, "cup") == {}
     assert len(cluster.state.standings) == 1
@@ -164,7 +170,7 @@ def test_games_that_end_after_the_plan_count_for_the_ratings_alone():
 
 def test_a_plan_is_the_same_after_a_snapshot():
     cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
-    twin = cluster.restored()
+    twin = cluster.copy_via_snapshot()
     for one in (cluster, twin):
         played(one, "e2", "2.1", pairs(A, "random", wins=1, losses=1))
     readings = [read(one.state.plans["cup"], plan_results(one.state, "cup")) for one in (cluster, twin)]

@@ -29,8 +29,8 @@ def record(name, result, config=CONFIG) -> RecordMatch:
 def test_a_match_is_counted_once_by_its_id():
     cluster = given()
     once = record("m1", pairs("heuristic", "random", wins=3))
-    assert cluster.do(once) == {"match": "m1"}
-    assert cluster.do(once) == {"match": "m1", "repeat": True}
+    assert cluster.apply_steps(once) == {"match": "m1"}
+    assert cluster.apply_steps(once) == {"match": "m1", "repeat": True}
     (standing,) = cluster.state.standings.values()
     assert (standing.matches, standing.tally[0].wins_a) == (1, 6)
 
@@ -51,8 +51,8 @@ def test_a_score_is_read_from_what_a_program_counts(counts, score):
 
 def test_the_same_id_with_other_results_is_refused():
     cluster = given(record("m1", pairs("heuristic", "random", wins=3)))
-    cluster.refuses(record("m1", pairs("heuristic", "random", wins=4)), Code.CONFLICT, "'m1'")
-    cluster.refuses(record("m1", pairs("heuristic", "random", wins=3), "hex8_3p"), Code.CONFLICT, "'m1'")
+    cluster.assert_refused(record("m1", pairs("heuristic", "random", wins=4)), Code.CONFLICT, "'m1'")
+    cluster.assert_refused(record("m1", pairs("heuristic", "random", wins=3), "hex8_3p"), Code.CONFLICT, "'m1'")
 
 
 def test_a_pair_has_one_standing_whoever_was_named_first():
@@ -75,15 +75,15 @@ def test_games_with_other_numbers_of_seats_are_summed_apart():
 
 
 def test_a_match_without_games_is_no_result():
-    given().refuses(record("m1", pairs("a", "b")), Code.INVALID)
+    given().assert_refused(record("m1", pairs("a", "b")), Code.INVALID)
 
 
 def test_nobody_plays_against_oneself_for_a_rating():
-    given().refuses(record("m1", pairs("a", "a", wins=1)), Code.INVALID)
+    given().assert_refused(record("m1", pairs("a", "a", wins=1)), Code.INVALID)
 
 
 def test_a_participant_whose_model_is_unknown_is_refused():
-    given().refuses(
+    given().assert_refused(
         record("m1", pairs(participant("ghost"), "random", wins=1)), Code.NOT_FOUND, digest_of("ghost")[:20]
     )
 
@@ -91,14 +91,14 @@ def test_a_participant_whose_model_is_unknown_is_refused():
 def test_a_two_player_model_never_enters_a_four_player_table():
     cluster = given(*trained("m2p"))
     result = pairs(participant("m2p"), "random", wins=1)
-    cluster.refuses(record("m1", result, "square8_4p"), Code.INVALID, CONFIG, "square8_4p")
-    cluster.do(record("m1", result))
+    cluster.assert_refused(record("m1", result, "square8_4p"), Code.INVALID, CONFIG, "square8_4p")
+    cluster.apply_steps(record("m1", result))
 
 
 @pytest.mark.parametrize("histogram", [(0, 0, 0, 0, 1), (0, 1, 0, 0, 1), (0, 0, 0, 2), (0, 0, 0, 0, 2, 0)])
 def test_groups_that_are_not_the_games_of_the_tally_are_refused(histogram):
     result = MatchResult("a", "b", (Tally(1, 1, 4, 0, 0),), histogram)
-    given().refuses(record("m1", result), Code.INVALID)
+    given().assert_refused(record("m1", result), Code.INVALID)
 
 
 def test_a_match_without_groups_is_a_result_for_the_table():
@@ -110,8 +110,8 @@ def test_a_match_without_groups_is_a_result_for_the_table():
 def test_a_bad_workers_match_is_taken_back_exactly():
     cluster = given(record("m1", pairs("a", "b", wins=3, draws=1)))
     before = dict(cluster.state.standings)
-    cluster.do(record("m2", MatchResult("b", "a", (Tally(1, 2, 5, 4, 3),))))
-    assert cluster.do(VoidMatch("m2", "its engine was broken")) is True
+    cluster.apply_steps(record("m2", MatchResult("b", "a", (Tally(1, 2, 5, 4, 3),))))
+    assert cluster.apply_steps(VoidMatch("m2", "its engine was broken")) is True
     assert cluster.state.standings == before
     assert cluster.state.matches["m2"].voided == "its engine was broken"
     assert cluster.events("MatchVoided") == ["m2"]
@@ -126,9 +126,9 @@ def test_voiding_the_only_match_of_a_pair_leaves_no_trace_in_the_table():
 def test_a_match_is_voided_once():
     cluster = given(record("m1", pairs("a", "b", wins=3)), record("m2", pairs("a", "b", wins=1)), VoidMatch("m1", "x"))
     before = rows_digest(cluster.state)
-    assert cluster.do(VoidMatch("m1", "x")) is False
+    assert cluster.apply_steps(VoidMatch("m1", "x")) is False
     assert rows_digest(cluster.state) == before
-    cluster.refuses(VoidMatch("m9", "x"), Code.NOT_FOUND, "'m9'")
+    cluster.assert_refused(VoidMatch("m9", "x"), Code.NOT_FOUND, "'m9'")
 
 
 def test_an_item_queued_anew_under_an_old_name_records_a_match_of_its_own():

@@ -26,13 +26,13 @@ MODEL = digest_of("m1")
 def play(cluster: StateMachineCluster, outcome: object) -> None:
     """Run the model's next baseline check with the given outcome."""
     name = validation_items(cluster.state, CONFIG, MODEL)[1]
-    cluster.do(item(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
-    cluster.do(outcome(name))  # type: ignore[operator]
+    cluster.apply_steps(item(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
+    cluster.apply_steps(outcome(name))  # type: ignore[operator]
 
 
 def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> None:
     cluster = given(template(), game_config(), *trained("m0"), *trained("m1"))
-    cluster.do(PromoteModel(CONFIG, digest_of("m0"), "", Evidence("initial")))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m0"), "", Evidence("initial")))
     assert failed_validation(cluster.state, CONFIG, MODEL) is None
     assert failed_validation(cluster.state, CONFIG, digest_of("m0")) is None, "a champion is no candidate"
     play(cluster, failed)

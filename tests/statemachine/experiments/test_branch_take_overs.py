@@ -27,13 +27,13 @@ FAST = f"{CONFIG}.fast"
 
 def learning(level=4, **settings):
     cluster = given(RaiseFeatureLevel(level), node("a", slots=50), setting(f"template/{TEMPLATE}", Template(("run",))))
-    cluster.do(setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
+    cluster.apply_steps(setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
     return cluster
 
 
 def take_over(cluster, branch, changes, model, previous):
-    cluster.do(StartBranches((spec(branch, changes, group=model),)), *promoted(model, previous, branch))
-    cluster.do(TakeOverBranch(branch, "better"))
+    cluster.apply_steps(StartBranches((spec(branch, changes, group=model),)), *promoted(model, previous, branch))
+    cluster.apply_steps(TakeOverBranch(branch, "better"))
 
 
 def training(name, key, weights):
@@ -44,8 +44,8 @@ def training(name, key, weights):
 @pytest.mark.parametrize(("stage", "kind", "name"), [("play", "model", "second"), ("show", "games", "ours")])
 def test_files_of_a_finished_branch_use_the_programs_of_its_parent(stage, kind, name):
     cluster = learning(play=Stage(TEMPLATE), show=Stage(TEMPLATE))
-    cluster.do(StartBranches((spec(),)), *played("ours", key=SLOW), *promoted("second", "first", SLOW))
-    cluster.do(TakeOverBranch(SLOW, "better"))
+    cluster.apply_steps(StartBranches((spec(),)), *played("ours", key=SLOW), *promoted("second", "first", SLOW))
+    cluster.apply_steps(TakeOverBranch(SLOW, "better"))
     (digest,) = (digest for _, digest in cluster.state.index.artifacts[kind, SLOW])
     program = stage_programs.find_stage_program(cluster.state, stage, kind, digest, Template(("built-in",)))
     assert (program.config, program.program.argv) == (CONFIG, ("run",))
@@ -53,26 +53,26 @@ def test_files_of_a_finished_branch_use_the_programs_of_its_parent(stage, kind, 
 
 def test_the_code_of_a_finished_branch_is_protected_and_never_silently_left_out():
     cluster = learning()
-    cluster.do(setting("retention", Retention(work_ms=10_000)))
-    cluster.do(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
-    cluster.do(StartBranches((spec(version=NEW.digest),)), *promoted("second", "first", SLOW))
-    cluster.after(1)
-    cluster.do(EndBranch(SLOW, "completed", "done"))
+    cluster.apply_steps(setting("retention", Retention(work_ms=10_000)))
+    cluster.apply_steps(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
+    cluster.apply_steps(StartBranches((spec(version=NEW.digest),)), *promoted("second", "first", SLOW))
+    cluster.advance_time(1)
+    cluster.apply_steps(EndBranch(SLOW, "completed", "done"))
     assert NEW.digest in versions_in_use(cluster.state)
-    cluster.after(11_000)
+    cluster.advance_time(11_000)
     assert NEW.digest not in versions_in_use(cluster.state)
-    cluster.do(setting("project/othello", ProjectVersions((OLD,), selected=OLD.digest)))
-    cluster.refuses(TakeOverBranch(SLOW, "late"), Code.CONFLICT)
+    cluster.apply_steps(setting("project/othello", ProjectVersions((OLD,), selected=OLD.digest)))
+    cluster.assert_refused(TakeOverBranch(SLOW, "late"), Code.CONFLICT)
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
 
 @pytest.mark.parametrize(("level", "status", "alerts"), [(4, BranchStatus.CANCELLED, 0), (3, BranchStatus.RUNNING, 1)])
 def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, status, alerts):
     cluster = learning(level)
-    cluster.do(setting("retention", Retention(former_models=1)))
+    cluster.apply_steps(setting("retention", Retention(former_models=1)))
     take_over(cluster, SLOW, None, "second", "first")
-    cluster.do(*promoted("third", "second"), *promoted("fourth", "third"), ForgetArtifact(digest_of("second")))
-    cluster.do(AddHolder(digest_of("fourth"), "a"), TakeBackBranch(SLOW, "late"))
+    cluster.apply_steps(*promoted("third", "second"), *promoted("fourth", "third"), ForgetArtifact(digest_of("second")))
+    cluster.apply_steps(AddHolder(digest_of("fourth"), "a"), TakeBackBranch(SLOW, "late"))
     assert cluster.state.branches[SLOW].status is status
     assert cluster.state.config(CONFIG) == config()
     assert [alarm.kind for alarm in active_alarms(cluster.state)].count("unserved_champion") == alerts
@@ -81,10 +81,10 @@ def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, statu
 def test_undoing_a_take_over_replaces_a_champion_that_the_branch_has_gained_since():
     cluster = learning(level=5)
     take_over(cluster, SLOW, {}, "second", "first")
-    cluster.do(*promoted("late", "second", SLOW), TakeBackBranch(SLOW, "chance"))
+    cluster.apply_steps(*promoted("late", "second", SLOW), TakeBackBranch(SLOW, "chance"))
     statuses = [cluster.state.models[digest_of(name)].status for name in ("first", "second", "late")]
     assert statuses == ["champion", "champion", "former"]
-    assert cluster.restored().state.index.champions == cluster.state.index.champions
+    assert cluster.copy_via_snapshot().state.index.champions == cluster.state.index.champions
 
 
 @pytest.mark.parametrize(
@@ -98,10 +98,10 @@ def test_undoing_a_take_over_replaces_a_champion_that_the_branch_has_gained_sinc
 )
 def test_a_branch_whose_training_states_have_expired_does_not_resume(level, has_state, delay_ms, status):
     cluster = learning(level)
-    cluster.do(setting("retention", Retention(work_ms=10_000)))
+    cluster.apply_steps(setting("retention", Retention(work_ms=10_000)))
     take_over(cluster, SLOW, {}, "second", "first")
-    cluster.do(setting(f"template/{TEMPLATE}", Template(("run",), state=has_state)))
-    cluster.after(delay_ms).do(TakeBackBranch(SLOW, "late"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(("run",), state=has_state)))
+    cluster.advance_time(delay_ms).apply_steps(TakeBackBranch(SLOW, "late"))
     assert cluster.state.branches[SLOW].status is status
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
@@ -110,9 +110,9 @@ def test_take_overs_are_undone_oldest_first():
     cluster = learning()
     take_over(cluster, SLOW, {}, "second", "first")
     take_over(cluster, FAST, {}, "third", "second")
-    cluster.do(TakeBackBranch(SLOW, "chance"))
-    assert cluster.do(TakeBackBranch(FAST, "chance"))["champion"] == digest_of("first")
-    champions = cluster.restored().state.index.champions
+    cluster.apply_steps(TakeBackBranch(SLOW, "chance"))
+    assert cluster.apply_steps(TakeBackBranch(FAST, "chance"))["champion"] == digest_of("first")
+    champions = cluster.copy_via_snapshot().state.index.champions
     assert champions == {CONFIG: digest_of("first"), SLOW: digest_of("second"), FAST: digest_of("third")}
 
 
@@ -120,8 +120,8 @@ def test_take_overs_that_changed_the_same_setting_are_undone_newest_first():
     cluster = learning()
     take_over(cluster, SLOW, {RATE: '"1e-4"'}, "second", "first")
     take_over(cluster, FAST, {RATE: '"1e-2"'}, "third", "second")
-    cluster.refuses(TakeBackBranch(SLOW, "chance"), Code.CONFLICT)
-    cluster.do(TakeBackBranch(FAST, "chance"), TakeBackBranch(SLOW, "chance"))
+    cluster.assert_refused(TakeBackBranch(SLOW, "chance"), Code.CONFLICT)
+    cluster.apply_steps(TakeBackBranch(FAST, "chance"), TakeBackBranch(SLOW, "chance"))
     assert cluster.state.config(CONFIG) == config()
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
@@ -129,16 +129,16 @@ def test_take_overs_that_changed_the_same_setting_are_undone_newest_first():
 @pytest.mark.parametrize("from_scratch", [False, True])
 def test_a_branch_may_train_the_same_weights_as_its_parent(from_scratch):
     cluster = learning()
-    cluster.do(StartBranches((spec(anew=from_scratch),)), *training("same", SLOW, "first"))
+    cluster.apply_steps(StartBranches((spec(anew=from_scratch),)), *training("same", SLOW, "first"))
     assert cluster.state.work["same"].status is WorkStatus.COMPLETED
     assert cluster.state.models[digest_of("first")].config == CONFIG
-    assert queries.champion_digest(cluster.restored().state, SLOW) == digest_of("first")
+    assert queries.champion_digest(cluster.copy_via_snapshot().state, SLOW) == digest_of("first")
 
 
 @pytest.mark.parametrize(("level", "key"), [(3, SLOW), (4, "hex8_3p")])
 def test_the_same_weights_are_refused_for_another_game_and_below_level_4(level, key):
     cluster = learning(level)
     *start, completion = training("same", key, "first")
-    cluster.do(StartBranches((spec(),)), *start)
-    cluster.refuses(completion, Code.CONFLICT)
-    cluster.refuses(RegisterArtifact(digest_of("first"), 1_000, "model", SLOW, "a"), Code.CONFLICT)
+    cluster.apply_steps(StartBranches((spec(),)), *start)
+    cluster.assert_refused(completion, Code.CONFLICT)
+    cluster.assert_refused(RegisterArtifact(digest_of("first"), 1_000, "model", SLOW, "a"), Code.CONFLICT)

@@ -25,7 +25,7 @@ def meeting(digest: str, opponent: str = "heuristic") -> StartPlan:
 
 
 def settle(cluster: StateMachineCluster, digest: str, winner: str) -> None:
-    cluster.do(file(digest), meeting(digest), EndPlan(weights_test_name(digest), "completed", winner=winner))
+    cluster.apply_steps(file(digest), meeting(digest), EndPlan(weights_test_name(digest), "completed", winner=winner))
 
 
 @pytest.mark.parametrize(
@@ -33,11 +33,11 @@ def settle(cluster: StateMachineCluster, digest: str, winner: str) -> None:
     [(file(NEW, "report"), Code.NOT_FOUND), (file(NEW, config="hex8_3p"), Code.INVALID), (file(NEWER), Code.NOT_FOUND)],
 )
 def test_only_a_file_of_weights_for_the_config_is_a_player(known: RegisterArtifact, code: Code):
-    given(*UPGRADED, known).refuses(meeting(NEW), code)
+    given(*UPGRADED, known).assert_refused(meeting(NEW), code)
 
 
 def test_weights_are_players_once_every_node_knows_that():
-    given(node("worker"), file(NEW)).refuses(meeting(NEW), Code.NOT_FOUND)
+    given(node("worker"), file(NEW)).assert_refused(meeting(NEW), Code.NOT_FOUND)
 
 
 def test_the_newest_weights_that_won_and_can_be_had_are_in_use():
@@ -45,14 +45,14 @@ def test_the_newest_weights_that_won_and_can_be_had_are_in_use():
     assert selfplay_weights_digest(cluster.state, CONFIG) == ""
     settle(cluster, NEW, weights_player_name(NEW))
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW
-    cluster.do(file(NEWER))
+    cluster.apply_steps(file(NEWER))
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "nobody has tested the newer ones"
-    cluster.do(
+    cluster.apply_steps(
         meeting(NEWER, weights_player_name(NEW)),
         EndPlan(weights_test_name(NEWER), "completed", winner=weights_player_name(NEW)),
     )
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "the newer ones lost"
-    cluster.do(DropHolder(NEW, "worker"))
+    cluster.apply_steps(DropHolder(NEW, "worker"))
     assert selfplay_weights_digest(cluster.state, CONFIG) == ""
-    cluster.do(AddHolder(NEW, "worker"))
+    cluster.apply_steps(AddHolder(NEW, "worker"))
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW

@@ -18,7 +18,7 @@ def nested(depth: int) -> StartBranches:
 
 def test_the_refusal_is_the_same_whether_or_not_the_decoder_runs_out_of_stack() -> None:
     cluster = given(RaiseFeatureLevel(4), template(), game_config())
-    decodable, too_deep = (cluster.refuses(nested(depth), Code.INVALID, MAX_DEPTH) for depth in (100, 2_000))
+    decodable, too_deep = (cluster.assert_refused(nested(depth), Code.INVALID, MAX_DEPTH) for depth in (100, 2_000))
     assert decodable == too_deep
 
 
@@ -30,4 +30,4 @@ def test_a_stack_overflow_keeps_the_code_of_release_0_3_0_at_its_level(level: in
 
     cluster = given(RaiseFeatureLevel(level), template(), game_config())
     monkeypatch.setattr("statemachine.settings.branches._apply_changes", overflow)
-    cluster.refuses(nested(2_000), code)
+    cluster.assert_refused(nested(2_000), code)

@@ -37,7 +37,7 @@ FASTER = {RATE: '"6e-4"'}
 
 def population() -> StateMachineCluster:
     cluster = learning()
-    cluster.do(START)
+    cluster.apply_steps(START)
     return cluster
 
 
@@ -49,13 +49,13 @@ def restart(number: int = 1, weakest: str = WEAK, strongest: str = STRONG, **cha
 def test_all_members_start_together_and_the_same_command_again_changes_nothing():
     cluster = population()
     assert [cluster.state.config(one.branch).training.stage.params["learning_rate"] for one in MEMBERS] == ["3e-4"] * 3
-    assert cluster.do(START)["repeat"]
-    cluster.refuses(replace(START, seed=8), Code.CONFLICT, NAME)
+    assert cluster.apply_steps(START)["repeat"]
+    cluster.assert_refused(replace(START, seed=8), Code.CONFLICT, NAME)
 
 
 def test_a_member_learns_from_the_games_of_all_and_counts_them():
     cluster = population()
-    cluster.do(*played("x", key=WEAK), *played("y", 30, key=STRONG), *played("parents"))
+    cluster.apply_steps(*played("x", key=WEAK), *played("y", 30, key=STRONG), *played("parents"))
     assert names(select_training_window(cluster.state, WEAK, 1_000)) == ["before", "x", "y"]
     assert [
         totals_with_shared_games(cluster.state, key).champion_game_count for key in (WEAK, STRONG, THIRD, CONFIG)
@@ -70,21 +70,21 @@ def test_a_member_learns_from_the_games_of_all_and_counts_them():
 
 def test_members_share_the_new_games_where_trainings_take_most_of_the_machines():
     cluster = population()
-    cluster.do(*played("x", 60, key=WEAK))
+    cluster.apply_steps(*played("x", 60, key=WEAK))
     assert totals_with_shared_games(cluster.state, STRONG).untrained_game_count == 70, "10 are those of the parent"
-    cluster.do(item("t", "training", WEAK), bound("t", "a"), started("t"))
-    cluster.after(8_000, beating=("a",))
-    cluster.do(failed("t"))
+    cluster.apply_steps(item("t", "training", WEAK), bound("t", "a"), started("t"))
+    cluster.advance_time(8_000, beating=("a",))
+    cluster.apply_steps(failed("t"))
     found = totals_with_shared_games(cluster.state, STRONG)
     assert (found.untrained_game_count, found.champion_game_count) == (70 // 3, 70)
-    cluster.do(EndBranch(THIRD, "cancelled", "test"))
+    cluster.apply_steps(EndBranch(THIRD, "cancelled", "test"))
     assert totals_with_shared_games(cluster.state, STRONG).untrained_game_count == 70 // 2
 
 
 def test_jobs_that_run_count_as_machine_time_of_their_member():
     cluster = population()
-    cluster.do(item("w", config=WEAK), bound("w", "a"), started("w"), item("o"), bound("o", "a"), started("o"))
-    cluster.after(8_000, beating=("a",))
+    cluster.apply_steps(item("w", config=WEAK), bound("w", "a"), started("w"), item("o"), bound("o", "a"), started("o"))
+    cluster.advance_time(8_000, beating=("a",))
     spent = spending.current_spending(cluster.state, [WEAK, STRONG, "chess"])
     begun = cluster.state.branches[WEAK].start.machine_ms
     assert [spent[key].machine_ms - begun for key in (WEAK, STRONG)] == [8_000, 0]
@@ -93,25 +93,25 @@ def test_jobs_that_run_count_as_machine_time_of_their_member():
 
 def test_the_weakest_goes_on_from_the_champion_of_the_strongest_with_nothing_left_of_its_own():
     cluster = population()
-    cluster.do(*promoted("w", "first", WEAK), *promoted("s", "first", STRONG), *trained("new", WEAK))
-    cluster.do(item("open", config=WEAK), StartGauntlet("t", WEAK, digest_of("new"), participant("w")))
-    assert cluster.do(restart())
-    for state in (cluster.state, cluster.restored().state):
+    cluster.apply_steps(*promoted("w", "first", WEAK), *promoted("s", "first", STRONG), *trained("new", WEAK))
+    cluster.apply_steps(item("open", config=WEAK), StartGauntlet("t", WEAK, digest_of("new"), participant("w")))
+    assert cluster.apply_steps(restart())
+    for state in (cluster.state, cluster.copy_via_snapshot().state):
         assert queries.champion_digest(state, WEAK) == queries.champion_digest(state, STRONG) == digest_of("s")
         assert state.models[digest_of("w")].status is ModelStatus.FORMER
         assert state.models[digest_of("new")].status is ModelStatus.REJECTED
         assert state.work["open"].status is WorkStatus.CANCELLED
         assert state.config(WEAK).training.stage.params["learning_rate"] == "6e-4"
         assert state.branches[WEAK].since > state.models[digest_of("new")].seq
-    cluster.do(*promoted("w2", "s", WEAK))
+    cluster.apply_steps(*promoted("w2", "s", WEAK))
     assert queries.champion_digest(cluster.state, STRONG) == digest_of("s")
 
 
 def test_a_failed_member_restarts_from_the_strongest_member():
     cluster = population()
-    cluster.do(*promoted("s", "first", STRONG), EndBranch(WEAK, "failed", "no such rate"))
-    cluster.after(5)
-    cluster.do(restart())
+    cluster.apply_steps(*promoted("s", "first", STRONG), EndBranch(WEAK, "failed", "no such rate"))
+    cluster.advance_time(5)
+    cluster.apply_steps(restart())
     row = cluster.state.branches[WEAK]
     assert (row.status, row.reason, row.finished_at_ms) == (BranchStatus.RUNNING, "", 0)
     assert (row.started_at_ms, row.spec.changes) == (cluster.state.now_ms, FASTER)
@@ -120,29 +120,29 @@ def test_a_failed_member_restarts_from_the_strongest_member():
 
 def test_a_round_counts_once_and_the_last_one_ends_the_population():
     cluster = population()
-    cluster.do(restart(3))
-    assert cluster.do(restart(3, STRONG, WEAK)) is False
-    assert cluster.do(restart(2, STRONG, WEAK)) is False
+    cluster.apply_steps(restart(3))
+    assert cluster.apply_steps(restart(3, STRONG, WEAK)) is False
+    assert cluster.apply_steps(restart(2, STRONG, WEAK)) is False
     assert [one.number for one in cluster.state.populations[NAME].rounds] == [3]
     assert not cluster.state.populations[NAME].is_over
     assert cluster.state.populations[NAME].plan(4) == f"{NAME}-round-4"
-    cluster.do(EndRound(NAME, Round(ROUNDS)))
+    cluster.apply_steps(EndRound(NAME, Round(ROUNDS)))
     assert cluster.state.populations[NAME].is_over
 
 
 def test_only_running_members_take_part_in_a_round():
     cluster = population()
-    cluster.do(StartBranches((spec(),)), EndBranch(THIRD, "cancelled", "test"))
-    cluster.refuses(restart(weakest=THIRD), Code.CONFLICT, THIRD)
-    cluster.refuses(restart(strongest=f"{CONFIG}.slow"), Code.CONFLICT, "slow")
-    cluster.refuses(restart(initial="1"), Code.INVALID, "initial")
-    cluster.refuses(EndRound("nobody", Round(1)), Code.NOT_FOUND, "nobody")
+    cluster.apply_steps(StartBranches((spec(),)), EndBranch(THIRD, "cancelled", "test"))
+    cluster.assert_refused(restart(weakest=THIRD), Code.CONFLICT, THIRD)
+    cluster.assert_refused(restart(strongest=f"{CONFIG}.slow"), Code.CONFLICT, "slow")
+    cluster.assert_refused(restart(initial="1"), Code.INVALID, "initial")
+    cluster.assert_refused(EndRound("nobody", Round(1)), Code.NOT_FOUND, "nobody")
     assert cluster.state.populations[NAME].rounds == ()
 
 
 def test_a_member_can_be_taken_over_like_any_branch():
     cluster = population()
-    cluster.do(*promoted("s", "first", STRONG), restart(), TakeOverBranch(STRONG, "it is the strongest"))
+    cluster.apply_steps(*promoted("s", "first", STRONG), restart(), TakeOverBranch(STRONG, "it is the strongest"))
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("s")
     assert cluster.state.config(CONFIG).training.stage.params["learning_rate"] == "3e-4"
 
@@ -158,12 +158,12 @@ def test_a_member_can_be_taken_over_like_any_branch():
 )
 def test_an_invalid_population_is_rejected_and_no_member_starts(wrong: BranchSpec):
     cluster = learning()
-    cluster.refuses(replace(START, members=(*MEMBERS[:2], wrong)), Code.INVALID)
-    cluster.do(START)
+    cluster.assert_refused(replace(START, members=(*MEMBERS[:2], wrong)), Code.INVALID)
+    cluster.apply_steps(START)
 
 
 def test_a_population_has_a_group_of_its_own():
     cluster = learning()
-    cluster.do(StartBranches((spec(f"{CONFIG}.other", group="p"),)))
-    cluster.refuses(START, Code.CONFLICT, "'p'")
-    population().refuses(StartBranches((spec(f"{CONFIG}.other", group="p"),)), Code.INVALID, "'p'")
+    cluster.apply_steps(StartBranches((spec(f"{CONFIG}.other", group="p"),)))
+    cluster.assert_refused(START, Code.CONFLICT, "'p'")
+    population().assert_refused(StartBranches((spec(f"{CONFIG}.other", group="p"),)), Code.INVALID, "'p'")

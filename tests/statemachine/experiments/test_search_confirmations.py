@@ -19,22 +19,22 @@ RESULT = (BeginGeneration("s", 1, (("7",),), "state"), TellCandidate("s", 1, 0, 
 
 def test_invalid_options_are_refused_and_a_repeat_must_have_the_same_options():
     cluster = given(RaiseFeatureLevel(4), template())
-    cluster.refuses(replace(START, names=("a", "b")), Code.INVALID, 2, 1)
-    cluster.refuses(replace(START, confirmations=1), Code.INVALID, "confirmations")
-    cluster.refuses(replace(START, evaluation=None), Code.INVALID, "confirmations")
-    cluster.refuses(replace(START, space=(Dimension("p0", "1", "0"),)), Code.INVALID, "'Skill Level'")
-    cluster.do(START)
-    assert cluster.do(START)["repeat"]
-    cluster.refuses(replace(START, names=("Move Overhead",)), Code.CONFLICT)
-    cluster.refuses(replace(START, confirmations=3), Code.CONFLICT)
+    cluster.assert_refused(replace(START, names=("a", "b")), Code.INVALID, 2, 1)
+    cluster.assert_refused(replace(START, confirmations=1), Code.INVALID, "confirmations")
+    cluster.assert_refused(replace(START, evaluation=None), Code.INVALID, "confirmations")
+    cluster.assert_refused(replace(START, space=(Dimension("p0", "1", "0"),)), Code.INVALID, "'Skill Level'")
+    cluster.apply_steps(START)
+    assert cluster.apply_steps(START)["repeat"]
+    cluster.assert_refused(replace(START, names=("Move Overhead",)), Code.CONFLICT)
+    cluster.assert_refused(replace(START, confirmations=3), Code.CONFLICT)
 
 
 def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged():
     cluster = given(RaiseFeatureLevel(4), template(), START)
-    cluster.refuses(ConfirmSearch("s", ("0", "3")), Code.CONFLICT)
-    cluster.do(*RESULT, ConfirmSearch("s", ("0", "3")))
-    cluster.refuses(ConfirmSearch("s", ("4", "5")), Code.CONFLICT)
-    search = cluster.restored().state.searches["s"]
+    cluster.assert_refused(ConfirmSearch("s", ("0", "3")), Code.CONFLICT)
+    cluster.apply_steps(*RESULT, ConfirmSearch("s", ("0", "3")))
+    cluster.assert_refused(ConfirmSearch("s", ("4", "5")), Code.CONFLICT)
+    search = cluster.copy_via_snapshot().state.searches["s"]
     assert (search.best.value, search.confirmation.values) == ("1", ("0", "3"))
     assert parameters_by_name(search, search.best.candidate) == {"Skill Level": "7"}
 
@@ -42,5 +42,5 @@ def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged(
 def test_cancelling_a_search_cancels_its_confirmations():
     cluster = given(RaiseFeatureLevel(4), template(), START, *RESULT)
     names = confirmation_names(cluster.state.searches["s"])
-    cluster.do(*(item(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
+    cluster.apply_steps(*(item(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
     assert [cluster.status(name) for name in names] == ["cancelled", "cancelled"]

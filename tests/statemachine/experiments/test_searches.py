@@ -33,7 +33,7 @@ def cluster() -> StateMachineCluster:
 
 
 def test_a_search_keeps_its_best_candidate_and_where_its_value_comes_from(cluster: StateMachineCluster):
-    cluster.do(tell(1, "10"), tell(0, "9.5"), generation(2, "0.3", "0.4"), tell(0, "11", at=2))
+    cluster.apply_steps(tell(1, "10"), tell(0, "9.5"), generation(2, "0.3", "0.4"), tell(0, "11", at=2))
     row = cluster.state.searches["s"]
     assert (row.best.value, row.best.candidate, row.best.generation, row.best.source) == (
         "9.5",
@@ -50,54 +50,58 @@ def test_a_search_may_look_for_the_highest_value():
 
 
 def test_a_value_counts_once(cluster: StateMachineCluster):
-    cluster.do(tell(0, "1"))
-    assert cluster.do(tell(0, "1")) == {"search": "s", "best": "1", "repeat": True}
+    cluster.apply_steps(tell(0, "1"))
+    assert cluster.apply_steps(tell(0, "1")) == {"search": "s", "best": "1", "repeat": True}
     assert cluster.state.searches["s"].evaluations == 1
-    cluster.refuses(tell(0, "2"), Code.CONFLICT, "'s'", 0)
-    cluster.refuses(tell(2, "2"), Code.CONFLICT, "'s'", 2)
-    cluster.refuses(tell(0, "2", at=2), Code.CONFLICT, 1, 2)
-    cluster.refuses(tell(1), Code.INVALID, "'s'")
-    cluster.refuses(tell(1, "1", "it broke"), Code.INVALID, "'s'")
-    cluster.do(tell(1, "1"))
+    cluster.assert_refused(tell(0, "2"), Code.CONFLICT, "'s'", 0)
+    cluster.assert_refused(tell(2, "2"), Code.CONFLICT, "'s'", 2)
+    cluster.assert_refused(tell(0, "2", at=2), Code.CONFLICT, 1, 2)
+    cluster.assert_refused(tell(1), Code.INVALID, "'s'")
+    cluster.assert_refused(tell(1, "1", "it broke"), Code.INVALID, "'s'")
+    cluster.apply_steps(tell(1, "1"))
 
 
 def test_values_cannot_be_reported_before_candidates_exist():
-    given(search()).refuses(tell(0, "1", at=0), Code.CONFLICT, "'s'")
+    given(search()).assert_refused(tell(0, "1", at=0), Code.CONFLICT, "'s'")
 
 
 def test_a_failed_candidate_has_no_value_and_says_why(cluster: StateMachineCluster):
-    assert cluster.do(tell(0, failure="it broke")) == {"search": "s", "best": ""}
-    assert cluster.do(tell(0, failure="it broke")) == {"search": "s", "best": "", "repeat": True}
-    cluster.do(tell(1, "4"))
+    assert cluster.apply_steps(tell(0, failure="it broke")) == {"search": "s", "best": ""}
+    assert cluster.apply_steps(tell(0, failure="it broke")) == {"search": "s", "best": "", "repeat": True}
+    cluster.apply_steps(tell(1, "4"))
     row = cluster.state.searches["s"]
     assert (row.values, row.failures, row.evaluations, row.reason) == ((FAILED, "4"), 1, 1, "it broke")
 
 
 def test_generations_follow_each_other(cluster: StateMachineCluster):
-    cluster.refuses(generation(1, "0.1"), Code.CONFLICT, 1)
-    cluster.refuses(generation(3, "0.1"), Code.CONFLICT, 1, 3)
-    cluster.refuses(BeginGeneration("s", 2, (("0.1",),), ""), Code.INVALID, 2)
+    cluster.assert_refused(generation(1, "0.1"), Code.CONFLICT, 1)
+    cluster.assert_refused(generation(3, "0.1"), Code.CONFLICT, 1, 3)
+    cluster.assert_refused(BeginGeneration("s", 2, (("0.1",),), ""), Code.INVALID, 2)
 
 
 def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: StateMachineCluster):
     first, second = (evaluation_name("s", 1, number) for number in (0, 1))
-    cluster.do(node("a"), item(first, "search"), item(second, "search"), bound(second, "a"), generation(2, "0.1", "1"))
+    cluster.apply_steps(
+        node("a"), item(first, "search"), item(second, "search"), bound(second, "a"), generation(2, "0.1", "1")
+    )
     assert (cluster.status(first), cluster.status(second)) == ("cancelled", "cancelled")
     late = evaluation_name("s", 2, 1)
-    cluster.do(item(late, "search"), tell(0, "1", at=2), EndSearch("s", "cancelled", "enough"))
+    cluster.apply_steps(item(late, "search"), tell(0, "1", at=2), EndSearch("s", "cancelled", "enough"))
     assert cluster.status(late) == "cancelled"
 
 
 def test_a_search_ends_once_and_keeps_its_best(cluster: StateMachineCluster):
-    cluster.refuses(EndSearch("s", "running", ""), Code.INVALID, "'running'")
-    cluster.refuses(EndSearch("s", "lost", ""), Code.INVALID, "'lost'")
-    cluster.do(tell(0, "3"))
-    assert cluster.do(EndSearch("s", "completed", "done")) == cluster.do(EndSearch("s", "completed", "again"))
+    cluster.assert_refused(EndSearch("s", "running", ""), Code.INVALID, "'running'")
+    cluster.assert_refused(EndSearch("s", "lost", ""), Code.INVALID, "'lost'")
+    cluster.apply_steps(tell(0, "3"))
+    assert cluster.apply_steps(EndSearch("s", "completed", "done")) == cluster.apply_steps(
+        EndSearch("s", "completed", "again")
+    )
     row = cluster.state.searches["s"]
     assert (row.status, row.reason, row.best.value, row.optimizer) == ("completed", "done", "3", "")
-    cluster.refuses(EndSearch("s", "cancelled", ""), Code.ILLEGAL_TRANSITION, "completed")
-    cluster.refuses(tell(1, "1"), Code.ILLEGAL_TRANSITION, "completed")
-    cluster.refuses(generation(2, "1"), Code.ILLEGAL_TRANSITION, "completed")
+    cluster.assert_refused(EndSearch("s", "cancelled", ""), Code.ILLEGAL_TRANSITION, "completed")
+    cluster.assert_refused(tell(1, "1"), Code.ILLEGAL_TRANSITION, "completed")
+    cluster.assert_refused(generation(2, "1"), Code.ILLEGAL_TRANSITION, "completed")
 
 
 def test_a_search_that_ends_before_its_first_value_has_no_best():
@@ -106,8 +110,8 @@ def test_a_search_that_ends_before_its_first_value_has_no_best():
 
 
 def test_the_same_search_is_started_once(cluster: StateMachineCluster):
-    assert cluster.do(search()) == {"search": "s", "status": "running", "repeat": True}
-    cluster.refuses(search(RATE), Code.CONFLICT, "'s'")
+    assert cluster.apply_steps(search()) == {"search": "s", "status": "running", "repeat": True}
+    cluster.assert_refused(search(RATE), Code.CONFLICT, "'s'")
 
 
 @pytest.mark.parametrize(
@@ -125,23 +129,25 @@ def test_the_same_search_is_started_once(cluster: StateMachineCluster):
     ],
 )
 def test_a_space_that_makes_no_sense_is_refused_with_the_name_of_the_parameter(space, words):
-    given(node("a")).refuses(search(*space), Code.INVALID, "'s'", words)
+    given(node("a")).assert_refused(search(*space), Code.INVALID, "'s'", words)
 
 
 def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
     cluster = given(template())
-    cluster.refuses(search(evaluation=item("w")), Code.INVALID, "measure")
-    cluster.refuses(search(evaluation=item("w", template="x"), measure="loss"), Code.INVALID, "template/x")
-    cluster.refuses(search(population=3), Code.INVALID, "population")
+    cluster.assert_refused(search(evaluation=item("w")), Code.INVALID, "measure")
+    cluster.assert_refused(search(evaluation=item("w", template="x"), measure="loss"), Code.INVALID, "template/x")
+    cluster.assert_refused(search(population=3), Code.INVALID, "population")
     many = tuple(Dimension(f"x{n}", "0", "1") for n in range(64))
-    cluster.refuses(search(*many, population=50, spare=20), Code.INVALID, 4000)
-    cluster.do(search(Dimension("x", "1", "9e200", integer=True, start="3"), evaluation=item("w"), measure="loss"))
+    cluster.assert_refused(search(*many, population=50, spare=20), Code.INVALID, 4000)
+    cluster.apply_steps(
+        search(Dimension("x", "1", "9e200", integer=True, start="3"), evaluation=item("w"), measure="loss")
+    )
 
 
 def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: StateMachineCluster):
     name = evaluation_name("s", 1, 0)
-    cluster.do(node("a"), item(name, "evaluation"), bound(name, "a"))
-    cluster.do(completed(name, match=pairs("tuned", "random", 3)))
+    cluster.apply_steps(node("a"), item(name, "evaluation"), bound(name, "a"))
+    cluster.apply_steps(completed(name, match=pairs("tuned", "random", 3)))
     assert (cluster.status(name), cluster.state.matches, cluster.state.totals) == ("completed", {}, {})
 
 

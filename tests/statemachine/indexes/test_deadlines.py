@@ -48,9 +48,9 @@ def test_a_shorter_span_concerns_its_table(span: str):
 
 def test_a_shorter_retention_lets_go_of_what_ended_before_it():
     cluster = given(item("w1"), item("w2"), CancelWork("w1"))
-    cluster.after(60_000)
-    cluster.do(ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=30_000))))
-    cluster.after(1)
+    cluster.advance_time(60_000)
+    cluster.apply_steps(ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=30_000))))
+    cluster.advance_time(1)
     assert list(cluster.state.work) == ["w2"]
 
 
@@ -59,9 +59,9 @@ def test_a_longer_retention_keeps_what_would_have_gone():
         return ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=ms)))
 
     cluster = given(retention(30_000), item("w1"), CancelWork("w1"), retention(90_000))
-    cluster.after(60_000)
+    cluster.advance_time(60_000)
     assert list(cluster.state.work) == ["w1"]
-    cluster.after(31_000)
+    cluster.advance_time(31_000)
     assert list(cluster.state.work) == []
 
 
@@ -70,10 +70,10 @@ def test_a_job_that_does_not_start_is_lost_after_the_present_span():
     cluster = given(
         ChangeSetting("timing", settings_codec.encode(timing)), template(), node("a"), item("w1", template="run")
     )
-    cluster.do(bound("w1", "a"))
-    cluster.do(ChangeSetting("timing", settings_codec.encode(replace(timing, start_within_ms=210_000))))
-    cluster.after(190_000, beating=("a",))
-    cluster.after(19_000, beating=("a",))
+    cluster.apply_steps(bound("w1", "a"))
+    cluster.apply_steps(ChangeSetting("timing", settings_codec.encode(replace(timing, start_within_ms=210_000))))
+    cluster.advance_time(190_000, beating=("a",))
+    cluster.advance_time(19_000, beating=("a",))
     assert cluster.status("w1") == "claimed"
-    cluster.after(2_000, beating=("a",))
+    cluster.advance_time(2_000, beating=("a",))
     assert cluster.status("w1") == "pending"

@@ -106,7 +106,7 @@ def test_each_member_has_its_own_job_fence_and_short_lease() -> None:
     ],
 )
 def test_an_invalid_placement_creates_no_job(setup: tuple[Step, ...], command: Step, code: Code) -> None:
-    queued(*setup).refuses(command, code)
+    queued(*setup).assert_refused(command, code)
 
 
 def test_members_need_the_same_gpu_model() -> None:
@@ -114,12 +114,12 @@ def test_members_need_the_same_gpu_model() -> None:
     cluster = queued(
         replace(join, facts=replace(join.facts, gpus=(Gpu("gpu0", "H100", 2**36),))), gang_item("g", gpus=1)
     )
-    cluster.refuses(placed("g", "a", "h100", gpus=("gpu0",)), Code.INELIGIBLE, "H100", "L4")
-    cluster.do(placed("g", "a", "b", gpus=("gpu0",)))
+    cluster.assert_refused(placed("g", "a", "h100", gpus=("gpu0",)), Code.INELIGIBLE, "H100", "L4")
+    cluster.apply_steps(placed("g", "a", "b", gpus=("gpu0",)))
 
 
 def test_an_external_worker_cannot_claim_a_gang() -> None:
-    assert queued().do(claimed("c1")) == []
+    assert queued().apply_steps(claimed("c1")) == []
 
 
 def test_only_an_item_with_several_nodes_needs_level_4_or_changes_its_encoding() -> None:
@@ -132,11 +132,11 @@ def test_only_an_item_with_several_nodes_needs_level_4_or_changes_its_encoding()
 def test_no_member_runs_before_all_are_ready() -> None:
     cluster = queued(placed("w", "a", "b"))
     first, second = latest_members(cluster, "w")
-    cluster.refuses(ReportMemberReady(first.job, first.fence), Code.INVALID)
-    cluster.do(ready(first), replace(ready(first), port=1))
-    cluster.refuses(ReportJob(first.job, first.fence, "running"), Code.INVALID)
-    cluster.refuses(succeeds(first), Code.INVALID)
-    cluster.do(ready(second))
+    cluster.assert_refused(ReportMemberReady(first.job, first.fence), Code.INVALID)
+    cluster.apply_steps(ready(first), replace(ready(first), port=1))
+    cluster.assert_refused(ReportJob(first.job, first.fence, "running"), Code.INVALID)
+    cluster.assert_refused(succeeds(first), Code.INVALID)
+    cluster.apply_steps(ready(second))
     for member in latest_members(cluster, "w"):
         assert member.gang
         assert (member.gang.may_start, member.gang.address, member.gang.port) == (True, ADDRESS, PORT)
@@ -144,17 +144,17 @@ def test_no_member_runs_before_all_are_ready() -> None:
 
 def test_an_ordinary_job_has_no_barrier() -> None:
     cluster = queued(item("single"), bound("single", "a"))
-    cluster.refuses(ready(cluster.job("single")), Code.INVALID)
+    cluster.assert_refused(ready(cluster.job("single")), Code.INVALID)
 
 
 def test_a_gang_whose_member_is_late_is_released_with_a_backoff() -> None:
     cluster = queued(placed("w", "a", "b"))
     first, second = latest_members(cluster, "w")
-    cluster.do(ready(first))
-    cluster.after(TIMING.start_within_ms, beating=NODES)
+    cluster.apply_steps(ready(first))
+    cluster.advance_time(TIMING.start_within_ms, beating=NODES)
     assert desired_states(cluster) == ["stop", "stop"]
-    assert cluster.do(ready(second)) == "stop"
-    cluster.do(ReleaseJob(first.job, first.fence, "asked"), ReleaseJob(second.job, second.fence, "asked"))
+    assert cluster.apply_steps(ready(second)) == "stop"
+    cluster.apply_steps(ReleaseJob(first.job, first.fence, "asked"), ReleaseJob(second.job, second.fence, "asked"))
     row = cluster.state.work["w"]
     assert (row.status, row.attempts, row.error_class) == ("pending", 0, "released")
     assert row.reason.startswith("rank 1 on b")
@@ -170,14 +170,14 @@ def test_a_gang_lease_lasts_at_least_three_heartbeats(gang_lease_ms: int, expect
 @pytest.mark.parametrize(("error_class", "failures"), [("preempted", 0), ("infrastructure", 1)])
 def test_a_preempted_member_is_not_a_failure_of_its_node(error_class: str, failures: int) -> None:
     cluster, first, second = running()
-    cluster.do(fails(second, error_class), fails(first, "stopped"))
+    cluster.apply_steps(fails(second, error_class), fails(first, "stopped"))
     assert cluster.status("w") == "pending"
     assert [cluster.state.peers[name].failures for name in "ab"] == [0, failures]
 
 
 def test_only_the_first_of_two_silent_nodes_is_the_cause_of_the_stop() -> None:
     cluster, _, _ = running()
-    cluster.after(TIMING.suspect_after_ms)
+    cluster.advance_time(TIMING.suspect_after_ms)
     assert desired_states(cluster) == ["stop", "stop"]
     assert [bool(member.gang and member.gang.failure) for member in latest_members(cluster, "w")] == [True, False]
 
@@ -186,23 +186,23 @@ def test_only_the_first_of_two_silent_nodes_is_the_cause_of_the_stop() -> None:
 def test_members_with_different_checkpoints_do_not_start(after_agent_restart: bool) -> None:
     cluster = queued(placed("w", "a", "b"))
     first, second = latest_members(cluster, "w")
-    cluster.do(ready(first, digest_of("new")), *[ready(second, digest_of("new"))] * after_agent_restart)
-    assert cluster.do(ready(second, digest_of("old"))) == "stop"
+    cluster.apply_steps(ready(first, digest_of("new")), *[ready(second, digest_of("new"))] * after_agent_restart)
+    assert cluster.apply_steps(ready(second, digest_of("old"))) == "stop"
     assert desired_states(cluster) == ["stop", "stop"]
 
 
 @pytest.mark.parametrize("rank_0_first", [False, True])
 def test_only_rank_0_completes_the_item_and_all_members_are_charged(rank_0_first: bool) -> None:
     cluster, first, second = running()
-    cluster.after(4_000, beating=NODES)
+    cluster.advance_time(4_000, beating=NODES)
     if rank_0_first:
-        assert cluster.do(succeeds(first)) == {"published": True}
+        assert cluster.apply_steps(succeeds(first)) == {"published": True}
         assert desired_states(cluster) == ["stop", "stop"]
-        cluster.do(fails(second))
+        cluster.apply_steps(fails(second))
     else:
-        assert cluster.do(succeeds(second)) == {"published": False}
+        assert cluster.apply_steps(succeeds(second)) == {"published": False}
         assert (cluster.status("w"), desired_states(cluster)[0]) == ("running", "run")
-        cluster.do(succeeds(first))
+        cluster.apply_steps(succeeds(first))
     state = cluster.state
     assert (cluster.status("w"), state.work["w"].attempts) == ("completed", 1)
     assert list(state.models) == [digest_of(first.job)]
@@ -212,9 +212,9 @@ def test_only_rank_0_completes_the_item_and_all_members_are_charged(rank_0_first
 
 def test_a_failure_stops_the_others_and_costs_one_attempt_on_one_node() -> None:
     cluster, first, second = running()
-    assert cluster.do(fails(second)) == "running"
+    assert cluster.apply_steps(fails(second)) == "running"
     assert desired_states(cluster) == ["stop", "stop"]
-    assert cluster.do(fails(first)) == "pending"
+    assert cluster.apply_steps(fails(first)) == "pending"
     row = cluster.state.work["w"]
     assert (row.attempts, row.failed_on, blamed_nodes(cluster)) == (1, ("b",), {"b"})
 
@@ -222,7 +222,7 @@ def test_a_failure_stops_the_others_and_costs_one_attempt_on_one_node() -> None:
 @pytest.mark.parametrize(("error_class", "exit_code"), [("oom", 1), ("user", 137)])
 def test_a_killed_member_takes_the_blame_from_an_earlier_connection_error(error_class: str, exit_code: int) -> None:
     cluster, first, second = running()
-    cluster.do(fails(first), fails(second, error_class, exit_code))
+    cluster.apply_steps(fails(first), fails(second, error_class, exit_code))
     assert blamed_nodes(cluster) == {"b"}
     assert cluster.state.work["w"].attempts == (0 if exit_code == 137 else 1)
 
@@ -230,26 +230,28 @@ def test_a_killed_member_takes_the_blame_from_an_earlier_connection_error(error_
 @pytest.mark.parametrize("loss", ["lease", "recovers", "leaves", "shuts down"])
 def test_a_node_loss_overrides_an_earlier_connection_error(loss: str) -> None:
     cluster, first, second = running()
-    cluster.do(fails(first))
+    cluster.apply_steps(fails(first))
     if loss == "leaves":
-        cluster.do(LeavePeer("b", 1))
+        cluster.apply_steps(LeavePeer("b", 1))
     elif loss == "shuts down":
-        cluster.do(not_ready(cluster, "b", STOPPING), fails(second, "stopped"))
+        cluster.apply_steps(not_ready(cluster, "b", STOPPING), fails(second, "stopped"))
     else:
-        cluster.after(TIMING.suspect_after_ms, beating=["a"])
-        cluster.after(TIMING.gang_lease_ms, beating=["a"]) if loss == "lease" else cluster.do(fails(second))
+        cluster.advance_time(TIMING.suspect_after_ms, beating=["a"])
+        cluster.advance_time(TIMING.gang_lease_ms, beating=["a"]) if loss == "lease" else cluster.apply_steps(
+            fails(second)
+        )
     row = cluster.state.work["w"]
     assert (row.status, row.attempts, row.failed_on, blamed_nodes(cluster)) == ("pending", 0, (), set())
 
 
 def test_survivors_stop_when_a_node_is_suspect_and_the_item_waits_for_its_lease() -> None:
     cluster, first, _ = running()
-    cluster.do(item("single"), bound("single", "b"))
-    cluster.after(TIMING.suspect_after_ms, beating=["a"])
+    cluster.apply_steps(item("single"), bound("single", "b"))
+    cluster.advance_time(TIMING.suspect_after_ms, beating=["a"])
     assert desired_states(cluster) == ["stop", "stop"]
     assert cluster.job("single").desired == "run"
-    assert cluster.do(fails(first, "stopped")) == "running"
-    cluster.after(TIMING.gang_lease_ms - TIMING.suspect_after_ms, beating=["a"])
+    assert cluster.apply_steps(fails(first, "stopped")) == "running"
+    cluster.advance_time(TIMING.gang_lease_ms - TIMING.suspect_after_ms, beating=["a"])
     assert (cluster.status("w"), cluster.state.work["w"].attempts) == ("pending", 0)
 
 
@@ -262,32 +264,34 @@ def test_stopping_one_member_stops_all(cause: str) -> None:
         "stop": StopJob(second.job, second.fence, "make room"),
         "hung": StopJob(second.job, second.fence, "no progress", "hung"),
     }
-    cluster.do(causes[cause])
-    cluster.after(2, beating=NODES)
+    cluster.apply_steps(causes[cause])
+    cluster.advance_time(2, beating=NODES)
     assert desired_states(cluster) == ["stop", "stop"]
-    cluster.do(fails(first), fails(second, "stopped"))
+    cluster.apply_steps(fails(first), fails(second, "stopped"))
     assert (cluster.status("w"), cluster.state.work["w"].attempts) == ("pending", int(cause == "hung"))
 
 
 def test_a_member_cannot_restart_alone_or_report_a_partial_result() -> None:
     cluster, first, second = running()
-    cluster.refuses(RestartJob(second.job, second.fence, 1, "cuda", "CUDA error"), Code.INVALID)
-    cluster.refuses(replace(succeeds(first), stopped=True), Code.INVALID)
+    cluster.assert_refused(RestartJob(second.job, second.fence, 1, "cuda", "CUDA error"), Code.INVALID)
+    cluster.assert_refused(replace(succeeds(first), stopped=True), Code.INVALID)
 
 
 def test_only_rank_0_reports_progress_and_can_be_found_hung() -> None:
     cluster, first, second = running()
     beats = (Beat(job.peer, 1, progress=(JobProgress(job.job, job.fence, {"steps": 5}),)) for job in (first, second))
-    cluster.do(RecordHeartbeats(tuple(beats)))
+    cluster.apply_steps(RecordHeartbeats(tuple(beats)))
     assert [member.counts for member in latest_members(cluster, "w")] == [{"steps": 5}, {}]
     assert hung_jobs.hang_evidence(cluster.state, second) == ""
 
 
 def test_all_members_of_the_next_attempt_receive_the_checkpoint_of_rank_0() -> None:
     cluster, first, second = running()
-    cluster.refuses(SaveCheckpoint(second.job, second.fence, digest_of("other"), 9), Code.INVALID)
-    cluster.do(SaveCheckpoint(first.job, first.fence, digest_of("saved"), 9), fails(second, "lost"), fails(first))
-    cluster.do(placed("w", "c", "b"))
+    cluster.assert_refused(SaveCheckpoint(second.job, second.fence, digest_of("other"), 9), Code.INVALID)
+    cluster.apply_steps(
+        SaveCheckpoint(first.job, first.fence, digest_of("saved"), 9), fails(second, "lost"), fails(first)
+    )
+    cluster.apply_steps(placed("w", "c", "b"))
     for peer in ("b", "c"):
         (assignment,) = node_job_assignments(cluster.state, peer)
         assert assignment.checkpoint is not None
@@ -296,11 +300,11 @@ def test_all_members_of_the_next_attempt_receive_the_checkpoint_of_rank_0() -> N
 
 def test_a_cancelled_gang_can_be_retried_only_after_all_members_end_and_is_deleted_whole() -> None:
     cluster, first, second = running()
-    cluster.do(succeeds(second), CancelWork("w"))
+    cluster.apply_steps(succeeds(second), CancelWork("w"))
     assert desired_states(cluster) == ["stop", "stop"]
-    cluster.refuses(RetryWork("w"), Code.CONFLICT)
-    cluster.do(fails(first, "stopped"), setting("retention", Retention(work_ms=2_000)))
-    cluster.after(4_000)
+    cluster.assert_refused(RetryWork("w"), Code.CONFLICT)
+    cluster.apply_steps(fails(first, "stopped"), setting("retention", Retention(work_ms=2_000)))
+    cluster.advance_time(4_000)
     assert not cluster.state.jobs
 
 
@@ -312,14 +316,16 @@ def branch(changes: dict[str, str], level: int) -> tuple[StateMachineCluster, St
 
 def test_a_branch_cannot_ask_for_several_nodes_below_level_4() -> None:
     cluster, start = branch({"training.stage.needs": '{"nodes": 2}'}, level=3)
-    cluster.refuses(start, Code.INVALID)
-    cluster.do(RaiseFeatureLevel(4), start)
+    cluster.assert_refused(start, Code.INVALID)
+    cluster.apply_steps(RaiseFeatureLevel(4), start)
 
 
 def test_a_branch_can_end_while_a_member_of_its_completed_gang_is_exiting() -> None:
     cluster, start = branch({"weight": "5"}, level=4)
-    cluster.do(start, gang_node("a"), gang_node("b"), gang_item("w", config=f"{CONFIG}.x"), placed("w", "a", "b"))
-    cluster.do(succeeds(start_gang(cluster, "w")[0]), EndBranch(f"{CONFIG}.x", "cancelled", "a test"))
+    cluster.apply_steps(
+        start, gang_node("a"), gang_node("b"), gang_item("w", config=f"{CONFIG}.x"), placed("w", "a", "b")
+    )
+    cluster.apply_steps(succeeds(start_gang(cluster, "w")[0]), EndBranch(f"{CONFIG}.x", "cancelled", "a test"))
     assert cluster.status("w") == "completed"
 
 
@@ -346,7 +352,7 @@ def test_any_order_of_commands_keeps_gangs_whole_with_one_result_per_item(seeds:
         rng, cluster, published = random.Random(seed), queued(), Counter[str]()
         for _ in range(250):
             if rng.random() < 0.04:
-                cluster.after(rng.choice((2_000, 8_000, 14_000)), beating=rng.sample(NODES, rng.randint(1, 3)))
+                cluster.advance_time(rng.choice((2_000, 8_000, 14_000)), beating=rng.sample(NODES, rng.randint(1, 3)))
                 cluster.when(beat(*NODES))
             command = random_command(cluster, rng)
             before = {name: row.attempts for name, row in cluster.state.work.items()}
@@ -361,6 +367,6 @@ def test_any_order_of_commands_keeps_gangs_whole_with_one_result_per_item(seeds:
         assert all(row.attempts <= row.grants for row in state.work.values())
         assert not cluster.machine.internal_errors
         check_indexes(state)
-        assert rows_digest(cluster.restored().state) == rows_digest(state)
+        assert rows_digest(cluster.copy_via_snapshot().state) == rows_digest(state)
         outcomes.update(cluster.events())
     assert min(outcomes["WorkCompleted"], outcomes["WorkReturned"], outcomes["JobLost"]) > 0

@@ -57,10 +57,10 @@ def fleet(floor_ms: int = 60_000) -> StateMachineCluster:
 
 def run_well(cluster: StateMachineCluster, silence_ms: int) -> None:
     name = f"well-{next(numbers)}"
-    cluster.do(item(name), bound(name, "a"), started(name))
-    cluster.after(silence_ms, beating=("a",))
-    cluster.do(told(cluster, name, 1))
-    cluster.after(1_000, beating=("a",)).do(completed(name))
+    cluster.apply_steps(item(name), bound(name, "a"), started(name))
+    cluster.advance_time(silence_ms, beating=("a",))
+    cluster.apply_steps(told(cluster, name, 1))
+    cluster.advance_time(1_000, beating=("a",)).apply_steps(completed(name))
 
 
 def test_the_longest_silence_of_each_success_is_remembered_for_its_kind():
@@ -71,16 +71,16 @@ def test_the_longest_silence_of_each_success_is_remembered_for_its_kind():
 
 
 def test_a_run_without_progress_is_one_gap_and_an_unseen_run_is_ignored():
-    cluster = fleet().when(item("w1"), bound("w1", "a"), started("w1")).after(30_000, beating=("a",))
-    cluster.do(completed("w1"), item("w2"), bound("w2", "a"), completed("w2"))
+    cluster = fleet().when(item("w1"), bound("w1", "a"), started("w1")).advance_time(30_000, beating=("a",))
+    cluster.apply_steps(completed("w1"), item("w2"), bound("w2", "a"), completed("w2"))
     assert cluster.state.paces[KIND].silences_ms == (30_000,)
 
 
 def test_a_part_and_progress_before_the_start_say_nothing_about_the_pace_of_a_kind():
     cluster = fleet().when(item("w1"), bound("w1", "a"))
-    cluster.do(told(cluster, "w1", 1), started("w1"))
-    cluster.after(30_000, beating=("a",))
-    cluster.do(CompleteJob("w1.1", 1, counts={"games": 1}, stopped=True))
+    cluster.apply_steps(told(cluster, "w1", 1), started("w1"))
+    cluster.advance_time(30_000, beating=("a",))
+    cluster.apply_steps(CompleteJob("w1.1", 1, counts={"games": 1}, stopped=True))
     assert cluster.state.paces == {}
 
 
@@ -88,16 +88,16 @@ def test_a_job_that_is_silent_for_too_long_hangs_and_the_evidence_says_how_long(
     cluster = fleet()
     for _ in range(3):
         run_well(cluster, 40_000)
-    cluster.do(item("w1"), bound("w1", "a"))
+    cluster.apply_steps(item("w1"), bound("w1", "a"))
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
-    cluster.do(started("w1"))
-    cluster.do(told(cluster, "w1", 7))
-    cluster.after(119_000, beating=("a",))
+    cluster.apply_steps(started("w1"))
+    cluster.apply_steps(told(cluster, "w1", 7))
+    cluster.advance_time(119_000, beating=("a",))
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
-    cluster.after(1_000, beating=("a",))
+    cluster.advance_time(1_000, beating=("a",))
     said = hung_jobs.hang_evidence(cluster.state, cluster.job("w1"))
     assert mentions(said, 120, 40, 3, "games=7")
-    cluster.do(told(cluster, "w1", 8))
+    cluster.apply_steps(told(cluster, "w1", 8))
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
 
 
@@ -105,13 +105,13 @@ def test_nothing_hangs_while_its_node_is_not_heard_nor_right_after_it_came_back(
     cluster = fleet()
     for _ in range(3):
         run_well(cluster, 10_000)
-    cluster.do(item("w1"), bound("w1", "a"), started("w1"))
-    cluster.after(100_000)
+    cluster.apply_steps(item("w1"), bound("w1", "a"), started("w1"))
+    cluster.advance_time(100_000)
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
-    cluster.after(1_000, beating=("a",))
+    cluster.advance_time(1_000, beating=("a",))
     assert cluster.state.peers["a"].flaps == 1
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
-    cluster.after(61_000, beating=("a",))
+    cluster.advance_time(61_000, beating=("a",))
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1"))
 
 
@@ -119,6 +119,6 @@ def test_a_claimed_job_is_judged_by_its_own_renewals():
     cluster = fleet()
     for _ in range(3):
         run_well(cluster, 10_000)
-    cluster.do(item("w1"), claimed("c1", "stranger"), started("w1"))
-    cluster.after(70_000)
+    cluster.apply_steps(item("w1"), claimed("c1", "stranger"), started("w1"))
+    cluster.advance_time(70_000)
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""

@@ -42,9 +42,9 @@ def one_job(**more) -> StateMachineCluster:
 
 def test_a_job_is_pending_then_starting_then_running():
     cluster = one_job()
-    assert cluster.do(ReportJob("w1.1", 1, "starting")) == "run"
+    assert cluster.apply_steps(ReportJob("w1.1", 1, "starting")) == "run"
     assert (cluster.job("w1").actual, cluster.status("w1")) == (Actual.STARTING, "claimed")
-    assert cluster.do(ReportJob("w1.1", 1, "running")) == "run"
+    assert cluster.apply_steps(ReportJob("w1.1", 1, "running")) == "run"
     assert (cluster.job("w1").actual, cluster.status("w1")) == (Actual.RUNNING, "running")
     assert cluster.events("WorkStarted") == ["w1"]
 
@@ -52,14 +52,14 @@ def test_a_job_is_pending_then_starting_then_running():
 def test_only_a_real_start_burns_the_attempt():
     cluster = one_job().when(ReportJob("w1.1", 1, "starting"))
     assert cluster.state.work["w1"].attempts == 0
-    cluster.do(started("w1"))
+    cluster.apply_steps(started("w1"))
     assert cluster.state.work["w1"].attempts == 1
 
 
 def test_a_repeated_or_late_report_changes_nothing():
     cluster = one_job().when(started("w1"))
-    assert cluster.do(ReportJob("w1.1", 1, "running")) == "run"
-    assert cluster.do(ReportJob("w1.1", 1, "starting")) == "run"
+    assert cluster.apply_steps(ReportJob("w1.1", 1, "running")) == "run"
+    assert cluster.apply_steps(ReportJob("w1.1", 1, "starting")) == "run"
     assert cluster.job("w1").actual is Actual.RUNNING
     assert cluster.state.work["w1"].attempts == 1
 
@@ -67,7 +67,7 @@ def test_a_repeated_or_late_report_changes_nothing():
 def test_an_executor_may_not_report_other_states():
     cluster = one_job()
     for word in ("succeeded", "lost", "queued", ""):
-        cluster.refuses(ReportJob("w1.1", 1, word), Code.INVALID, repr(word))
+        cluster.assert_refused(ReportJob("w1.1", 1, word), Code.INVALID, repr(word))
 
 
 def test_a_report_under_an_older_fence_is_refused():
@@ -79,16 +79,16 @@ def test_a_report_under_an_older_fence_is_refused():
         ReleaseJob("w1.1", 7, "no room"),
         StopJob("w1.1", 7, "no longer needed"),
     ):
-        cluster.refuses(report, Code.STALE_FENCE, "'w1.1'", "7", "1")
+        cluster.assert_refused(report, Code.STALE_FENCE, "'w1.1'", "7", "1")
 
 
 def test_a_report_of_a_job_nobody_knows_is_refused():
-    given().refuses(ReportJob("w9.1", 1, "running"), Code.NOT_FOUND, "'w9.1'")
+    given().assert_refused(ReportJob("w9.1", 1, "running"), Code.NOT_FOUND, "'w9.1'")
 
 
 def test_a_job_that_is_over_cannot_run_again():
     cluster = one_job().when(completed("w1"))
-    cluster.refuses(ReportJob("w1.1", 1, "running"), Code.ILLEGAL_TRANSITION, "succeeded")
+    cluster.assert_refused(ReportJob("w1.1", 1, "running"), Code.ILLEGAL_TRANSITION, "succeeded")
 
 
 # --- completing -------------------------------------------------------------------------------------
@@ -96,7 +96,7 @@ def test_a_job_that_is_over_cannot_run_again():
 
 def test_a_completion_counts_its_games_files_and_time_together():
     cluster = one_job().when(started("w1"))
-    cluster.do(completed("w1", games=50, outputs=(games_file("shard", 50),), metrics={"loss": "0.5"}))
+    cluster.apply_steps(completed("w1", games=50, outputs=(games_file("shard", 50),), metrics={"loss": "0.5"}))
     work, job, totals = cluster.state.work["w1"], cluster.job("w1"), cluster.state.totals["square8_2p"]
     assert (work.status, work.counts["games"], work.metrics) == ("completed", 50, {"loss": "0.5"})
     assert (job.actual, job.desired, job.finished_at_ms) == (Actual.SUCCEEDED, Desired.STOP, 1_000)
@@ -108,8 +108,8 @@ def test_a_completion_counts_its_games_files_and_time_together():
 def test_a_completion_is_counted_once_however_often_it_is_reported():
     cluster = one_job().when(started("w1"))
     report = completed("w1", games=50)(cluster)
-    assert cluster.do(report) == {"published": True}
-    assert cluster.do(report) == {"published": True, "repeat": True}
+    assert cluster.apply_steps(report) == {"published": True}
+    assert cluster.apply_steps(report) == {"published": True, "repeat": True}
     assert cluster.state.totals["square8_2p"].games == 50
 
 
@@ -119,7 +119,7 @@ def test_the_games_of_a_file_that_another_job_made_before_count_once(level, game
     for work, files in {"w1": ("same",), "w2": ("same",), "w3": ("same", "new")}.items():
         outputs = tuple(games_file(name, 50 if name == "same" else 20) for name in files)
         total = sum(output.counts["games"] for output in outputs)
-        cluster.do(item(work), claimed(work), completed(work, games=total, outputs=outputs))
+        cluster.apply_steps(item(work), claimed(work), completed(work, games=total, outputs=outputs))
     assert cluster.state.totals["square8_2p"].games == games
     assert mentions(cluster.state.work["w2"].reason, 50) is (level == 3)
     assert cluster.state.work["w1"].reason == ""
@@ -128,51 +128,51 @@ def test_the_games_of_a_file_that_another_job_made_before_count_once(level, game
 def test_the_games_of_a_file_count_for_each_config_that_has_it():
     cluster = given(RaiseFeatureLevel(3))
     for config in ("square8_2p", "hex8_2p"):
-        cluster.do(item(config, config=config), claimed(config))
-        cluster.do(completed(config, games=50, outputs=(games_file("same", 50),)))
+        cluster.apply_steps(item(config, config=config), claimed(config))
+        cluster.apply_steps(completed(config, games=50, outputs=(games_file("same", 50),)))
     assert {key: row.games for key, row in cluster.state.totals.items()} == {"square8_2p": 50, "hex8_2p": 50}
 
 
 def test_games_that_a_worker_uploads_before_it_reports_them_count():
     file = games_file("shard", 50)
     cluster = given(RaiseFeatureLevel(3), item("w1"), claimed("c1"))
-    cluster.do(RegisterArtifact(file.digest, file.size_bytes, "games", "square8_2p", "worker"))
-    cluster.do(completed("w1", games=50, outputs=(file,)))
+    cluster.apply_steps(RegisterArtifact(file.digest, file.size_bytes, "games", "square8_2p", "worker"))
+    cluster.apply_steps(completed("w1", games=50, outputs=(file,)))
     assert cluster.state.totals["square8_2p"].games == 50
 
 
 def test_a_late_completion_cannot_overtake_its_successor():
     cluster = one_job().when(started("w1"))
     late = completed("w1", games=50)(cluster)
-    cluster.after(302_000, beating=("b",)).do(bound("w1", "b"))
+    cluster.advance_time(302_000, beating=("b",)).apply_steps(bound("w1", "b"))
     second = cluster.job("w1")
-    cluster.refuses(late, Code.STALE_FENCE, "'w1.1'", cluster.state.jobs["w1.1"].reason)
+    cluster.assert_refused(late, Code.STALE_FENCE, "'w1.1'", cluster.state.jobs["w1.1"].reason)
     assert cluster.job("w1") == second
     assert "square8_2p" not in cluster.state.totals
 
 
 def test_a_claimed_worker_that_never_reported_a_start_still_used_its_attempt():
-    cluster = given(item("w1"), claimed("c1"), failed("w1")).after(10_000)
-    cluster.do(claimed("c2"), completed("w1"))
+    cluster = given(item("w1"), claimed("c1"), failed("w1")).advance_time(10_000)
+    cluster.apply_steps(claimed("c2"), completed("w1"))
     assert cluster.state.work["w1"].attempts == 2
 
 
 def test_a_selfplay_without_games_is_no_success():
     cluster = one_job().when(started("w1"))
-    cluster.refuses(completed("w1", games=0), Code.INVALID, "selfplay")
-    cluster.refuses(completed("w1", counts={}), Code.INVALID, "selfplay")
+    cluster.assert_refused(completed("w1", games=0), Code.INVALID, "selfplay")
+    cluster.assert_refused(completed("w1", counts={}), Code.INVALID, "selfplay")
     assert cluster.status("w1") == "running"
 
 
 @pytest.mark.parametrize("work_type", ["training", "initial"])
 def test_a_training_without_a_model_is_no_success(work_type):
     cluster = one_job(work_type=work_type).when(started("w1"))
-    cluster.refuses(completed("w1", outputs=(games_file("x", 1),)), Code.INVALID, work_type)
+    cluster.assert_refused(completed("w1", outputs=(games_file("x", 1),)), Code.INVALID, work_type)
 
 
 def test_an_evaluation_without_a_match_is_no_success():
     cluster = one_job(work_type="evaluation").when(started("w1"))
-    cluster.refuses(completed("w1", games=400), Code.INVALID, "evaluation")
+    cluster.assert_refused(completed("w1", games=400), Code.INVALID, "evaluation")
 
 
 def test_only_an_evaluation_of_two_participants_needs_a_match_from_level_3_on():
@@ -180,18 +180,18 @@ def test_only_an_evaluation_of_two_participants_needs_a_match_from_level_3_on():
         work = item("w1", "evaluation", params=params)
         return given(RaiseFeatureLevel(3), node("a"), work, bound("w1", "a"), started("w1"))
 
-    running({"participant_a": "random"}).refuses(completed("w1"), Code.INVALID, "evaluation")
-    running({}).do(completed("w1"))
+    running({"participant_a": "random"}).assert_refused(completed("w1"), Code.INVALID, "evaluation")
+    running({}).apply_steps(completed("w1"))
 
 
 def test_an_evaluation_of_zero_games_is_no_result():
     cluster = one_job(work_type="evaluation").when(started("w1"))
-    cluster.refuses(completed("w1", match=pairs("random", "heuristic")), Code.INVALID, "random", "heuristic")
+    cluster.assert_refused(completed("w1", match=pairs("random", "heuristic")), Code.INVALID, "random", "heuristic")
 
 
 def test_an_evaluation_counts_its_games_and_its_match():
     cluster = one_job(work_type="evaluation").when(started("w1"))
-    cluster.do(completed("w1", match=pairs("random", "heuristic", losses=5, draws=1)))
+    cluster.apply_steps(completed("w1", match=pairs("random", "heuristic", losses=5, draws=1)))
     assert cluster.state.totals["square8_2p"].evaluation_games == 12
     (match,) = cluster.state.matches.values()
     assert (match.peer, match.config, match.gauntlet) == ("a", "square8_2p", "")
@@ -205,28 +205,28 @@ def test_other_work_types_do_not_affect_pipeline_totals():
 
 def test_a_stopped_attempt_may_keep_the_valid_part_of_its_work():
     cluster = one_job().when(started("w1"), StopJob("w1.1", 1, "drain"))
-    assert cluster.do(completed("w1", games=7, stopped=True)) == {"published": True}
+    assert cluster.apply_steps(completed("w1", games=7, stopped=True)) == {"published": True}
     assert cluster.job("w1").actual is Actual.STOPPED
     assert (cluster.status("w1"), cluster.state.totals["square8_2p"].games) == ("completed", 7)
-    assert cluster.do(FailJob("w1.1", 1, "stopped", "sent twice")) == "completed"
+    assert cluster.apply_steps(FailJob("w1.1", 1, "stopped", "sent twice")) == "completed"
 
 
 def test_a_training_remembers_how_many_games_it_had_seen():
     cluster = given(item("s1"), claimed("c1"), completed("s1", games=500))
-    cluster.do(item("t1", "training", params={"games_seen": "400"}), claimed("c2"))
-    cluster.do(completed("t1", counts={}, outputs=(model_file("m1"),)))
+    cluster.apply_steps(item("t1", "training", params={"games_seen": "400"}), claimed("c2"))
+    cluster.apply_steps(completed("t1", counts={}, outputs=(model_file("m1"),)))
     assert cluster.state.totals["square8_2p"].games_at_training == 400
-    cluster.do(item("t2", "training", params={"games_seen": "a lot"}), claimed("c3"))
-    cluster.do(completed("t2", counts={}, outputs=(model_file("m2"),)))
+    cluster.apply_steps(item("t2", "training", params={"games_seen": "a lot"}), claimed("c3"))
+    cluster.apply_steps(completed("t2", counts={}, outputs=(model_file("m2"),)))
     assert cluster.state.totals["square8_2p"].games_at_training == 500
     assert cluster.state.totals["square8_2p"].training_jobs == 2
 
 
 def test_a_completed_job_cannot_fail_and_a_failed_one_cannot_complete():
     cluster = one_job().when(completed("w1"))
-    cluster.refuses(FailJob("w1.1", 1, "user", "x"), Code.ILLEGAL_TRANSITION, "succeeded")
+    cluster.assert_refused(FailJob("w1.1", 1, "user", "x"), Code.ILLEGAL_TRANSITION, "succeeded")
     cluster = one_job().when(failed("w1"))
-    cluster.refuses(CompleteJob("w1.1", 1, {"games": 1}), Code.ILLEGAL_TRANSITION, "failed")
+    cluster.assert_refused(CompleteJob("w1.1", 1, {"games": 1}), Code.ILLEGAL_TRANSITION, "failed")
 
 
 # --- failing ----------------------------------------------------------------------------------------
@@ -235,8 +235,8 @@ def test_a_completed_job_cannot_fail_and_a_failed_one_cannot_complete():
 def test_a_repeated_failure_is_answered_and_not_counted_again():
     cluster = one_job().when(started("w1"))
     report = failed("w1")(cluster)
-    assert cluster.do(report) == "pending"
-    assert cluster.do(report) == "pending"
+    assert cluster.apply_steps(report) == "pending"
+    assert cluster.apply_steps(report) == "pending"
     assert cluster.state.peers["a"].failures == 1
     assert cluster.state.work["w1"].failed_on == ("a",)
 
@@ -244,9 +244,9 @@ def test_a_repeated_failure_is_answered_and_not_counted_again():
 def test_failures_count_against_their_node_and_fade_with_time():
     cluster = given(setting("timing", Timing(failure_half_life_ms=10_000)), node("a"))
     for n in range(3):
-        cluster.do(item(f"w{n}"), bound(f"w{n}", "a"), failed(f"w{n}"))
+        cluster.apply_steps(item(f"w{n}"), bound(f"w{n}", "a"), failed(f"w{n}"))
     assert cluster.state.peers["a"].failures == 3
-    cluster.after(10_000).do(item("w9"), bound("w9", "a"), failed("w9"))
+    cluster.advance_time(10_000).apply_steps(item("w9"), bound("w9", "a"), failed("w9"))
     assert cluster.state.peers["a"].failures == 2
 
 
@@ -262,32 +262,32 @@ def test_a_stop_does_not_count_as_a_failure():
 
 def test_a_refusal_gives_the_item_back_and_burns_no_attempt():
     cluster = one_job()
-    assert cluster.do(ReleaseJob("w1.1", 1, "no room")) == "pending"
+    assert cluster.apply_steps(ReleaseJob("w1.1", 1, "no room")) == "pending"
     work = cluster.state.work["w1"]
     assert (work.attempts, work.job, work.reason, work.failed_on) == (0, "", "no room", ())
     assert work.ready_at_ms == cluster.now_ms + 10_000
     assert cluster.state.jobs["w1.1"].actual is Actual.STOPPED
-    assert cluster.do(ReleaseJob("w1.1", 1, "no room")) == "pending"
+    assert cluster.apply_steps(ReleaseJob("w1.1", 1, "no room")) == "pending"
 
 
 def test_a_running_job_is_not_released():
     cluster = one_job().when(started("w1"))
-    cluster.refuses(ReleaseJob("w1.1", 1, "no room"), Code.ILLEGAL_TRANSITION, "'w1.1'")
+    cluster.assert_refused(ReleaseJob("w1.1", 1, "no room"), Code.ILLEGAL_TRANSITION, "'w1.1'")
 
 
 def test_a_job_that_is_over_is_not_released():
     cluster = one_job().when(completed("w1"))
-    cluster.refuses(ReleaseJob("w1.1", 1, "no room"), Code.ILLEGAL_TRANSITION, "succeeded")
+    cluster.assert_refused(ReleaseJob("w1.1", 1, "no room"), Code.ILLEGAL_TRANSITION, "succeeded")
 
 
 def test_a_stop_is_told_once_and_the_item_returns_when_the_process_has_ended():
     cluster = one_job().when(started("w1"))
-    assert cluster.do(StopJob("w1.1", 1, "preempted by training")) is True
-    assert cluster.do(StopJob("w1.1", 1, "again")) is False
+    assert cluster.apply_steps(StopJob("w1.1", 1, "preempted by training")) is True
+    assert cluster.apply_steps(StopJob("w1.1", 1, "again")) is False
     assert (cluster.job("w1").desired, cluster.job("w1").reason) == (Desired.STOP, "preempted by training")
-    assert cluster.do(ReportJob("w1.1", 1, "running")) == "stop"
-    assert cluster.do(failed("w1", "stopped", "told to")) == "pending"
-    assert cluster.do(StopJob("w1.1", 1, "late")) is False
+    assert cluster.apply_steps(ReportJob("w1.1", 1, "running")) == "stop"
+    assert cluster.apply_steps(failed("w1", "stopped", "told to")) == "pending"
+    assert cluster.apply_steps(StopJob("w1.1", 1, "late")) is False
 
 
 # --- cancelled under its item -----------------------------------------------------------------------
@@ -296,8 +296,8 @@ def test_a_stop_is_told_once_and_the_item_returns_when_the_process_has_ended():
 def test_nothing_that_a_cancelled_items_job_still_makes_is_published():
     cluster = one_job().when(started("w1"), CancelWork("w1", "wrong config"))
     report = CompleteJob("w1.1", 1, {"games": 50}, outputs=(games_file("shard", 50),))
-    assert cluster.do(report) == {"published": False}
-    assert cluster.do(report) == {"published": False, "repeat": True}
+    assert cluster.apply_steps(report) == {"published": False}
+    assert cluster.apply_steps(report) == {"published": False, "repeat": True}
     assert cluster.state.jobs["w1.1"].actual is Actual.STOPPED
     assert cluster.status("w1") == "cancelled"
     assert (cluster.state.totals, cluster.state.artifacts) == ({}, {})
@@ -306,9 +306,9 @@ def test_nothing_that_a_cancelled_items_job_still_makes_is_published():
 def test_a_cancelled_items_job_may_start_fail_or_be_released_without_waking_it():
     cluster = one_job().when(CancelWork("w1"), ReportJob("w1.1", 1, "running"))
     assert cluster.then_done() == "stop"
-    assert cluster.do(FailJob("w1.1", 1, "stopped", "told to")) == "cancelled"
+    assert cluster.apply_steps(FailJob("w1.1", 1, "stopped", "told to")) == "cancelled"
     cluster = one_job().when(CancelWork("w1"))
-    assert cluster.do(ReleaseJob("w1.1", 1, "not needed")) == "cancelled"
+    assert cluster.apply_steps(ReleaseJob("w1.1", 1, "not needed")) == "cancelled"
     assert cluster.state.work["w1"].attempts == 0
 
 
@@ -316,58 +316,58 @@ def test_a_cancelled_items_job_may_start_fail_or_be_released_without_waking_it()
 
 
 def test_heartbeats_carry_the_leases_of_an_agents_jobs():
-    cluster = one_job().when(started("w1")).after(900_000, beating=("a",))
+    cluster = one_job().when(started("w1")).advance_time(900_000, beating=("a",))
     assert cluster.status("w1") == "running"
-    cluster.after(299_000)
+    cluster.advance_time(299_000)
     assert cluster.status("w1") == "running"
-    cluster.after(1_000)
+    cluster.advance_time(1_000)
     assert cluster.status("w1") == "pending"
     assert mentions(cluster.state.jobs["w1.1"].reason, 300_000)
     assert (cluster.state.work["w1"].attempts, cluster.state.peers["a"].failures) == (0, 0)
 
 
 def test_training_has_a_longer_lease_than_selfplay():
-    cluster = one_job(work_type="training").when(started("w1")).after(898_000)
+    cluster = one_job(work_type="training").when(started("w1")).advance_time(898_000)
     assert cluster.status("w1") == "running"
-    cluster.after(2_000)
+    cluster.advance_time(2_000)
     assert cluster.status("w1") == "pending"
 
 
 def test_a_job_that_never_starts_returns_to_the_queue_though_its_node_is_alive():
-    cluster = one_job().after(302_000, beating=("a",))
+    cluster = one_job().advance_time(302_000, beating=("a",))
     assert cluster.status("w1") == "pending"
     assert cluster.state.jobs["w1.1"].actual == Actual.LOST
-    assert cluster.state.jobs["w1.1"].reason != one_job().after(302_000).state.jobs["w1.1"].reason
+    assert cluster.state.jobs["w1.1"].reason != one_job().advance_time(302_000).state.jobs["w1.1"].reason
 
 
 def test_a_job_that_did_not_start_in_time_is_asked_back_before_it_is_given_away():
     """The node may have just started the job, and its report may still be in transit."""
-    late = given(RaiseFeatureLevel(3), node("a"), item("w1"), bound("w1", "a")).after(302_000, beating=("a",))
+    late = given(RaiseFeatureLevel(3), node("a"), item("w1"), bound("w1", "a")).advance_time(302_000, beating=("a",))
     assert (late.job("w1").desired, late.status("w1")) == (Desired.STOP, "claimed")
-    late.do(started("w1"))
+    late.apply_steps(started("w1"))
     assert late.status("w1") == "running"
-    silent = given(RaiseFeatureLevel(3), node("a"), item("w1"), bound("w1", "a")).after(602_000, beating=("a",))
+    silent = given(RaiseFeatureLevel(3), node("a"), item("w1"), bound("w1", "a")).advance_time(602_000, beating=("a",))
     assert silent.status("w1") == "pending", "its node neither starts it nor hands it back"
 
 
 def test_a_job_whose_node_died_before_it_started_was_lost_with_its_lease():
-    cluster = one_job().after(302_000)
-    lapsed = one_job().when(started("w1")).after(302_000)
+    cluster = one_job().advance_time(302_000)
+    lapsed = one_job().when(started("w1")).advance_time(302_000)
     assert cluster.state.jobs["w1.1"].reason == lapsed.state.jobs["w1.1"].reason != ""
 
 
 def test_an_overdue_job_that_its_executor_forgot_is_lost_a_lease_after_its_limit():
-    cluster = one_job(timeout_ms=100_000).when(started("w1")).after(398_000, beating=("a",))
+    cluster = one_job(timeout_ms=100_000).when(started("w1")).advance_time(398_000, beating=("a",))
     assert cluster.status("w1") == "running"
-    cluster.after(4_000, beating=("a",))
+    cluster.advance_time(4_000, beating=("a",))
     assert cluster.status("w1") == "pending"
     assert mentions(cluster.state.jobs["w1.1"].reason, 100_000)
 
 
 def test_a_renewal_names_the_fences_that_are_over_and_the_jobs_that_should_stop():
     cluster = given(*(item(f"w{n}") for n in range(4)), claimed("c1", limit=4))
-    cluster.do(completed("w0"), CancelWork("w1"))
-    answer = cluster.do(
+    cluster.apply_steps(completed("w0"), CancelWork("w1"))
+    answer = cluster.apply_steps(
         RenewJobs(
             (
                 JobProgress("w0.1", 1),
@@ -383,7 +383,7 @@ def test_a_renewal_names_the_fences_that_are_over_and_the_jobs_that_should_stop(
 
 def test_a_worker_that_only_renews_has_started_its_item_though_it_was_cancelled():
     cluster = given(item("w1"), claimed("c1"), CancelWork("w1"))
-    assert cluster.do(RenewJobs((JobProgress("w1.1", 1),))) == {"over": [], "stop": ["w1.1"]}
+    assert cluster.apply_steps(RenewJobs((JobProgress("w1.1", 1),))) == {"over": [], "stop": ["w1.1"]}
     assert cluster.status("w1") == "cancelled"
 
 
@@ -397,15 +397,15 @@ def progress(counts, total=None, fence=1, peer="a") -> RecordHeartbeats:
 def test_progress_is_cumulative_so_order_and_repeats_do_not_matter():
     cluster = one_job().when(started("w1"))
     for counts in ({"games": 5}, {"games": 12, "positions": 80}, {"games": 5}, {"games": 12}):
-        cluster.do(progress(counts, {"games": 50}))
+        cluster.apply_steps(progress(counts, {"games": 50}))
     assert cluster.job("w1").counts == {"games": 12, "positions": 80}
     assert cluster.job("w1").total == {"games": 50}
 
 
 def test_progress_under_another_fence_or_from_another_node_or_of_an_ended_job_is_not_taken():
     cluster = one_job().when(started("w1"))
-    cluster.do(progress({"games": 5}, fence=2))
-    cluster.do(progress({"games": 5}, peer="b"))
+    cluster.apply_steps(progress({"games": 5}, fence=2))
+    cluster.apply_steps(progress({"games": 5}, peer="b"))
     assert cluster.job("w1").counts == {}
-    cluster.do(completed("w1"), progress({"games": 99}))
+    cluster.apply_steps(completed("w1"), progress({"games": 99}))
     assert cluster.job("w1").counts["games"] == 10

@@ -30,36 +30,36 @@ def running() -> StateMachineCluster:
 
 def told(cluster: StateMachineCluster, counts: dict[str, int], total: dict[str, int] | None = None) -> None:
     beat = Beat("a", cluster.state.peers["a"].incarnation, None, (JobProgress("w.1", 1, counts, total or {}),))
-    cluster.do(RecordHeartbeats((beat,)))
+    cluster.apply_steps(RecordHeartbeats((beat,)))
 
 
 def test_a_restart_records_the_error_and_consumes_no_attempt() -> None:
     cluster = running()
-    assert cluster.do(restarted()) == "run"
+    assert cluster.apply_steps(restarted()) == "run"
     job = cluster.job("w")
     assert job.restarts == Restarts(1, cluster.now_ms, "cuda", "CUDA error: lost")
     assert (job.actual, job.times_restarted, cluster.state.work["w"].attempts) == (Actual.RUNNING, 1, 1)
     assert cluster.events("JobRestarting") == ["w.1"]
     assert not cluster.state.peers["a"].failures, "a failure that was healed speaks against nobody"
-    cluster.do(restarted(2, "infrastructure", "killed"))
+    cluster.apply_steps(restarted(2, "infrastructure", "killed"))
     assert cluster.job("w").times_restarted == 2
-    assert cluster.do(completed("w"))["published"]
+    assert cluster.apply_steps(completed("w"))["published"]
     assert cluster.state.work["w"].attempts == 1
 
 
 def test_a_repeat_of_a_restart_is_answered_like_the_first_and_counts_once() -> None:
     cluster = running()
-    cluster.do(restarted(2))
+    cluster.apply_steps(restarted(2))
     before = cluster.job("w")
-    assert cluster.do(restarted(2)) == "run"
-    assert cluster.do(restarted(1)) == "run"
+    assert cluster.apply_steps(restarted(2)) == "run"
+    assert cluster.apply_steps(restarted(1)) == "run"
     assert cluster.job("w") == before
     assert cluster.events("JobRestarting") == ["w.1"]
 
 
 def test_a_program_that_failed_before_anybody_saw_it_run_has_started_all_the_same() -> None:
     cluster = given(node("a"), item("w"), bound("w", "a"))
-    assert cluster.do(restarted()) == "run"
+    assert cluster.apply_steps(restarted()) == "run"
     assert cluster.job("w").actual is Actual.RUNNING
     assert cluster.state.work["w"].attempts == 1
 
@@ -67,8 +67,8 @@ def test_a_program_that_failed_before_anybody_saw_it_run_has_started_all_the_sam
 def test_a_restart_resets_progress_and_the_progress_timeout() -> None:
     cluster = running()
     told(cluster, {"games": 40}, {"games": 50})
-    cluster.after(20_000, beating=("a",))
-    cluster.do(restarted())
+    cluster.advance_time(20_000, beating=("a",))
+    cluster.apply_steps(restarted())
     job = cluster.job("w")
     assert (job.counts, job.total, job.progress_at_ms) == ({}, {}, cluster.now_ms)
     told(cluster, {"games": 3})
@@ -77,35 +77,35 @@ def test_a_restart_resets_progress_and_the_progress_timeout() -> None:
 
 def test_a_job_that_was_told_to_stop_is_not_started_again() -> None:
     cluster = running()
-    cluster.do(StopJob("w.1", 1, "make room"))
-    assert cluster.do(restarted()) == "stop"
+    cluster.apply_steps(StopJob("w.1", 1, "make room"))
+    assert cluster.apply_steps(restarted()) == "stop"
     assert cluster.job("w").times_restarted == 0
     cancelled = running().when(CancelWork("w"))
-    assert cancelled.do(restarted()) == "stop"
+    assert cancelled.apply_steps(restarted()) == "stop"
 
 
 def test_a_restart_under_a_fence_that_is_over_is_refused() -> None:
     cluster = running()
-    cluster.refuses(RestartJob("w.1", 7, 1, "cuda", "x"), Code.STALE_FENCE)
-    cluster.refuses(RestartJob("w.9", 1, 1, "cuda", "x"), Code.NOT_FOUND)
-    cluster.do(failed("w", "user"))
-    cluster.refuses(restarted(), Code.ILLEGAL_TRANSITION, "'w.1'", "failed")
+    cluster.assert_refused(RestartJob("w.1", 7, 1, "cuda", "x"), Code.STALE_FENCE)
+    cluster.assert_refused(RestartJob("w.9", 1, 1, "cuda", "x"), Code.NOT_FOUND)
+    cluster.apply_steps(failed("w", "user"))
+    cluster.assert_refused(restarted(), Code.ILLEGAL_TRANSITION, "'w.1'", "failed")
     lost = running()
-    lost.after(400_000)
-    lost.refuses(restarted(), Code.STALE_FENCE)
+    lost.advance_time(400_000)
+    lost.assert_refused(restarted(), Code.STALE_FENCE)
 
 
 def test_the_clock_of_a_jobs_limit_goes_on_over_its_restarts() -> None:
     cluster = running()
     began = cluster.job("w").started_at_ms
-    cluster.after(20_000, beating=("a",))
-    cluster.do(restarted())
+    cluster.advance_time(20_000, beating=("a",))
+    cluster.apply_steps(restarted())
     assert cluster.job("w").started_at_ms == began
 
 
 def test_why_says_how_often_it_was_started_again_and_what_it_failed_of() -> None:
     cluster = running()
-    cluster.do(restarted(2))
+    cluster.apply_steps(restarted(2))
     why = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w"])
     assert mentions(why.sentence, 2, "cuda", "CUDA error: lost")
 

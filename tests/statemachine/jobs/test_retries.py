@@ -24,13 +24,13 @@ from tests.support.state_machine import (
 def test_a_failure_returns_the_item_with_a_backoff_that_doubles_up_to_its_cap():
     timing = Timing(backoff_ms=10_000, backoff_cap_ms=25_000)
     cluster = given(setting("timing", timing), setting("limits", Limits(poisoned_after_peers=99)))
-    cluster.do(node("a"), item("w1", max_attempts=9))
+    cluster.apply_steps(node("a"), item("w1", max_attempts=9))
     waits = []
     for _ in range(4):
-        cluster.do(bound("w1", "a"), started("w1"), failed("w1"))
+        cluster.apply_steps(bound("w1", "a"), started("w1"), failed("w1"))
         wait = cluster.state.work["w1"].ready_at_ms - cluster.now_ms
         waits.append(wait)
-        cluster.after(wait, beating=("a",))
+        cluster.advance_time(wait, beating=("a",))
     assert waits == [10_000, 20_000, 25_000, 25_000]
 
 
@@ -39,7 +39,7 @@ def test_items_that_failed_together_retry_at_different_times():
     cluster = given(node("a", slots=9), setting("timing", timing))
     waits = set()
     for n in range(9):
-        cluster.do(item(f"w{n}"), bound(f"w{n}", "a"), started(f"w{n}"), failed(f"w{n}"))
+        cluster.apply_steps(item(f"w{n}"), bound(f"w{n}", "a"), started(f"w{n}"), failed(f"w{n}"))
         waits.add(cluster.state.work[f"w{n}"].ready_at_ms - cluster.now_ms)
     assert len(waits) > 5
     assert all(10_000 <= wait <= 12_000 for wait in waits)
@@ -48,9 +48,9 @@ def test_items_that_failed_together_retry_at_different_times():
 def test_an_item_out_of_attempts_is_a_dead_letter_with_its_reason():
     cluster = given(node("a"), item("w1", max_attempts=2))
     for answer in ("pending", "failed"):
-        cluster.do(bound("w1", "a"), started("w1"))
-        assert cluster.do(failed("w1", error="no such engine")) == answer
-        cluster.after(20_000, beating=("a",))
+        cluster.apply_steps(bound("w1", "a"), started("w1"))
+        assert cluster.apply_steps(failed("w1", error="no such engine")) == answer
+        cluster.advance_time(20_000, beating=("a",))
     work = cluster.state.work["w1"]
     assert (work.status, work.attempts, work.error_class) == ("failed", 2, "user")
     assert mentions(work.reason, 2, "no such engine")
@@ -60,15 +60,15 @@ def test_an_item_out_of_attempts_is_a_dead_letter_with_its_reason():
 def test_a_process_that_dies_before_anybody_saw_it_run_still_burns_its_attempt():
     cluster = given(item("w1", max_attempts=2))
     for n in range(2):
-        cluster.do(claimed(f"c{n}"), failed("w1"))
-        cluster.after(20_000)
+        cluster.apply_steps(claimed(f"c{n}"), failed("w1"))
+        cluster.advance_time(20_000)
     assert cluster.status("w1") == "failed"
 
 
 @pytest.mark.parametrize("error_class", ["infrastructure", "preempted", "stopped"])
 def test_a_failure_that_says_nothing_about_the_item_gives_the_attempt_back(error_class):
     cluster = given(node("a"), node("b"), item("w1"), bound("w1", "a"), started("w1"))
-    assert cluster.do(failed("w1", error_class)) == "pending"
+    assert cluster.apply_steps(failed("w1", error_class)) == "pending"
     work = cluster.state.work["w1"]
     assert (work.attempts, work.failed_on, work.error_class) == (0, (), error_class)
     assert work.ready_at_ms - cluster.now_ms == (10_000 if error_class == "infrastructure" else 0)
@@ -78,9 +78,9 @@ def killed(cluster, times, exit_code=137, error_class="user", nodes="a"):
     """Kill jobs of `w1` with a signal on each node in turn, and return the item's statuses."""
     statuses = []
     for n in range(times):
-        cluster.do(bound("w1", nodes[n % len(nodes)]), started("w1"))
-        statuses.append(cluster.do(failed("w1", error_class, "it was ended by signal 9 (SIGKILL)", exit_code)))
-        cluster.after(600_000, beating=nodes)
+        cluster.apply_steps(bound("w1", nodes[n % len(nodes)]), started("w1"))
+        statuses.append(cluster.apply_steps(failed("w1", error_class, "it was ended by signal 9 (SIGKILL)", exit_code)))
+        cluster.advance_time(600_000, beating=nodes)
     return statuses
 
 
@@ -91,7 +91,7 @@ def test_the_first_three_kills_from_outside_use_up_no_attempt_and_the_later_ones
     assert cluster.state.work["w1"].attempts == 0
     assert killed(cluster, 2, exit_code, error_class) == ["pending", "failed"]
     assert mentions(cluster.state.work["w1"].reason, 2)
-    cluster.do(RetryWork("w1"))
+    cluster.apply_steps(RetryWork("w1"))
     assert killed(cluster, 3, exit_code, error_class) == ["pending"] * 3
 
 
@@ -115,18 +115,18 @@ def test_a_fault_of_the_program_uses_up_an_attempt_and_so_does_every_kill_below_
 def test_an_item_that_fails_on_three_nodes_is_poison_whatever_attempts_are_left():
     cluster = given(*(node(n) for n in "abc"), item("w1", max_attempts=50))
     for name in "abc":
-        cluster.do(bound("w1", name), started("w1"), failed("w1", "oom", f"out of memory on {name}"))
-        cluster.after(60_000, beating=tuple("abc"))
+        cluster.apply_steps(bound("w1", name), started("w1"), failed("w1", "oom", f"out of memory on {name}"))
+        cluster.advance_time(60_000, beating=tuple("abc"))
         if name == "a":
-            cluster.do(bound("w1", "b"), started("w1"), failed("w1", "infrastructure", "its keeper was ended"))
-            cluster.after(60_000, beating=tuple("abc"))
+            cluster.apply_steps(bound("w1", "b"), started("w1"), failed("w1", "infrastructure", "its keeper was ended"))
+            cluster.advance_time(60_000, beating=tuple("abc"))
     work = cluster.state.work["w1"]
     assert (work.status, work.error_class) == ("failed", "poisoned")
     for name in "abc":
         assert f"out of memory on {name}" in work.reason
     assert mentions(work.reason, 3, "oom")
     assert "keeper" not in work.reason
-    cluster.do(RetryWork("w1"), bound("w1", "a"), started("w1"), failed("w1"))
+    cluster.apply_steps(RetryWork("w1"), bound("w1", "a"), started("w1"), failed("w1"))
     assert (cluster.status("w1"), cluster.state.work["w1"].error_class) == ("pending", "user")
 
 
@@ -134,7 +134,7 @@ def test_an_item_that_is_always_requeued_eventually_fails():
     cluster = given(item("w1", max_attempts=1))
     for n in range(20):
         assert cluster.status("w1") == "pending"
-        cluster.do(claimed(f"c{n}"), failed("w1", "preempted", "spot node taken away"))
+        cluster.apply_steps(claimed(f"c{n}"), failed("w1", "preempted", "spot node taken away"))
     assert cluster.status("w1") == "failed"
     assert mentions(cluster.state.work["w1"].reason, 20)
 
@@ -143,11 +143,11 @@ def test_a_retried_item_that_nobody_could_start_gets_as_many_bindings_again():
     cluster = given(node("a"), item("w1", max_attempts=1))
 
     def hand_back() -> str:
-        cluster.after(700_000, beating=("a",))
-        cluster.do(bound("w1", "a"))
+        cluster.advance_time(700_000, beating=("a",))
+        cluster.apply_steps(bound("w1", "a"))
         job = cluster.job("w1")
-        return cluster.do(ReleaseJob(job.job, job.fence, "no room"))
+        return cluster.apply_steps(ReleaseJob(job.job, job.fence, "no room"))
 
     assert [hand_back() for _ in range(20)] == ["pending"] * 19 + ["failed"]
-    cluster.do(RetryWork("w1"))
+    cluster.apply_steps(RetryWork("w1"))
     assert hand_back() == "pending"

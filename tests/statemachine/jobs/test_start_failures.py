@@ -39,8 +39,8 @@ TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, l
 
 def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
     settings = setting("timing", TIMING), setting("limits", Limits(failures_before_hold=1_000))
-    cluster = given(RaiseFeatureLevel(level), *settings, *map(gang_node, NODES)).after(1)
-    cluster.do(*steps)
+    cluster = given(RaiseFeatureLevel(level), *settings, *map(gang_node, NODES)).advance_time(1)
+    cluster.apply_steps(*steps)
     return cluster
 
 
@@ -62,13 +62,13 @@ def released(work: str) -> Step:
 def test_a_job_that_does_not_start_counts_once_against_its_node(fault: str, level: int) -> None:
     cluster = cluster_with(item("w"), bound("w", "a"), level=level)
     if fault == "hangs":
-        cluster.after(2 * WINDOW_MS, beating=NODES)
+        cluster.advance_time(2 * WINDOW_MS, beating=NODES)
     else:
-        cluster.do(failed("w", "infrastructure") if fault == "fails" else released("w"))
+        cluster.apply_steps(failed("w", "infrastructure") if fault == "fails" else released("w"))
     work = cluster.state.work["w"]
     assert (work.status, work.attempts, work.failed_on) == ("pending", 0, ())
     assert counts(cluster) == ({"selfplay": 1, ANY_WORK_TYPE: 1} if level == 5 else {})
-    assert cluster.restored().state.peers == cluster.state.peers
+    assert cluster.copy_via_snapshot().state.peers == cluster.state.peers
     check_indexes(cluster.state)
 
 
@@ -87,47 +87,49 @@ def test_other_failures_do_not_count(steps: tuple[Step, ...]) -> None:
 
 
 def test_a_node_without_heartbeats_is_not_charged() -> None:
-    cluster = cluster_with(item("w"), bound("w", "a")).after(WINDOW_MS)
+    cluster = cluster_with(item("w"), bound("w", "a")).advance_time(WINDOW_MS)
     assert (cluster.status("w"), counts(cluster)) == ("pending", {})
 
 
 def test_only_the_late_members_of_a_gang_are_charged() -> None:
     cluster = cluster_with(gang_item("w", nodes=3), placed("w", *NODES))
     members = latest_members(cluster, "w")
-    cluster.do(ready(members[1]))
-    cluster.after(WINDOW_MS, beating=NODES)
-    cluster.do(*(ReleaseJob(job.job, job.fence, "asked") for job in members))
+    cluster.apply_steps(ready(members[1]))
+    cluster.advance_time(WINDOW_MS, beating=NODES)
+    cluster.apply_steps(*(ReleaseJob(job.job, job.fence, "asked") for job in members))
     assert [counts(cluster, name).get("training") for name in NODES] == [1, None, 1]
 
 
 def test_members_that_stop_because_of_another_member_are_not_charged() -> None:
     cluster = cluster_with(gang_item("w"), placed("w", "a", "b"))
-    cluster.do(*(FailJob(job.job, job.fence, "infrastructure", "no port") for job in latest_members(cluster, "w")))
+    cluster.apply_steps(
+        *(FailJob(job.job, job.fence, "infrastructure", "no port") for job in latest_members(cluster, "w"))
+    )
     assert [counts(cluster, name).get("training") for name in "ab"] == [1, None]
 
 
 def test_the_member_without_the_checkpoint_is_charged_even_if_it_has_rank_0() -> None:
     cluster = cluster_with(gang_item("w"), placed("w", "a", "b"))
     first, second = latest_members(cluster, "w")
-    cluster.do(ready(first), ready(second, digest_of("checkpoint")))
+    cluster.apply_steps(ready(first), ready(second, digest_of("checkpoint")))
     assert [counts(cluster, name).get("training") for name in "ab"] == [1, None]
 
 
 def test_simultaneous_failures_and_quick_retries_count_once() -> None:
     cluster = cluster_with(item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
-    cluster.after(WINDOW_MS, beating=NODES)
+    cluster.advance_time(WINDOW_MS, beating=NODES)
     assert counts(cluster)["selfplay"] == 1
-    cluster.do(*not_started("w3"), *not_started("w4"))
+    cluster.apply_steps(*not_started("w3"), *not_started("w4"))
     assert counts(cluster)["selfplay"] == 2
-    cluster.after(start_failures.MIN_SUSPENSION_MS, beating=NODES).do(*not_started("w5"))
+    cluster.advance_time(start_failures.MIN_SUSPENSION_MS, beating=NODES).apply_steps(*not_started("w5"))
     assert counts(cluster)["selfplay"] == 3
 
 
 def test_a_job_that_starts_clears_only_the_records_that_it_disproves() -> None:
     cluster = cluster_with(*not_started("w", "training"))
-    cluster.do(item("s1"), bound("s1", "a"), started("s1"), item("s2"), bound("s2", "a"), started("s2"))
+    cluster.apply_steps(item("s1"), bound("s1", "a"), started("s1"), item("s2"), bound("s2", "a"), started("s2"))
     assert counts(cluster) == {"training": 1}
-    cluster.do(item("t", "training", "other"), bound("t", "a"), started("t"))
+    cluster.apply_steps(item("t", "training", "other"), bound("t", "a"), started("t"))
     assert counts(cluster) == {}
     assert cluster.state.index.start_failures == {}
 
@@ -136,16 +138,16 @@ def test_a_job_that_starts_clears_only_the_records_that_it_disproves() -> None:
 def test_a_restart_or_a_drain_resets_the_count(reset: tuple[Step, ...]) -> None:
     cluster = cluster_with(*not_started("w1"), *not_started("w2"), *reset)
     assert counts(cluster) == {}
-    cluster.after(1).do(*not_started("w3"))
+    cluster.advance_time(1).apply_steps(*not_started("w3"))
     assert counts(cluster)["selfplay"] == 1
 
 
 def test_a_slow_build_counts_only_until_it_has_ended() -> None:
     version = ProjectVersion(digest_of("version"))
     cluster = cluster_with(project(version), template(project="othello"), item("w"), bound("w", "a"))
-    cluster.after(WINDOW_MS, beating=NODES)
+    cluster.advance_time(WINDOW_MS, beating=NODES)
     assert counts(cluster)["selfplay"] == 1
-    cluster.do(RecordHeartbeats((Beat("a", 1, programs={version.digest: ""}),)))
+    cluster.apply_steps(RecordHeartbeats((Beat("a", 1, programs={version.digest: ""}),)))
     assert counts(cluster) == {}
 
 
@@ -159,5 +161,5 @@ def test_old_failures_lose_their_relevance_later_the_more_there_were() -> None:
 def test_the_records_are_bounded_and_are_deleted_with_the_node() -> None:
     cluster = cluster_with(*(step for n in range(20) for step in not_started(f"w{n}", f"type{n}")))
     assert len(counts(cluster)) == start_failures.MAX_RECORDS
-    cluster.do(LeavePeer("a", 1), RemovePeer("a"))
+    cluster.apply_steps(LeavePeer("a", 1), RemovePeer("a"))
     assert cluster.state.index.start_failures == {}

@@ -51,10 +51,10 @@ def fleet(level=3, **template):
 
 def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_made_it():
     cluster = fleet(project="othello", defaults={"steps": "5", "rate": "0.1"})
-    cluster.do(setting("project/another", ProjectVersions((OTHER,), selected=OTHER.digest)))
-    cluster.do(project(OLD, NEW), *trained("first"), *played("g1", 10, "first"))
-    cluster.do(project(NEW, OLD), *played("g2", 30, "first"))
-    cluster.after(6_000).do(*played("g3", 5), *learns("second", "g1", "g2", "g3", init="first"))
+    cluster.apply_steps(setting("project/another", ProjectVersions((OTHER,), selected=OTHER.digest)))
+    cluster.apply_steps(project(OLD, NEW), *trained("first"), *played("g1", 10, "first"))
+    cluster.apply_steps(project(NEW, OLD), *played("g2", 30, "first"))
+    cluster.advance_time(6_000).apply_steps(*played("g3", 5), *learns("second", "g1", "g2", "g3", init="first"))
     row = cluster.state.derivations[digest_of("second")]
     assert (row.template, row.params) == (TEMPLATE, {"steps": "9", "rate": "0.1"})
     assert (row.version, row.commit) == (NEW.digest, f"{NEW.commit}-dirty")
@@ -67,26 +67,26 @@ def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_ma
 
 def test_it_is_kept_when_the_item_and_its_jobs_are_deleted():
     cluster = fleet()
-    cluster.do(setting("retention", Retention(work_ms=60_000)), *played("g", 10), *learns("m", "g"))
+    cluster.apply_steps(setting("retention", Retention(work_ms=60_000)), *played("g", 10), *learns("m", "g"))
     before = lineage.model_lineage(cluster.state, digest_of("m"))
-    cluster.after(120_000)
+    cluster.advance_time(120_000)
     assert not cluster.state.work
-    assert lineage.model_lineage(cluster.restored().state, digest_of("m")) == before
+    assert lineage.model_lineage(cluster.copy_via_snapshot().state, digest_of("m")) == before
 
 
 def test_games_are_followed_through_the_steps_before_a_training_and_so_is_their_machine_time():
     cluster = fleet()
-    cluster.do(*played("g", 10), RegisterArtifact(digest_of("openings"), 5, "book", CONFIG, "a"))
+    cluster.apply_steps(*played("g", 10), RegisterArtifact(digest_of("openings"), 5, "book", CONFIG, "a"))
     inputs = (Input("book", digest_of("openings")), *files("g"))
-    cluster.do(item("export", "export", inputs=inputs))
-    cluster.do(bound("export", "a"), started("export"))
-    cluster.after(4_000, beating=("a",))
+    cluster.apply_steps(item("export", "export", inputs=inputs))
+    cluster.apply_steps(bound("export", "a"), started("export"))
+    cluster.advance_time(4_000, beating=("a",))
     data = Output("data.npz", digest_of("data"), 5, "data")
-    cluster.do(completed("export", counts={}, outputs=(data,)))
-    cluster.do(
+    cluster.apply_steps(completed("export", counts={}, outputs=(data,)))
+    cluster.apply_steps(
         AddWork2("t", "training", CONFIG, template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
     )
-    cluster.do(bound("t", "a"), completed("t", counts={}, outputs=(model_file("m"),)))
+    cluster.apply_steps(bound("t", "a"), completed("t", counts={}, outputs=(model_file("m"),)))
     row = cluster.state.derivations[digest_of("m")]
     assert row.window.games == 10
     assert row.cost.machine_ms == 4_000
@@ -96,8 +96,8 @@ def test_a_window_of_many_files_models_and_versions_takes_little_room():
     cluster = fleet()
     many = 3 * lineage.MAX_SOURCES
     for n in range(many):
-        cluster.do(*trained(f"m{n}"), *played(f"g{n}", n + 1, f"m{n}", metrics={COMMIT: f"{n:040x}"}))
-    cluster.do(*learns("last", *(f"g{n}" for n in range(many)), metrics={"note": "x"}))
+        cluster.apply_steps(*trained(f"m{n}"), *played(f"g{n}", n + 1, f"m{n}", metrics={COMMIT: f"{n:040x}"}))
+    cluster.apply_steps(*learns("last", *(f"g{n}" for n in range(many)), metrics={"note": "x"}))
     row = cluster.state.derivations[digest_of("last")]
     assert (row.window.files, row.window.games) == (many, sum(range(many + 1)))
     for sources in (row.window.models, row.window.versions):
@@ -109,8 +109,10 @@ def test_a_window_of_many_files_models_and_versions_takes_little_room():
 
 def test_files_of_a_node_have_the_commit_that_was_checked_out_there():
     cluster = fleet()
-    cluster.do(*played("g1", 10, metrics={COMMIT: "c" * 40}), *played("g2", 5, metrics={COMMIT: "d" * 40 + "-dirty"}))
-    cluster.do(*learns("m", "g1", "g2", metrics={COMMIT: "e" * 40}))
+    cluster.apply_steps(
+        *played("g1", 10, metrics={COMMIT: "c" * 40}), *played("g2", 5, metrics={COMMIT: "d" * 40 + "-dirty"})
+    )
+    cluster.apply_steps(*learns("m", "g1", "g2", metrics={COMMIT: "e" * 40}))
     row = cluster.state.derivations[digest_of("m")]
     assert (row.version, row.commit) == ("e" * 40, "e" * 40)
     assert [(one.name, one.commit) for one in row.window.versions] == [(v, v) for v in ("c" * 40, "d" * 40 + "-dirty")]
@@ -119,14 +121,14 @@ def test_files_of_a_node_have_the_commit_that_was_checked_out_there():
 def test_programs_that_come_with_a_node_are_those_of_its_release():
     cluster = given(RaiseFeatureLevel(3), node("a", release="0.3.0"))
     argv = ("{python}", "-m", "executors.workloads.training")
-    cluster.do(setting(f"template/{TEMPLATE}", Template(argv)), *played("g", 10), *learns("m", "g"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv)), *played("g", 10), *learns("m", "g"))
     row = cluster.state.derivations[digest_of("m")]
     assert row.version == row.window.versions[0].name == "release 0.3.0"
 
 
 def test_an_older_level_stores_no_lineage_but_reports_existing_records():
     cluster = fleet(level=2)
-    cluster.do(*played("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
+    cluster.apply_steps(*played("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
     assert not cluster.state.derivations
     assert cluster.state.artifacts[digest_of("g")].version is msgspec.UNSET
     assert lineage.model_lineage(cluster.state, digest_of("m")).window.games == 10
@@ -135,10 +137,10 @@ def test_an_older_level_stores_no_lineage_but_reports_existing_records():
 @pytest.mark.parametrize("again", [False, True])
 def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_same_id(again):
     cluster = fleet(level=2)
-    cluster.do(setting("retention", Retention(work_ms=60_000)), *learns("m"))
-    cluster.after(120_000, beating=("a",))
+    cluster.apply_steps(setting("retention", Retention(work_ms=60_000)), *learns("m"))
+    cluster.advance_time(120_000, beating=("a",))
     if again:
-        cluster.do(item("train-m", "training"), bound("train-m", "a"))
-    cluster.do(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"))
+        cluster.apply_steps(item("train-m", "training"), bound("train-m", "a"))
+    cluster.apply_steps(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"))
     assert lineage.model_lineage(cluster.state, digest_of("m")) is None
     assert lineage.model_lineage(cluster.state, digest_of("brought")) is None

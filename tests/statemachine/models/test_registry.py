@@ -36,21 +36,21 @@ def promoted(name, previous="", evidence=INITIAL, config=CONFIG) -> PromoteModel
 def crowned(*names: str) -> StateMachineCluster:
     """A cluster whose first model is the champion; the others are candidates."""
     cluster = given(*(step for name in names for step in trained(name)))
-    cluster.do(promoted(names[0]))
+    cluster.apply_steps(promoted(names[0]))
     return cluster
 
 
 def passed(cluster: StateMachineCluster, gauntlet: str, candidate: str, against: str, pairs_won: int = 60) -> Evidence:
     """Play a gauntlet until it accepts the candidate, and return the evidence for the promotion."""
     work = f"eval-{gauntlet}"
-    cluster.do(
+    cluster.apply_steps(
         StartGauntlet(gauntlet, CONFIG, digest_of(candidate), participant(against)),
         item(work, "evaluation", gauntlet=gauntlet),
         claimed(f"claim-{gauntlet}", work_types=("evaluation",)),
         completed(work, match=pairs(participant(candidate), participant(against), wins=pairs_won)),
     )
     evidence = Evidence("gauntlet", gauntlet, 2 * pairs_won, pairs_won, llr_milli=3_000, upper_milli=2_944)
-    cluster.do(ConcludeGauntlet(gauntlet, "accepted", evidence))
+    cluster.apply_steps(ConcludeGauntlet(gauntlet, "accepted", evidence))
     return evidence
 
 
@@ -60,7 +60,7 @@ def status(cluster: StateMachineCluster, name: str) -> ModelStatus:
 
 def test_a_training_makes_a_candidate_with_the_next_generation():
     cluster = given(item("s"), claimed("c"), completed("s", games=7), *trained("first", work_type="initial"))
-    cluster.do(*trained("second"))
+    cluster.apply_steps(*trained("second"))
     first, second = (cluster.state.models[digest_of(n)] for n in ("first", "second"))
     assert (first.generation, second.generation) == (0, 1)
     assert (second.status, second.config, second.work, second.games_seen) == ("candidate", CONFIG, "train-second", 7)
@@ -70,7 +70,7 @@ def test_a_training_makes_a_candidate_with_the_next_generation():
 
 def test_the_same_weights_trained_again_stay_one_model():
     cluster = given(*trained("m"), item("again", "training"), claimed("c"))
-    cluster.do(completed("again", counts={}, outputs=(model_file("m"),)))
+    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("m"),)))
     assert cluster.state.models[digest_of("m")].work == "train-m"
     assert cluster.state.totals[CONFIG].generations == 1
 
@@ -79,19 +79,19 @@ def test_weights_that_belong_to_another_config_are_not_silently_swallowed():
     cluster = given(*trained("m"), item("other", "training", "hex8_3p"), claimed("c"))
     job = cluster.job("other")
     report = CompleteJob(job.job, job.fence, outputs=(model_file("m"),))
-    cluster.refuses(report, Code.CONFLICT, "'other'", CONFIG, "hex8_3p")
+    cluster.assert_refused(report, Code.CONFLICT, "'other'", CONFIG, "hex8_3p")
 
 
 def test_a_model_names_the_one_it_was_trained_from():
     cluster = given(item("t", "training", inputs=(Input("init", digest_of("old")),)), claimed("c"))
-    cluster.do(completed("t", counts={}, outputs=(model_file("new"),)))
+    cluster.apply_steps(completed("t", counts={}, outputs=(model_file("new"),)))
     assert cluster.state.models[digest_of("new")].parent == digest_of("old")
 
 
 def test_the_first_model_of_a_config_becomes_champion_without_a_test():
     cluster = given(*trained("m"))
-    assert cluster.do(promoted("m")) == {"model": digest_of("m"), "previous": ""}
-    assert cluster.do(promoted("m")) == {"model": digest_of("m"), "repeat": True}
+    assert cluster.apply_steps(promoted("m")) == {"model": digest_of("m"), "previous": ""}
+    assert cluster.apply_steps(promoted("m")) == {"model": digest_of("m"), "repeat": True}
     assert cluster.state.index.champions == {CONFIG: digest_of("m")}
     assert cluster.state.totals[CONFIG].promotions == 0
 
@@ -99,7 +99,7 @@ def test_the_first_model_of_a_config_becomes_champion_without_a_test():
 def test_an_accepted_gauntlet_promotes_its_candidate_and_the_champion_becomes_a_former_one():
     cluster = crowned("old", "new")
     evidence = passed(cluster, "g1", "new", "old")
-    cluster.do(promoted("new", "old", evidence))
+    cluster.apply_steps(promoted("new", "old", evidence))
     assert (status(cluster, "old"), status(cluster, "new")) == (ModelStatus.FORMER, ModelStatus.CHAMPION)
     assert cluster.state.models[digest_of("new")].evidence == evidence
     assert cluster.state.totals[CONFIG].promotions == 1
@@ -109,103 +109,111 @@ def test_an_accepted_gauntlet_promotes_its_candidate_and_the_champion_becomes_a_
 def test_a_promotion_tested_against_a_former_champion_is_refused():
     cluster = crowned("old", "first", "second")
     for_first, for_second = passed(cluster, "g1", "first", "old"), passed(cluster, "g2", "second", "old")
-    cluster.do(promoted("first", "old", for_first))
-    cluster.refuses(
+    cluster.apply_steps(promoted("first", "old", for_first))
+    cluster.assert_refused(
         promoted("second", "old", for_second), Code.CONFLICT, digest_of("first")[:12], digest_of("old")[:12]
     )
-    cluster.refuses(promoted("second", "first", for_second), Code.EVIDENCE, "'g2'")
+    cluster.assert_refused(promoted("second", "first", for_second), Code.EVIDENCE, "'g2'")
 
 
 def test_a_second_initial_champion_is_refused():
     cluster = crowned("old", "new")
-    cluster.refuses(promoted("new", "old"), Code.EVIDENCE, CONFIG)
+    cluster.assert_refused(promoted("new", "old"), Code.EVIDENCE, CONFIG)
 
 
 def test_an_operator_must_say_why():
     cluster = crowned("old", "new")
-    cluster.refuses(promoted("new", "old", Evidence("operator")), Code.EVIDENCE, "note")
-    cluster.do(promoted("new", "old", Evidence("operator", note="the gauntlet machine is broken")))
+    cluster.assert_refused(promoted("new", "old", Evidence("operator")), Code.EVIDENCE, "note")
+    cluster.apply_steps(promoted("new", "old", Evidence("operator", note="the gauntlet machine is broken")))
 
 
 def test_evidence_of_another_kind_is_refused():
     cluster = given(*trained("m"))
-    cluster.refuses(promoted("m", evidence=Evidence("trust me")), Code.INVALID, "'trust me'")
+    cluster.assert_refused(promoted("m", evidence=Evidence("trust me")), Code.INVALID, "'trust me'")
 
 
 def test_evidence_must_be_a_gauntlet_that_accepts_this_very_model():
     cluster = crowned("old", "new", "other")
     evidence = passed(cluster, "g1", "new", "old")
-    cluster.refuses(promoted("other", "old", evidence), Code.EVIDENCE, digest_of("other")[:12])
-    cluster.refuses(promoted("new", "old", Evidence("gauntlet", "g9", 120)), Code.NOT_FOUND, "'g9'")
-    cluster.do(StartGauntlet("g2", CONFIG, digest_of("other"), participant("old")))
-    cluster.refuses(promoted("other", "old", Evidence("gauntlet", "g2", 120)), Code.EVIDENCE, "running")
+    cluster.assert_refused(promoted("other", "old", evidence), Code.EVIDENCE, digest_of("other")[:12])
+    cluster.assert_refused(promoted("new", "old", Evidence("gauntlet", "g9", 120)), Code.NOT_FOUND, "'g9'")
+    cluster.apply_steps(StartGauntlet("g2", CONFIG, digest_of("other"), participant("old")))
+    cluster.assert_refused(promoted("other", "old", Evidence("gauntlet", "g2", 120)), Code.EVIDENCE, "running")
 
 
 def test_evidence_must_name_the_games_that_the_table_counted():
     cluster = crowned("old", "new")
     passed(cluster, "g1", "new", "old")
     for games in (0, 119, 1_000):
-        cluster.refuses(promoted("new", "old", Evidence("gauntlet", "g1", games)), Code.EVIDENCE, games, 120)
+        cluster.assert_refused(promoted("new", "old", Evidence("gauntlet", "g1", games)), Code.EVIDENCE, games, 120)
 
 
 def test_a_promotion_is_of_a_known_model_of_that_config():
     cluster = given(*trained("m"))
-    cluster.refuses(promoted("ghost"), Code.NOT_FOUND)
-    cluster.refuses(promoted("m", config="hex8_3p"), Code.INVALID, CONFIG, "hex8_3p")
+    cluster.assert_refused(promoted("ghost"), Code.NOT_FOUND)
+    cluster.assert_refused(promoted("m", config="hex8_3p"), Code.INVALID, CONFIG, "hex8_3p")
 
 
 def test_only_a_candidate_is_promoted():
     cluster = crowned("old", "new")
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
     why = Evidence("operator", note="I like it")
-    cluster.refuses(promoted("new", "old", why), Code.ILLEGAL_TRANSITION, "rejected", "ringrift-node feature-level 2")
+    cluster.assert_refused(
+        promoted("new", "old", why), Code.ILLEGAL_TRANSITION, "rejected", "ringrift-node feature-level 2"
+    )
 
 
 def test_an_operator_overrules_a_verdict_with_a_reason_that_is_kept_and_told():
     cluster = crowned("old", "new")
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
     assert status(cluster, "new") is ModelStatus.REJECTED, "by the rules of the release before"
-    cluster.refuses(promoted("new", "old", Evidence("operator")), Code.EVIDENCE, "note")
-    cluster.do(promoted("new", "old", Evidence("operator", note="its test was broken")))
+    cluster.assert_refused(promoted("new", "old", Evidence("operator")), Code.EVIDENCE, "note")
+    cluster.apply_steps(promoted("new", "old", Evidence("operator", note="its test was broken")))
     assert (status(cluster, "old"), status(cluster, "new")) == (ModelStatus.FORMER, ModelStatus.CHAMPION)
     told = [event for event in cluster.state.events.values() if event.kind == "ModelPromoted"][-1].detail
     assert (told["reason"], told["overruled"]) == ("its test was broken", "rejected")
     again = promoted("old", "new", Evidence("operator", note="back"))
-    cluster.refuses(again, Code.ILLEGAL_TRANSITION, f"ringrift-node models rollback {CONFIG} {digest_of('old')}")
+    cluster.assert_refused(again, Code.ILLEGAL_TRANSITION, f"ringrift-node models rollback {CONFIG} {digest_of('old')}")
 
 
 def test_a_rejected_model_that_passes_a_later_test_is_promoted():
     cluster = crowned("old", "new")
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
-    cluster.do(promoted("new", "old", passed(cluster, "g2", "new", "old")))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
+    cluster.apply_steps(promoted("new", "old", passed(cluster, "g2", "new", "old")))
     assert status(cluster, "new") is ModelStatus.CHAMPION
 
 
 def test_a_rejected_model_whose_file_was_forgotten_is_not_promoted():
     cluster = crowned("old", "new")
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
-    cluster.do(ForgetArtifact(digest_of("new"), "old"))
-    cluster.refuses(promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, digest_of("new")[:12])
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
+    cluster.apply_steps(ForgetArtifact(digest_of("new"), "old"))
+    cluster.assert_refused(
+        promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, digest_of("new")[:12]
+    )
 
 
 def test_a_candidate_whose_test_failed_and_whose_file_was_forgotten_is_not_promoted():
     cluster = crowned("old", "new")
-    cluster.do(RaiseFeatureLevel(2), StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), ForgetArtifact(digest_of("new"), "old"))
+    cluster.apply_steps(RaiseFeatureLevel(2), StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
+    cluster.apply_steps(
+        ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), ForgetArtifact(digest_of("new"), "old")
+    )
     assert status(cluster, "new") is ModelStatus.CANDIDATE
-    cluster.refuses(promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, digest_of("new")[:12])
+    cluster.assert_refused(
+        promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, digest_of("new")[:12]
+    )
 
 
 def test_a_rollback_puts_a_former_champion_back():
     cluster = crowned("old", "new")
-    cluster.do(promoted("new", "old", passed(cluster, "g", "new", "old")))
+    cluster.apply_steps(promoted("new", "old", passed(cluster, "g", "new", "old")))
     back = RollbackModel(CONFIG, digest_of("old"), digest_of("new"), "it blunders")
-    assert cluster.do(back) == {"model": digest_of("old"), "previous": digest_of("new")}
-    assert cluster.do(back) == {"model": digest_of("old"), "repeat": True}
+    assert cluster.apply_steps(back) == {"model": digest_of("old"), "previous": digest_of("new")}
+    assert cluster.apply_steps(back) == {"model": digest_of("old"), "repeat": True}
     assert (status(cluster, "old"), status(cluster, "new")) == (ModelStatus.CHAMPION, ModelStatus.FORMER)
     assert cluster.state.totals[CONFIG].promotions == 1
     assert cluster.events("PromotionRolledBack") == [digest_of("old")]
@@ -214,11 +222,11 @@ def test_a_rollback_puts_a_former_champion_back():
 def test_a_rollback_needs_a_former_champion_and_the_present_one():
     cluster = crowned("old", "new")
     old, new = digest_of("old"), digest_of("new")
-    cluster.refuses(RollbackModel(CONFIG, new, old, "x"), Code.ILLEGAL_TRANSITION, "candidate")
-    cluster.do(promoted("new", "old", passed(cluster, "g", "new", "old")))
-    cluster.refuses(RollbackModel(CONFIG, old, old, "x"), Code.CONFLICT, new[:12])
-    cluster.refuses(RollbackModel("hex8_3p", old, new, "x"), Code.INVALID, "hex8_3p")
-    cluster.refuses(RollbackModel(CONFIG, digest_of("ghost"), new, "x"), Code.NOT_FOUND)
+    cluster.assert_refused(RollbackModel(CONFIG, new, old, "x"), Code.ILLEGAL_TRANSITION, "candidate")
+    cluster.apply_steps(promoted("new", "old", passed(cluster, "g", "new", "old")))
+    cluster.assert_refused(RollbackModel(CONFIG, old, old, "x"), Code.CONFLICT, new[:12])
+    cluster.assert_refused(RollbackModel("hex8_3p", old, new, "x"), Code.INVALID, "hex8_3p")
+    cluster.assert_refused(RollbackModel(CONFIG, digest_of("ghost"), new, "x"), Code.NOT_FOUND)
 
 
 @pytest.mark.parametrize("work_type", ["selfplay", "export"])
@@ -229,12 +237,12 @@ def test_any_work_that_makes_a_model_file_makes_a_candidate(work_type):
 
 def test_a_candidate_that_cannot_play_is_refused_with_the_reason():
     cluster = crowned("old", "new")
-    cluster.do(RaiseFeatureLevel(2))
+    cluster.apply_steps(RaiseFeatureLevel(2))
     refusal = RefuseModel(CONFIG, digest_of("new"), "it cannot play: no zip file")
-    assert cluster.do(refusal) is True
-    assert cluster.do(refusal) is False
+    assert cluster.apply_steps(refusal) is True
+    assert cluster.apply_steps(refusal) is False
     row = cluster.state.models[digest_of("new")]
     assert (row.status, row.evidence) == ("rejected", Evidence("validation", note="it cannot play: no zip file"))
     (event,) = (event for event in cluster.state.events.values() if event.kind == "CandidateRejected")
     assert event.detail["reason"] == "it cannot play: no zip file"
-    assert cluster.do(RefuseModel(CONFIG, digest_of("old"), "worse")) is False, "it is the champion"
+    assert cluster.apply_steps(RefuseModel(CONFIG, digest_of("old"), "worse")) is False, "it is the champion"

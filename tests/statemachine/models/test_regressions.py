@@ -31,21 +31,21 @@ def promotion(name: str, previous: str) -> PromoteModel:
 
 def with_candidates(level: int = 4) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), *trained("a"))
-    cluster.do(PromoteModel(CONFIG, digest_of("a"), "", Evidence("initial")), *trained("b"), *trained("c"))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("a"), "", Evidence("initial")), *trained("b"), *trained("c"))
     return cluster
 
 
 def ungated() -> StateMachineCluster:
     cluster = with_candidates()
     config = cluster.state.configs()[CONFIG]
-    cluster.do(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote="always"))))
-    cluster.do(promotion("b", "a"))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote="always"))))
+    cluster.apply_steps(promotion("b", "a"))
     return cluster
 
 
 def record(cluster: StateMachineCluster, model: str, opponent: str, wins: int, losses: int) -> None:
     result = pairs(participant(model), participant(opponent), wins, losses)
-    cluster.do(RecordMatch(f"match-{cluster.index}", CONFIG, result))
+    cluster.apply_steps(RecordMatch(f"match-{cluster.index}", CONFIG, result))
 
 
 def has_alert(cluster: StateMachineCluster) -> bool:
@@ -53,8 +53,8 @@ def has_alert(cluster: StateMachineCluster) -> bool:
 
 
 def test_only_a_config_without_a_gate_may_promote_without_a_match() -> None:
-    with_candidates(3).refuses(promotion("b", "a"), Code.INVALID, "ungated")
-    with_candidates().refuses(promotion("b", "a"), Code.EVIDENCE, "gate.promote")
+    with_candidates(3).assert_refused(promotion("b", "a"), Code.INVALID, "ungated")
+    with_candidates().assert_refused(promotion("b", "a"), Code.EVIDENCE, "gate.promote")
     assert ungated().state.index.champions[CONFIG] == digest_of("b")
 
 
@@ -66,7 +66,7 @@ def test_a_clear_regression_alerts_until_a_champion_catches_up() -> None:
     record(cluster, "b", "a", wins=0, losses=5)
     assert has_alert(cluster)
 
-    cluster.do(promotion("c", "b"))
+    cluster.apply_steps(promotion("c", "b"))
     comparison, _ = review_ungated_champions(cluster.state, CONFIG, cluster.state.configs()[CONFIG])
     assert comparison is not None
     assert (comparison.model.digest, comparison.reference.digest) == (digest_of("c"), digest_of("a"))
@@ -78,8 +78,8 @@ def test_a_clear_regression_alerts_until_a_champion_catches_up() -> None:
 
 def test_a_rollback_clears_the_alert() -> None:
     cluster = ungated()
-    cluster.do(promotion("c", "b"))
+    cluster.apply_steps(promotion("c", "b"))
     record(cluster, "b", "c", wins=10, losses=0)
     assert has_alert(cluster)
-    cluster.after(1).do(RollbackModel(CONFIG, digest_of("b"), digest_of("c"), "regression"))
+    cluster.advance_time(1).apply_steps(RollbackModel(CONFIG, digest_of("b"), digest_of("c"), "regression"))
     assert not has_alert(cluster)

@@ -43,62 +43,64 @@ MODEL = digest_of("m")
 def cluster_with(*made, version=OLD):
     """Build a cluster in which an item read the file `g` and produced these models with the given code version."""
     cluster = given(RaiseFeatureLevel(3), node("a", slots=9), setting("retention", Retention(work_ms=MINUTE)))
-    cluster.do(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")), project(version))
-    cluster.do(RegisterArtifact(version.digest, 5, "project", "", "a"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")), project(version))
+    cluster.apply_steps(RegisterArtifact(version.digest, 5, "project", "", "a"))
     training = item("t", "training", inputs=files("g"), params={"steps": "9"}, unique="training", timeout_ms=MINUTE)
-    cluster.do(*played("g"), *learnt(training, *made or ("m",)))
+    cluster.apply_steps(*played("g"), *learnt(training, *made or ("m",)))
     return cluster
 
 
 def test_a_kept_model_stays_with_its_item_its_games_and_its_version():
     cluster = cluster_with()
-    assert cluster.do(KeepModel(MODEL, keep=True)) is True
-    assert cluster.do(KeepModel(MODEL, keep=True)) is False
+    assert cluster.apply_steps(KeepModel(MODEL, keep=True)) is True
+    assert cluster.apply_steps(KeepModel(MODEL, keep=True)) is False
     assert OLD.digest in versions_in_use(cluster.state), "a project would drop the version"
-    cluster.do(project(NEW))
-    cluster.after(2 * MINUTE, beating=("a",))
+    cluster.apply_steps(project(NEW))
+    cluster.advance_time(2 * MINUTE, beating=("a",))
     assert list(cluster.state.work) == ["t"]
-    for twin in (cluster, cluster.restored()):
+    for twin in (cluster, cluster.copy_via_snapshot()):
         check_indexes(twin.state)
         for digest in (digest_of("g"), OLD.digest):
-            twin.refuses(ForgetArtifact(digest), Code.CONFLICT, digest)
-    cluster.do(KeepModel(MODEL, keep=False))
-    cluster.after(2_000, beating=("a",))
+            twin.assert_refused(ForgetArtifact(digest), Code.CONFLICT, digest)
+    cluster.apply_steps(KeepModel(MODEL, keep=False))
+    cluster.advance_time(2_000, beating=("a",))
     assert not cluster.state.work
-    cluster.do(ForgetArtifact(digest_of("g")), ForgetArtifact(OLD.digest))
+    cluster.apply_steps(ForgetArtifact(digest_of("g")), ForgetArtifact(OLD.digest))
     check_indexes(cluster.state)
 
 
 def test_two_models_of_one_item_are_kept_and_released_one_by_one():
     cluster = cluster_with("m", "n")
-    cluster.do(*(KeepModel(digest_of(name), keep=True) for name in "mn"), KeepModel(MODEL, keep=False))
-    cluster.refuses(ForgetArtifact(digest_of("g")), Code.CONFLICT)
-    cluster.do(KeepModel(digest_of("n"), keep=False), ForgetArtifact(digest_of("g")))
+    cluster.apply_steps(*(KeepModel(digest_of(name), keep=True) for name in "mn"), KeepModel(MODEL, keep=False))
+    cluster.assert_refused(ForgetArtifact(digest_of("g")), Code.CONFLICT)
+    cluster.apply_steps(KeepModel(digest_of("n"), keep=False), ForgetArtifact(digest_of("g")))
 
 
 def test_a_model_from_elsewhere_is_kept_alone():
     cluster = cluster_with()
-    cluster.do(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"), KeepModel(digest_of("brought"), True))
+    cluster.apply_steps(
+        RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"), KeepModel(digest_of("brought"), True)
+    )
     assert digest_of("brought") not in [row.digest for row in deletable_models(cluster.state, CONFIG)]
-    cluster.refuses(ForgetArtifact(digest_of("brought")), Code.CONFLICT)
-    cluster.refuses(ReproduceModel(digest_of("brought"), "again", 1), Code.CONFLICT, digest_of("brought")[:12])
+    cluster.assert_refused(ForgetArtifact(digest_of("brought")), Code.CONFLICT)
+    cluster.assert_refused(ReproduceModel(digest_of("brought"), "again", 1), Code.CONFLICT, digest_of("brought")[:12])
 
 
 def test_the_same_training_runs_again_and_does_not_touch_the_loop():
     cluster = cluster_with()
-    cluster.do(project(NEW, OLD))
+    cluster.apply_steps(project(NEW, OLD))
     totals = cluster.state.totals[CONFIG]
-    answer = cluster.do(ReproduceModel(MODEL, "again", seed=7))
+    answer = cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7))
     assert answer == {"work": "again", "status": "pending"}
-    assert cluster.do(ReproduceModel(MODEL, "again", seed=7))["repeat"]
+    assert cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7))["repeat"]
     first, second = (cluster.state.work[name].spec for name in ("t", "again"))
     assert second == replace(
         first, work="again", work_type="reproduction", unique="", params={"steps": "9", "seed": "7"}
     )
-    cluster.do(bound("again", "a"))
+    cluster.apply_steps(bound("again", "a"))
     [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.version == OLD, "the selected one is another"
-    cluster.do(completed("again", counts={}, outputs=(model_file("other"),)))
+    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("other"),)))
     assert digest_of("other") in cluster.state.artifacts
     assert list(cluster.state.models) == [MODEL]
     assert cluster.state.totals[CONFIG] == totals
@@ -106,8 +108,8 @@ def test_the_same_training_runs_again_and_does_not_touch_the_loop():
 
 def test_a_model_that_is_made_again_is_a_candidate_if_somebody_asks_for_it():
     cluster = cluster_with()
-    cluster.do(ReproduceModel(MODEL, "again", seed=7, candidate=True), bound("again", "a"))
-    cluster.do(completed("again", counts={}, outputs=(model_file("other"),)))
+    cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7, candidate=True), bound("again", "a"))
+    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("other"),)))
     row = cluster.state.models[digest_of("other")]
     assert (row.status, row.work, row.generation) == ("candidate", "again", 2)
     assert cluster.state.derivations[row.digest].window == cluster.state.derivations[MODEL].window
@@ -116,27 +118,29 @@ def test_a_model_that_is_made_again_is_a_candidate_if_somebody_asks_for_it():
 @pytest.mark.parametrize(
     ("lose", "said"),
     [
-        (lambda cluster: cluster.do(ForgetArtifact(digest_of("g"))), "games-0"),
-        (lambda cluster: cluster.do(project(NEW)), OLD.digest[:12]),
-        (lambda cluster: cluster.do(template()), OLD.digest[:12]),
-        (lambda cluster: cluster.after(2 * MINUTE), "'t'"),
+        (lambda cluster: cluster.apply_steps(ForgetArtifact(digest_of("g"))), "games-0"),
+        (lambda cluster: cluster.apply_steps(project(NEW)), OLD.digest[:12]),
+        (lambda cluster: cluster.apply_steps(template()), OLD.digest[:12]),
+        (lambda cluster: cluster.advance_time(2 * MINUTE), "'t'"),
     ],
     ids=["games", "version", "template", "item"],
 )
 def test_missing_inputs_are_listed(lose, said):
     cluster = cluster_with()
     lose(cluster)
-    cluster.refuses(ReproduceModel(MODEL, "again", 1), Code.CONFLICT, said)
+    cluster.assert_refused(ReproduceModel(MODEL, "again", 1), Code.CONFLICT, said)
 
 
 def test_of_many_deleted_files_a_few_are_named():
     cluster = given(RaiseFeatureLevel(3), node("a"))
-    cluster.do(*learnt(item("t", "training", inputs=files(*"123456789")), "m"))
-    detail = cluster.refuses(ReproduceModel(MODEL, "again", 1), Code.CONFLICT, "games-0", "games-1", "games-2", 6)
+    cluster.apply_steps(*learnt(item("t", "training", inputs=files(*"123456789")), "m"))
+    detail = cluster.assert_refused(
+        ReproduceModel(MODEL, "again", 1), Code.CONFLICT, "games-0", "games-1", "games-2", 6
+    )
     assert "games-3" not in detail
 
 
 def test_a_model_whose_file_is_deleted_cannot_be_kept():
     cluster = given(RaiseFeatureLevel(3), *trained("first"), *trained("m"))
     cluster.state.artifacts.pop(MODEL)
-    cluster.refuses(KeepModel(MODEL, keep=True), Code.CONFLICT, MODEL[:12])
+    cluster.assert_refused(KeepModel(MODEL, keep=True), Code.CONFLICT, MODEL[:12])

@@ -97,9 +97,9 @@ def recovered_model(number: int, status: ModelStatus = ModelStatus.CANDIDATE, **
 def test_a_champion_without_state_starts_a_new_line_unless_its_job_had_an_input_state(level: int) -> None:
     cluster = new_cluster(*training(1), *training(2, start=1, has_state=False), promotion(2), level=level)
     assert continued(cluster) == pair(1, 2)
-    cluster.do(*training(3, has_state=False), promotion(3))
+    cluster.apply_steps(*training(3, has_state=False), promotion(3))
     assert (continued(cluster), waiting_count(cluster)) == (None, 0)
-    cluster.do(RollbackModel(CONFIG, digest_of("2"), digest_of("3"), "weaker"))
+    cluster.apply_steps(RollbackModel(CONFIG, digest_of("2"), digest_of("3"), "weaker"))
     assert continued(cluster) == pair(1, 2)
 
 
@@ -107,16 +107,16 @@ def test_a_late_export_does_not_make_its_state_the_newest() -> None:
     first = item(f"training-{CONFIG}-g1-0", "training", params={NEXT_ITEM: "export"})
     cluster = new_cluster(*ran(first, counts={}, outputs=(state_file(1),)))
     assert continued(cluster) == (state_digest(1), "")
-    cluster.do(*training(2, start=1))
-    cluster.do(*ran(item("export", "export", params={TRAINING_ITEM: first.work}), outputs=(model_file("1"),)))
+    cluster.apply_steps(*training(2, start=1))
+    cluster.apply_steps(*ran(item("export", "export", params={TRAINING_ITEM: first.work}), outputs=(model_file("1"),)))
     assert cluster.state.models[digest_of("1")].state == state_digest(1)
     assert continued(cluster) == pair(2, 2)
 
 
 def test_the_state_of_a_reproduction_is_not_continued() -> None:
     cluster = new_cluster(*training(1), *training(2, start=1))
-    cluster.do(ReproduceModel(digest_of("1"), "again", seed=1, candidate=True), bound("again", "a"))
-    cluster.do(completed("again", counts={}, outputs=(model_file("9"), state_file(9))))
+    cluster.apply_steps(ReproduceModel(digest_of("1"), "again", seed=1, candidate=True), bound("again", "a"))
+    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("9"), state_file(9))))
     assert cluster.state.models[digest_of("9")].state == state_digest(9)
     assert continued(cluster) == pair(2, 2)
 
@@ -124,10 +124,10 @@ def test_the_state_of_a_reproduction_is_not_continued() -> None:
 def test_a_take_over_continues_the_state_of_the_branch_until_it_is_undone() -> None:
     cluster = new_cluster(*training(1), promotion(1), START_BRANCH)
     assert continued(cluster, BRANCH) == pair(1, 1)
-    cluster.do(*training(2, BRANCH, start=1), promotion(2, BRANCH), *training(3, start=1))
-    cluster.do(TakeOverBranch(BRANCH, "better"))
+    cluster.apply_steps(*training(2, BRANCH, start=1), promotion(2, BRANCH), *training(3, start=1))
+    cluster.apply_steps(TakeOverBranch(BRANCH, "better"))
     assert continued(cluster) == pair(2, 2)
-    cluster.do(TakeBackBranch(BRANCH, "worse"))
+    cluster.apply_steps(TakeBackBranch(BRANCH, "worse"))
     assert (continued(cluster), continued(cluster, BRANCH)) == (pair(3, 3), pair(2, 2))
 
 
@@ -136,8 +136,8 @@ def test_a_restarted_member_of_a_population_continues_the_state_of_the_strongest
     members = tuple(BranchSpec(name, CONFIG, "group", {"training.games_between": "9"}) for name in (weakest, strongest))
     population = StartPopulation(members, {"training.games_between": "1..9"}, 10**9, 1)
     cluster = new_cluster(*training(1), promotion(1), population)
-    cluster.do(*training(2, strongest, start=1), promotion(2, strongest), *training(3, weakest, start=1))
-    cluster.do(EndRound(f"{CONFIG}.group", Round(1, weakest=weakest, strongest=strongest)))
+    cluster.apply_steps(*training(2, strongest, start=1), promotion(2, strongest), *training(3, weakest, start=1))
+    cluster.apply_steps(EndRound(f"{CONFIG}.group", Round(1, weakest=weakest, strongest=strongest)))
     assert continued(cluster, weakest) == pair(2, 2)
 
 
@@ -149,11 +149,11 @@ def test_a_branch_that_starts_anew_has_no_state_and_does_not_wait() -> None:
 def test_training_waits_for_unreachable_and_lost_states_until_they_are_removed() -> None:
     cluster = new_cluster(*training(1), promotion(1), START_BRANCH)
     assert waiting_count(cluster) == 0
-    cluster.do(LeavePeer("a", 1))
+    cluster.apply_steps(LeavePeer("a", 1))
     assert (continued(cluster), waiting_count(cluster)) == (pair(1, 1), 2)
-    cluster.do(RemovePeer("a"))
+    cluster.apply_steps(RemovePeer("a"))
     assert (continued(cluster), waiting_count(cluster)) == (None, 2)
-    cluster.do(RemoveArtifacts("lost", (state_digest(1),)))
+    cluster.apply_steps(RemoveArtifacts("lost", (state_digest(1),)))
     assert (continued(cluster), waiting_count(cluster)) == (None, 0)
 
 
@@ -164,13 +164,13 @@ def test_a_lost_model_does_not_delay_training() -> None:
 
 def test_after_a_restore_training_waits_until_each_node_has_reported_or_is_removed() -> None:
     cluster = anew(new_cluster(game_config(OTHER_CONFIG), node("b"), node("c"), replace(node("host"), role=SSH)))
-    cluster.do(ReportOrphanedStates("a"), ReportOrphanedStates("b", (CONFIG,)))
-    assert waiting_count(cluster.restored()) == 2
-    cluster.do(LeavePeer("c", 1), RemovePeer("c"))
+    cluster.apply_steps(ReportOrphanedStates("a"), ReportOrphanedStates("b", (CONFIG,)))
+    assert waiting_count(cluster.copy_via_snapshot()) == 2
+    cluster.apply_steps(LeavePeer("c", 1), RemovePeer("c"))
     assert (waiting_count(cluster), find_reason_to_wait(cluster.state, OTHER_CONFIG)) == (1, None)
-    cluster.do(ReportOrphanedStates("b"))
+    cluster.apply_steps(ReportOrphanedStates("b"))
     assert (waiting_count(cluster), cluster.state.cluster.orphaned_states) == (0, UNSET)
-    cluster.refuses(ReportOrphanedStates("c"), Code.NOT_FOUND)
+    cluster.assert_refused(ReportOrphanedStates("c"), Code.NOT_FOUND)
 
 
 def test_a_config_that_trains_without_state_does_not_wait_after_a_restore() -> None:
@@ -185,10 +185,10 @@ def test_a_restore_below_level_5_records_no_missing_reports() -> None:
 def test_the_newest_recovered_state_is_continued_whatever_the_order_of_registration(numbers: tuple[int, int]) -> None:
     cluster = new_cluster(*training(1))
     for number in numbers:
-        cluster.do(recovered_model(number), recovered_state(number))
-    cluster.do(promotion(2))
-    assert continued(cluster.restored()) == pair(3, 3)
-    cluster.do(*training(5, start=3), recovered_state(2))
+        cluster.apply_steps(recovered_model(number), recovered_state(number))
+    cluster.apply_steps(promotion(2))
+    assert continued(cluster.copy_via_snapshot()) == pair(3, 3)
+    cluster.apply_steps(*training(5, start=3), recovered_state(2))
     assert continued(cluster) == pair(5, 5)
 
 
@@ -201,9 +201,9 @@ def test_an_old_champion_without_state_that_is_recovered_last_starts_no_new_line
 def test_training_waits_if_a_model_is_recovered_without_its_state() -> None:
     cluster = new_cluster(recovered_model(1, ModelStatus.CHAMPION, missing_state_bytes=10))
     assert (continued(cluster), waiting_count(cluster)) == (None, 1)
-    cluster.do(recovered_state(1))
+    cluster.apply_steps(recovered_state(1))
     assert (continued(cluster), waiting_count(cluster)) == (pair(1, 1), 0)
 
 
 def test_only_a_model_can_be_registered_with_a_state() -> None:
-    new_cluster().refuses(replace(recovered_model(1), artifact_kind="games"), Code.INVALID, "games")
+    new_cluster().assert_refused(replace(recovered_model(1), artifact_kind="games"), Code.INVALID, "games")

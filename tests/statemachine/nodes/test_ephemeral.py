@@ -60,98 +60,98 @@ def with_pod(token: CreateToken | CreateEphemeralJoinToken | None = None) -> Sta
 
 def test_a_node_that_leaves_loses_its_token_and_is_removed_soon():
     cluster = with_pod()
-    cluster.do(LeavePeer("pod", 1))
+    cluster.apply_steps(LeavePeer("pod", 1))
     assert cluster.state.tokens["node:pod"].ended
     assert cluster.state.index.departed == {"pod"}
-    assert "pod" in cluster.after(EPHEMERAL_RETENTION_MS - 2_000).state.peers
-    assert "pod" not in cluster.after(4_000).state.peers
+    assert "pod" in cluster.advance_time(EPHEMERAL_RETENTION_MS - 2_000).state.peers
+    assert "pod" not in cluster.advance_time(4_000).state.peers
 
 
 def test_a_silent_node_is_removed_only_after_its_leases_have_expired():
     cluster = with_pod()
-    cluster.do(item("w", "training"), bound("w", "pod"), started("w"))
+    cluster.apply_steps(item("w", "training"), bound("w", "pod"), started("w"))
     lease_ms = cluster.job("w").lease_ms
     assert lease_ms > DEAD_MS + EPHEMERAL_RETENTION_MS
-    assert cluster.after(lease_ms - 2_000).status("w") == "running"
-    cluster.do(LeavePeer("pod", 1))
-    assert "pod" not in cluster.after(4_000).state.peers
+    assert cluster.advance_time(lease_ms - 2_000).status("w") == "running"
+    cluster.apply_steps(LeavePeer("pod", 1))
+    assert "pod" not in cluster.advance_time(4_000).state.peers
     assert cluster.status("w") == "pending"
 
 
 def test_the_removal_of_a_silent_node_ends_its_token():
-    cluster = with_pod().after(DEAD_MS + EPHEMERAL_RETENTION_MS)
+    cluster = with_pod().advance_time(DEAD_MS + EPHEMERAL_RETENTION_MS)
     assert (cluster.state.peers.get("pod"), cluster.state.tokens["node:pod"].ended) == (None, NODE_EXPIRED)
 
 
 def test_a_node_that_restarts_as_permanent_is_kept_and_cannot_be_reclaimed():
     cluster = with_pod()
-    cluster.do(node("pod", incarnation=2))
-    cluster.after(DEAD_MS + EPHEMERAL_RETENTION_MS)
+    cluster.apply_steps(node("pod", incarnation=2))
+    cluster.advance_time(DEAD_MS + EPHEMERAL_RETENTION_MS)
     assert not cluster.state.peers["pod"].may_be_absent
-    cluster.refuses(redeem("second"), Code.CONFLICT, "'pod'")
+    cluster.assert_refused(redeem("second"), Code.CONFLICT, "'pod'")
 
 
 @pytest.mark.parametrize("token", [join_value(), plain_token()])
 @pytest.mark.parametrize("end", ["left", "dead", "removed"])
 def test_an_id_is_reclaimed_without_a_use_once_its_node_is_gone(token, end: str):
     cluster = with_pod(token)
-    cluster.refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
-    cluster.after(60_000).refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
+    cluster.assert_refused(redeem("second"), Code.INELIGIBLE, "'pod'")
+    cluster.advance_time(60_000).refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
     if end == "left":
-        cluster.do(LeavePeer("pod", 1))
+        cluster.apply_steps(LeavePeer("pod", 1))
     else:
-        cluster.after(DEAD_MS + EPHEMERAL_RETENTION_MS * (end == "removed"))
-    cluster.do(redeem("second"), redeem("second"))
+        cluster.advance_time(DEAD_MS + EPHEMERAL_RETENTION_MS * (end == "removed"))
+    cluster.apply_steps(redeem("second"), redeem("second"))
     assert cluster.state.tokens["value"].used == 1
     assert digest_of("first") not in cluster.state.index.tokens
     # The successor has its token but is not listed as alive yet.
-    cluster.after(2_000).refuses(redeem("third"), Code.INELIGIBLE, "'pod'")
-    cluster.after(DEAD_MS).do(redeem("third"))
+    cluster.advance_time(2_000).refuses(redeem("third"), Code.INELIGIBLE, "'pod'")
+    cluster.advance_time(DEAD_MS).apply_steps(redeem("third"))
 
 
 def test_another_join_token_gets_the_id_only_after_the_removal():
     cluster = with_pod()
-    cluster.do(join_value("other"), plain_token("plain"), LeavePeer("pod", 1))
+    cluster.apply_steps(join_value("other"), plain_token("plain"), LeavePeer("pod", 1))
     for join in ("other", "plain"):
-        cluster.refuses(redeem("second", join=join), Code.INELIGIBLE, "'pod'")
-    cluster.after(EPHEMERAL_RETENTION_MS + 2_000).do(redeem("second", join="other"))
+        cluster.assert_refused(redeem("second", join=join), Code.INELIGIBLE, "'pod'")
+    cluster.advance_time(EPHEMERAL_RETENTION_MS + 2_000).apply_steps(redeem("second", join="other"))
 
 
 def test_a_new_join_token_with_an_old_name_reclaims_nothing():
-    cluster = with_pod().after(DEAD_MS)
-    cluster.do(RevokeToken("value"), join_value(secret="new"))
-    cluster.refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
+    cluster = with_pod().advance_time(DEAD_MS)
+    cluster.apply_steps(RevokeToken("value"), join_value(secret="new"))
+    cluster.assert_refused(redeem("second"), Code.INELIGIBLE, "'pod'")
 
 
 def test_a_join_value_never_takes_the_id_of_a_permanent_node():
     voters = ConfigureVoters((VoterInfo("v", "v:1", "http://v:2"),))
     host = setting("host/ssh-1", st.Host(gateway="box", address="127.0.0.1", user="u"))
-    cluster = given(RaiseFeatureLevel(4), voters, join_value(), node("box"), host).after(DEAD_MS)
+    cluster = given(RaiseFeatureLevel(4), voters, join_value(), node("box"), host).advance_time(DEAD_MS)
     for peer in ("v", "box", "ssh-1"):
-        cluster.refuses(redeem("first", peer), Code.CONFLICT, f"'{peer}'")
-    cluster.refuses(ephemeral(node("v")), Code.INVALID, "'v'")
+        cluster.assert_refused(redeem("first", peer), Code.CONFLICT, f"'{peer}'")
+    cluster.assert_refused(ephemeral(node("v")), Code.INVALID, "'v'")
 
 
 @pytest.mark.parametrize("command", [RevokeToken("node:pod"), RemovePeer("pod")])
 def test_a_node_that_an_operator_expelled_needs_another_use(command):
-    cluster = with_pod().after(DEAD_MS)
-    cluster.do(command)
-    cluster.after(EPHEMERAL_RETENTION_MS).refuses(redeem("second"), Code.ILLEGAL_TRANSITION, "'value'")
+    cluster = with_pod().advance_time(DEAD_MS)
+    cluster.apply_steps(command)
+    cluster.advance_time(EPHEMERAL_RETENTION_MS).refuses(redeem("second"), Code.ILLEGAL_TRANSITION, "'value'")
 
 
 def test_revoking_a_join_token_with_its_nodes_spares_other_nodes():
     cluster = with_pod(join_value(uses=0))
-    cluster.do(redeem("b", "pod-2"), join_value("other"), redeem("c", "pod-3", "other"), RevokeToken("value"))
-    assert cluster.do(RevokeJoinToken("value", "leaked")) == ["pod", "pod-2"]
+    cluster.apply_steps(redeem("b", "pod-2"), join_value("other"), redeem("c", "pod-3", "other"), RevokeToken("value"))
+    assert cluster.apply_steps(RevokeJoinToken("value", "leaked")) == ["pod", "pod-2"]
     assert sorted(name for name, token in cluster.state.tokens.items() if not token.ended) == ["node:pod-3", "other"]
-    cluster.refuses(RevokeJoinToken("node:pod-3"), Code.INVALID, "'node:pod-3'")
+    cluster.assert_refused(RevokeJoinToken("node:pod-3"), Code.INVALID, "'node:pod-3'")
 
 
 def test_the_tokens_of_departed_nodes_do_not_fill_the_table():
     cluster = with_pod(join_value(uses=0))
-    cluster.do(setting("limits", st.Limits(tokens=2)))
-    cluster.refuses(redeem("b", "pod-2"), Code.LIMIT)
-    cluster.do(LeavePeer("pod", 1), redeem("b", "pod-2"))
+    cluster.apply_steps(setting("limits", st.Limits(tokens=2)))
+    cluster.assert_refused(redeem("b", "pod-2"), Code.LIMIT)
+    cluster.apply_steps(LeavePeer("pod", 1), redeem("b", "pod-2"))
     assert set(cluster.state.tokens) == {"value", "node:pod-2"}
 
 
@@ -160,8 +160,8 @@ def test_leaving_raises_no_alert_but_a_fault_does(reason: str, alerts: list[str]
     cluster = given(RaiseFeatureLevel(4), ephemeral(replace(node("pod"), facts=facts(not_ready=reason))))
     assert [alarm.kind for alarm in active_alarms(cluster.state)] == alerts
     file = RegisterArtifact(digest=digest_of("f"), size_bytes=1, artifact_kind="file", config="", peer="pod")
-    cluster.do(file, DrainPeer("pod", True))
-    assert active_alarms(cluster.after(DEAD_MS).state) == ()
+    cluster.apply_steps(file, DrainPeer("pod", True))
+    assert active_alarms(cluster.advance_time(DEAD_MS).state) == ()
 
 
 def test_files_go_to_storage_nodes_then_voters_and_never_to_ephemeral_nodes():

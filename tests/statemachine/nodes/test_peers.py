@@ -59,7 +59,7 @@ def test_program_reports_are_kept_until_replaced_or_the_node_restarts():
 
 
 def test_joining_again_is_no_second_join():
-    cluster = given(node("a")).after(5_000).when(node("a", slots=2))
+    cluster = given(node("a")).advance_time(5_000).when(node("a", slots=2))
     row = cluster.state.peers["a"]
     assert (row.joined_at_ms, row.heard_at_ms, row.facts.cpu_slots) == (1_000, 6_000, 2)
     assert cluster.events("PeerJoined") == ["a"]
@@ -68,7 +68,7 @@ def test_joining_again_is_no_second_join():
 def test_a_newer_process_of_a_node_takes_over_and_the_older_one_must_stop():
     cluster = given(node("a"), node("a", incarnation=2))
     assert cluster.events("PeerJoined") == ["a", "a"]
-    cluster.refuses(node("a", incarnation=1), Code.STALE_INCARNATION, "'a'", 1)
+    cluster.assert_refused(node("a", incarnation=1), Code.STALE_INCARNATION, "'a'", 1)
 
 
 def test_a_restarted_node_process_adopts_its_jobs():
@@ -79,42 +79,42 @@ def test_a_restarted_node_process_adopts_its_jobs():
 
 def test_a_rebooted_machine_has_lost_its_jobs_at_once_and_nobody_is_to_blame():
     cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), started("w1"), bound("w2", "a"))
-    cluster.do(node("a", incarnation=2, boot="boot2"))
+    cluster.apply_steps(node("a", incarnation=2, boot="boot2"))
     assert (cluster.status("w1"), cluster.status("w2")) == ("pending", "pending")
     assert cluster.state.jobs["w1.1"].actual == "lost"
     assert cluster.state.work["w1"].attempts == 0
     assert cluster.state.peers["a"].failures == 0
-    cluster.do(bound("w1", "a"))
+    cluster.apply_steps(bound("w1", "a"))
 
 
 def test_two_machines_with_one_name_do_not_throw_each_other_out():
     cluster = given(node("a"))
     other = node("a", incarnation=9, boot="other", address="http://elsewhere:8770")
-    cluster.refuses(other, Code.CONFLICT, "'a'", "http://a:8770", "--node-id")
-    cluster.after(46_000).do(other)
+    cluster.assert_refused(other, Code.CONFLICT, "'a'", "http://a:8770", "--node-id")
+    cluster.advance_time(46_000).apply_steps(other)
 
 
 def test_the_number_of_peers_is_bounded():
     cluster = given(setting("limits", Limits(peers=1)), node("a"))
-    cluster.refuses(node("b"), Code.LIMIT, 1)
-    cluster.do(node("a", incarnation=2))
+    cluster.assert_refused(node("b"), Code.LIMIT, 1)
+    cluster.apply_steps(node("a", incarnation=2))
 
 
 # --- heartbeats -------------------------------------------------------------------------------------
 
 
 def test_heartbeats_keep_a_peer_alive_and_may_bring_new_facts():
-    cluster = given(node("a")).after(600_000, beating=("a",))
+    cluster = given(node("a")).advance_time(600_000, beating=("a",))
     assert cluster.state.peers["a"].status is PeerStatus.ALIVE
-    cluster.do(RecordHeartbeats((Beat("a", 1, facts=facts(slots=9)),)))
+    cluster.apply_steps(RecordHeartbeats((Beat("a", 1, facts=facts(slots=9)),)))
     assert cluster.state.peers["a"].facts.cpu_slots == 9
-    cluster.do(beat("a"))
+    cluster.apply_steps(beat("a"))
     assert cluster.state.peers["a"].facts.cpu_slots == 9
 
 
 def test_the_response_lists_heartbeats_of_unknown_or_replaced_nodes():
     cluster = given(node("a", incarnation=3), node("b"))
-    answer = cluster.do(RecordHeartbeats((Beat("a", 2), Beat("b", 1), Beat("c", 1))))
+    answer = cluster.apply_steps(RecordHeartbeats((Beat("a", 2), Beat("b", 1), Beat("c", 1))))
     assert answer == {"a": "stale_incarnation", "c": "not_found"}
 
 
@@ -122,10 +122,10 @@ def test_a_silent_peer_is_suspected_then_dead_then_forgotten():
     cluster = given(setting("retention", Retention(dead_peer_ms=300_000)), node("a"))
     seen = []
     for ms in (44_000, 2_000, 132_000, 2_000, 118_000):
-        cluster.after(ms)
+        cluster.advance_time(ms)
         seen.append(cluster.state.peers["a"].status)
     assert seen == ["alive", "suspect", "suspect", "dead", "dead"]
-    cluster.after(2_000)
+    cluster.advance_time(2_000)
     assert cluster.state.peers == {}
     assert cluster.events() == ["SettingChanged", "PeerJoined", "PeerSuspected", "PeerDied", "PeerRemoved"]
     assert list(cluster.state.index.peers_by_status.values()) == [0, 0, 0]
@@ -133,21 +133,21 @@ def test_a_silent_peer_is_suspected_then_dead_then_forgotten():
 
 @pytest.mark.parametrize("silence", [60_000, 200_000])
 def test_a_heartbeat_brings_a_suspect_or_a_dead_peer_back(silence):
-    cluster = given(node("a")).after(silence).when(beat("a"))
+    cluster = given(node("a")).advance_time(silence).when(beat("a"))
     assert cluster.state.peers["a"].status is PeerStatus.ALIVE
     assert cluster.events("PeerRecovered") == ["a"]
 
 
 def test_a_busy_node_whose_heartbeats_stop_keeps_its_work_until_the_lease_is_over():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).after(200_000)
+    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).advance_time(200_000)
     assert cluster.state.peers["a"].status is PeerStatus.DEAD
     assert cluster.status("w1") == "running"
-    cluster.do(completed("w1"))
+    cluster.apply_steps(completed("w1"))
     assert cluster.status("w1") == "completed"
 
 
 def test_a_dead_peers_jobs_are_lost_when_their_leases_lapse():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).after(302_000)
+    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).advance_time(302_000)
     assert cluster.status("w1") == "pending"
     assert cluster.state.jobs["w1.1"].actual is Actual.LOST
 
@@ -156,21 +156,21 @@ def test_a_dead_peers_jobs_are_lost_when_their_leases_lapse():
 
 
 def test_a_vouched_suspect_is_not_dead_but_its_leases_still_lapse():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).after(100_000)
+    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).advance_time(100_000)
     for _ in range(3):
-        assert cluster.do(VouchForPeer("a", 1, "b")) is True
-        cluster.after(100_000)
+        assert cluster.apply_steps(VouchForPeer("a", 1, "b")) is True
+        cluster.advance_time(100_000)
     assert cluster.state.peers["a"].status is PeerStatus.SUSPECT
     assert cluster.status("w1") == "pending"
-    cluster.after(82_000)
+    cluster.advance_time(82_000)
     assert cluster.state.peers["a"].status is PeerStatus.DEAD
 
 
 def test_only_a_suspect_of_this_incarnation_is_vouched_for():
     cluster = given(node("a", incarnation=2))
-    assert cluster.do(VouchForPeer("a", 2, "b")) is False
-    cluster.refuses(VouchForPeer("a", 1, "b"), Code.STALE_INCARNATION, "'a'", "2", "1")
-    cluster.refuses(VouchForPeer("z", 1, "b"), Code.NOT_FOUND, "'z'")
+    assert cluster.apply_steps(VouchForPeer("a", 2, "b")) is False
+    cluster.assert_refused(VouchForPeer("a", 1, "b"), Code.STALE_INCARNATION, "'a'", "2", "1")
+    cluster.assert_refused(VouchForPeer("z", 1, "b"), Code.NOT_FOUND, "'z'")
 
 
 # --- draining ---------------------------------------------------------------------------------------
@@ -179,19 +179,19 @@ def test_only_a_suspect_of_this_incarnation_is_vouched_for():
 def test_draining_takes_a_peer_out_of_placement_and_back_in():
     cluster = given(node("a"), DrainPeer("a", True, "new kernel"), DrainPeer("a", True, "new kernel"))
     assert cluster.state.peers["a"].drain_reason == "new kernel"
-    cluster.do(DrainPeer("a", False))
+    cluster.apply_steps(DrainPeer("a", False))
     row = cluster.state.peers["a"]
     assert (row.draining, row.drain_reason, row.drain_deadline_ms) == (False, "", 0)
     assert cluster.events()[1:] == ["PeerDrained", "PeerUndrained"]
-    cluster.refuses(DrainPeer("z", True), Code.NOT_FOUND, "'z'")
+    cluster.assert_refused(DrainPeer("z", True), Code.NOT_FOUND, "'z'")
 
 
 def test_jobs_of_a_draining_peer_run_on_until_the_deadline_and_are_told_to_stop_then():
     cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
-    cluster.do(StopJob("w2.1", 2, "preempted"), DrainPeer("a", True, "move", deadline_ms=10_000))
-    cluster.after(9_000, beating=("a",))
+    cluster.apply_steps(StopJob("w2.1", 2, "preempted"), DrainPeer("a", True, "move", deadline_ms=10_000))
+    cluster.advance_time(9_000, beating=("a",))
     assert cluster.job("w1").desired is Desired.RUN
-    cluster.after(1_000, beating=("a",))
+    cluster.advance_time(1_000, beating=("a",))
     assert cluster.job("w1").desired == Desired.STOP
     assert cluster.job("w1").reason
     assert cluster.job("w2").reason == "preempted"
@@ -200,9 +200,9 @@ def test_jobs_of_a_draining_peer_run_on_until_the_deadline_and_are_told_to_stop_
 
 
 def test_a_drain_deadline_comes_before_a_silence():
-    cluster = given(node("a"), DrainPeer("a", True, deadline_ms=45_000)).after(45_000)
+    cluster = given(node("a"), DrainPeer("a", True, deadline_ms=45_000)).advance_time(45_000)
     assert cluster.state.peers["a"].drain_deadline_ms == 0
-    cluster.after(1_000)
+    cluster.advance_time(1_000)
     assert cluster.state.peers["a"].status is PeerStatus.SUSPECT
 
 
@@ -210,29 +210,31 @@ def test_a_drain_deadline_comes_before_a_silence():
 
 
 def test_a_peer_that_takes_work_is_not_removed():
-    given(node("a")).refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'", "alive")
-    given().refuses(RemovePeer("z"), Code.NOT_FOUND, "'z'")
+    given(node("a")).assert_refused(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'", "alive")
+    given().assert_refused(RemovePeer("z"), Code.NOT_FOUND, "'z'")
 
 
 def test_a_dead_voter_is_not_removed_while_it_counts():
-    cluster = given(node("a"), ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r1")).after(182_000)
-    cluster.refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "voters remove a")
-    cluster.do(ConfigureVoters((VoterInfo("b", "b:8771", "http://b:8770", "l2"),), "r2"), RemovePeer("a"))
+    cluster = given(node("a"), ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r1")).advance_time(
+        182_000
+    )
+    cluster.assert_refused(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "voters remove a")
+    cluster.apply_steps(ConfigureVoters((VoterInfo("b", "b:8771", "http://b:8770", "l2"),), "r2"), RemovePeer("a"))
     assert not cluster.state.peers
 
 
 def test_a_drained_node_that_still_runs_is_not_removed_because_it_would_join_again_undrained():
     cluster = given(node("a")).when(DrainPeer("a", True))
-    cluster.refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'")
+    cluster.assert_refused(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'")
 
 
 def test_a_removed_peer_leaves_no_jobs_and_no_files_behind():
     cluster = given(node("a"), node("b"), item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
-    cluster.do(completed("w1", outputs=(games_file("x", 1), games_file("y", 1))))
-    cluster.do(AddHolder(digest_of("x"), "b"), RegisterArtifact(digest_of("z"), 1, "games", "", "b"))
-    cluster.do(DrainPeer("a", True))
-    cluster.after(50_000, beating=("b",))
-    cluster.do(RemovePeer("a", "sold"))
+    cluster.apply_steps(completed("w1", outputs=(games_file("x", 1), games_file("y", 1))))
+    cluster.apply_steps(AddHolder(digest_of("x"), "b"), RegisterArtifact(digest_of("z"), 1, "games", "", "b"))
+    cluster.apply_steps(DrainPeer("a", True))
+    cluster.advance_time(50_000, beating=("b",))
+    cluster.apply_steps(RemovePeer("a", "sold"))
     assert list(cluster.state.peers) == ["b"]
     assert cluster.status("w2") == "pending"
     assert cluster.state.jobs["w2.1"].actual is Actual.LOST
@@ -243,9 +245,9 @@ def test_a_removed_peer_leaves_no_jobs_and_no_files_behind():
 
 
 def test_a_dead_peer_is_removed_without_a_drain_and_may_join_again():
-    cluster = given(node("a")).after(182_000).when(RemovePeer("a"))
-    assert cluster.do(beat("a")) == {}
-    cluster.do(node("a"))
+    cluster = given(node("a")).advance_time(182_000).when(RemovePeer("a"))
+    assert cluster.apply_steps(beat("a")) == {}
+    cluster.apply_steps(node("a"))
     assert cluster.state.peers["a"].status is PeerStatus.ALIVE
 
 
@@ -256,7 +258,7 @@ def test_a_failure_of_a_worker_that_is_no_peer_blames_nobody():
 
 @pytest.mark.parametrize(("level", "refused"), [(3, False), (4, True)])
 def test_a_clone_with_the_same_address_cannot_evict_a_live_node(level, refused):
-    cluster = given(RaiseFeatureLevel(level), node("a"), item("w"), bound("w", "a")).after(40_000)
+    cluster = given(RaiseFeatureLevel(level), node("a"), item("w"), bound("w", "a")).advance_time(40_000)
     cluster.when(node("a", incarnation=2, boot="clone"))
     assert (cluster.state.peers["a"].boot_id == "boot1") == refused
     assert bool(cluster.state.index.live_jobs_of("a")) == refused
@@ -265,8 +267,8 @@ def test_a_clone_with_the_same_address_cannot_evict_a_live_node(level, refused):
 def test_a_restart_joins_at_once_and_a_reboot_once_the_old_process_is_suspect():
     cluster = given(RaiseFeatureLevel(4), node("a"), node("a", incarnation=2))
     rebooted = node("a", incarnation=3, boot="boot2")
-    cluster.refuses(rebooted, Code.CONFLICT)
-    cluster.after(cluster.state.timing.suspect_after_ms).do(rebooted)
+    cluster.assert_refused(rebooted, Code.CONFLICT)
+    cluster.advance_time(cluster.state.timing.suspect_after_ms).apply_steps(rebooted)
 
 
 def test_a_rebooted_ssh_host_joins_at_once():

@@ -60,33 +60,35 @@ def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
 )
 def test_a_job_counts_as_use_unless_it_fails_early(minutes: int, ending: Any, is_useful: bool) -> None:
     cluster = rented_cluster()
-    cluster.do(bound("x", NAME), started("x"))
-    cluster.after(minutes * MINUTE_MS, beating=[NAME])
-    cluster.do(*filter(None, [ending]))
+    cluster.apply_steps(bound("x", NAME), started("x"))
+    cluster.advance_time(minutes * MINUTE_MS, beating=[NAME])
+    cluster.apply_steps(*filter(None, [ending]))
     assert unused_ms(cluster.state, NAME, RENTED, RENTAL) == (0 if is_useful else cluster.state.now_ms)
     check_indexes(cluster.state)
 
 
 def test_a_machine_whose_job_failed_is_reported_even_while_it_is_terminated() -> None:
     cluster = rented_cluster(replace(RENTAL, ending_ms=HOUR_MS))
-    cluster.after(MINUTE_MS, beating=[NAME]).do(bound("x", NAME), failed("x", "infrastructure"))
-    assert "idle_machines" in alerts(cluster.after(HOUR_MS))
+    cluster.advance_time(MINUTE_MS, beating=[NAME]).apply_steps(bound("x", NAME), failed("x", "infrastructure"))
+    assert "idle_machines" in alerts(cluster.advance_time(HOUR_MS))
 
 
 def test_an_idle_machine_waits_for_its_turn_behind_the_machines_that_existed_since_its_last_job() -> None:
     cluster = rented_cluster()
-    cluster.do(setting("autoscaling", Autoscaling(failed_checks=0, down_pause_ms=10 * MINUTE_MS)))
-    cluster.after(5 * MINUTE_MS, beating=[NAME]).do(bound("x", NAME), started("x"), completed("x"))
+    cluster.apply_steps(setting("autoscaling", Autoscaling(failed_checks=0, down_pause_ms=10 * MINUTE_MS)))
+    cluster.advance_time(5 * MINUTE_MS, beating=[NAME]).apply_steps(bound("x", NAME), started("x"), completed("x"))
     ended = {f"rented-{minute}": replace(RENTAL, gone=True, billed_ms=minute * MINUTE_MS) for minute in (4, 6)}
-    cluster.do(setting("rentals", Rentals({NAME: RENTAL, **ended})))
-    assert "idle_machines" not in alerts(cluster.after(79 * MINUTE_MS))
-    assert "idle_machines" in alerts(cluster.after(2 * MINUTE_MS))
+    cluster.apply_steps(setting("rentals", Rentals({NAME: RENTAL, **ended})))
+    assert "idle_machines" not in alerts(cluster.advance_time(79 * MINUTE_MS))
+    assert "idle_machines" in alerts(cluster.advance_time(2 * MINUTE_MS))
 
 
 def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted() -> None:
     cluster = rented_cluster()
-    cluster.do(setting("retention", Retention(work_ms=MINUTE_MS)), bound("x", NAME), started("x"), completed("x"))
-    cluster.after(3 * MINUTE_MS, beating=[NAME])
+    cluster.apply_steps(
+        setting("retention", Retention(work_ms=MINUTE_MS)), bound("x", NAME), started("x"), completed("x")
+    )
+    cluster.advance_time(3 * MINUTE_MS, beating=[NAME])
     assert (cluster.state.index.useful_jobs, unused_ms(cluster.state, NAME, RENTED, RENTAL)) == ({}, MINUTE_MS)
 
 
@@ -105,9 +107,9 @@ def test_a_paid_machine_is_reported_after_an_idle_hour(
     changes: dict[str, Any], failed_checks: int, is_reported: bool
 ) -> None:
     cluster = rented_cluster(replace(RENTAL, **changes))
-    cluster.do(setting("autoscaling", Autoscaling(failed_checks=failed_checks)))
-    assert "idle_machines" not in alerts(cluster.after(59 * MINUTE_MS))
-    alarm = alerts(cluster.after(2 * MINUTE_MS)).get("idle_machines")
+    cluster.apply_steps(setting("autoscaling", Autoscaling(failed_checks=failed_checks)))
+    assert "idle_machines" not in alerts(cluster.advance_time(59 * MINUTE_MS))
+    alarm = alerts(cluster.advance_time(2 * MINUTE_MS)).get("idle_machines")
     assert (alarm is not None) is is_reported
     assert alarm is None or {61, 60} <= numbers_in(alarm.headline)
 

@@ -35,7 +35,7 @@ def test_unknown_or_unterminated_machines_and_failing_types_raise_alerts() -> No
     )
     cluster = given(RaiseFeatureLevel(3), setting("machine/rented-2", ending), setting("rentals", kept))
     assert {alarm.kind for alarm in active_alarms(cluster.state)} == {"unknown_machines", "machines_without_node"}
-    cluster.after(TERMINATION_TIMEOUT_MS + 1)
+    cluster.advance_time(TERMINATION_TIMEOUT_MS + 1)
     found = {alarm.kind: alarm.sentence for alarm in active_alarms(cluster.state)}
     assert "rented-1" in found["unknown_machines"]
     assert mentions(found["machines_not_ended"], "rented-2", 60)

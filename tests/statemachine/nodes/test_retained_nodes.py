@@ -28,9 +28,9 @@ def after_outage(kind: str, level: int = 5) -> StateMachineCluster:
     """Return a cluster in which the only holder of a file has been silent for longer than the retention period."""
     retention = setting("retention", Retention(dead_peer_ms=RETENTION_MS))
     cluster = given(RaiseFeatureLevel(level), retention, node("nas"), node("gpu"))
-    cluster.do(RegisterArtifact(digest_of("other"), 1, kind, CONFIG, "gpu"))
-    cluster.do(RegisterArtifact(FILE, 1, kind, CONFIG, "nas"))
-    return cluster.after(RETENTION_MS + 30_000, beating=("gpu",))
+    cluster.apply_steps(RegisterArtifact(digest_of("other"), 1, kind, CONFIG, "gpu"))
+    cluster.apply_steps(RegisterArtifact(FILE, 1, kind, CONFIG, "nas"))
+    return cluster.advance_time(RETENTION_MS + 30_000, beating=("gpu",))
 
 
 @pytest.mark.parametrize(
@@ -45,15 +45,15 @@ def test_a_dead_node_with_the_last_copy_stays_listed(kind, level, is_retained):
 
 def test_the_node_is_removed_once_a_remaining_node_has_the_file():
     cluster = after_outage(TRAINING_STATE)
-    cluster.do(JoinEphemeralPeer(*astuple(node("pod"))), AddHolder(FILE, "pod"))
-    assert "nas" in cluster.after(12_000, beating=("gpu", "pod")).state.peers
-    cluster.do(AddHolder(FILE, "gpu"))
-    assert "nas" not in cluster.restored().after(12_000, beating=("gpu",)).state.peers
+    cluster.apply_steps(JoinEphemeralPeer(*astuple(node("pod"))), AddHolder(FILE, "pod"))
+    assert "nas" in cluster.advance_time(12_000, beating=("gpu", "pod")).state.peers
+    cluster.apply_steps(AddHolder(FILE, "gpu"))
+    assert "nas" not in cluster.copy_via_snapshot().advance_time(12_000, beating=("gpu",)).state.peers
 
 
 def test_an_operator_can_retire_the_node():
     cluster = after_outage(TRAINING_STATE)
-    cluster.do(RemovePeer("nas"))
+    cluster.apply_steps(RemovePeer("nas"))
     assert cluster.state.artifacts[FILE].holders == ()
 
 
@@ -64,5 +64,5 @@ def test_a_node_whose_orphans_training_waits_for_stays_listed(has_reported, trai
     cluster = given(RaiseFeatureLevel(5), retention, template(state=trains_with_state), node("nas"))
     cluster.machine.begin_new_cluster("n" * 24, VoterInfo("a", "host:1"), "restored")
     if has_reported:
-        cluster.do(ReportOrphanedStates("nas", (CONFIG,)))
-    assert ("nas" in cluster.after(RETENTION_MS + 30_000).state.peers) is trains_with_state
+        cluster.apply_steps(ReportOrphanedStates("nas", (CONFIG,)))
+    assert ("nas" in cluster.advance_time(RETENTION_MS + 30_000).state.peers) is trains_with_state

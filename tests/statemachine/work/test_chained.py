@@ -41,21 +41,25 @@ def check(cluster: StateMachineCluster) -> None:
 def test_an_item_gets_the_file_of_another_when_that_completes():
     cluster = given(claimable("play"), EXPORT)
     assert cluster.state.work["export"].spec.inputs == ()
-    cluster.do(*done("play"))
+    cluster.apply_steps(*done("play"))
     assert cluster.state.work["export"].spec.inputs == (Input("games", digest_of("g")),)
     assert cluster.state.index.readers == {digest_of("g"): 1}
     check(cluster)
-    check(cluster.restored())
-    assert cluster.do(replace(EXPORT, at_ms=7)) == {"work": "export", "status": "pending", "repeat": True}
-    cluster.refuses(replace(EXPORT, priority=51), Code.CONFLICT, "'export'")
+    check(cluster.copy_via_snapshot())
+    assert cluster.apply_steps(replace(EXPORT, at_ms=7)) == {"work": "export", "status": "pending", "repeat": True}
+    cluster.assert_refused(replace(EXPORT, priority=51), Code.CONFLICT, "'export'")
 
 
 def test_a_file_that_is_there_already_is_taken_at_once_by_its_kind_or_as_the_first_one():
     cluster = given(claimable("play"), *done("play"))
     takes = (Take("a", "play"), Take("b", "play", "games"))
-    cluster.do(AddWork2("x", "export", CONFIG, depends_on=("play",), takes=takes, inputs=(Input("c", "0" * 64),)))
+    cluster.apply_steps(
+        AddWork2("x", "export", CONFIG, depends_on=("play",), takes=takes, inputs=(Input("c", "0" * 64),))
+    )
     assert [i.name for i in cluster.state.work["x"].spec.inputs] == ["c", "a", "b"]
-    cluster.refuses(replace(EXPORT, takes=(Take("a", "play", "model"),)), Code.INVALID, "'play'", "model", "g.npz")
+    cluster.assert_refused(
+        replace(EXPORT, takes=(Take("a", "play", "model"),)), Code.INVALID, "'play'", "model", "g.npz"
+    )
     check(cluster)
 
 
@@ -64,13 +68,13 @@ def test_an_item_whose_file_was_not_made_is_cancelled_with_the_reason():
     row = cluster.state.work["export"]
     assert row.status == "cancelled"
     assert mentions(row.reason, "'play'", "model", "g.npz")
-    cluster.refuses(RetryWork("export"), Code.INVALID, "'play'", "model")
+    cluster.assert_refused(RetryWork("export"), Code.INVALID, "'play'", "model")
 
 
 def test_a_retried_item_gets_what_was_made_meanwhile():
     cluster = given(claimable("play"), EXPORT, CancelWork("export"), *done("play"))
     assert cluster.state.work["export"].spec.inputs == ()
-    cluster.do(RetryWork("export"))
+    cluster.apply_steps(RetryWork("export"))
     assert cluster.state.work["export"].spec.inputs == (Input("games", digest_of("g")),)
     check(cluster)
 
@@ -78,16 +82,16 @@ def test_a_retried_item_gets_what_was_made_meanwhile():
 def test_a_replica_that_came_from_a_snapshot_hands_files_over_in_the_same_order():
     queued = (claimable("play"), EXPORT, replace(EXPORT, work="second"))
     cluster = given(RaiseFeatureLevel(3), *queued, CancelWork("export"), RetryWork("export"))
-    twin = cluster.restored()
+    twin = cluster.copy_via_snapshot()
     for replica in (cluster, twin):
-        replica.do(*done("play"))
+        replica.apply_steps(*done("play"))
     assert cluster.machine.chain == twin.machine.chain
 
 
 def test_a_consumed_output_needs_a_dependency_and_a_unique_name():
     cluster = given(claimable("play"))
-    cluster.refuses(replace(EXPORT, depends_on=()), Code.INVALID, "'play'")
-    cluster.refuses(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "'export'")
+    cluster.assert_refused(replace(EXPORT, depends_on=()), Code.INVALID, "'play'")
+    cluster.assert_refused(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "'export'")
     assert AddWork.__struct_fields__ == AddWork2.__struct_fields__[:-1]
 
 

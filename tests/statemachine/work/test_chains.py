@@ -49,43 +49,45 @@ def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
     outputs = (output("state", TRAINING_STATE), *map(output, paths), output("log", "text"))
     takes = Take("data", "shuffle"), Take("data-", "shuffle", "*"), Take("rows-", "shuffle", "*dataset")
     cluster, reader = new_cluster(), with_upstream_inputs(item("reader", "other"), *takes)
-    cluster.do(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
+    cluster.apply_steps(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
 
     inputs = inputs_of(cluster, "reader")
     listed = [name for name in sorted(inputs) if name.startswith("data-")]
     assert [inputs[name] for name in ("data", *listed)] == [*map(digest_of, ("b.npz", *paths, "log"))]
     assert [name.rpartition(".")[2] for name in inputs if name.startswith("rows-")] == ["npz", "json", "npz"]
     assert all(is_valid_id(name) and len(name) <= 128 for name in inputs)
-    assert cluster.do(reader)["repeat"]
-    assert inputs_of(cluster.restored(), "reader") == inputs
+    assert cluster.apply_steps(reader)["repeat"]
+    assert inputs_of(cluster.copy_via_snapshot(), "reader") == inputs
 
 
 def test_selecting_all_outputs_is_refused_below_level_4_and_if_names_collide() -> None:
     take = Take("data-", "shuffle", "*")
     shuffle = ran(item("shuffle", "other"), outputs=(output("a"),))
     cluster = new_cluster(3)
-    cluster.do(*shuffle)
-    cluster.refuses(with_upstream_inputs(item("reader", "other"), take), Code.INVALID, "shuffle")
+    cluster.apply_steps(*shuffle)
+    cluster.assert_refused(with_upstream_inputs(item("reader", "other"), take), Code.INVALID, "shuffle")
     cluster = new_cluster()
-    cluster.do(*shuffle)
+    cluster.apply_steps(*shuffle)
     colliding = item("reader", "other", inputs=(Input("data-0000-a", digest_of("a")),))
-    cluster.refuses(with_upstream_inputs(colliding, take), Code.INVALID, "reader")
+    cluster.assert_refused(with_upstream_inputs(colliding, take), Code.INVALID, "reader")
 
 
 def test_an_item_that_would_have_too_many_inputs_is_cancelled() -> None:
     cluster, outputs = new_cluster(), tuple(output(str(number)) for number in range(MAX_INPUTS))
     reader = with_upstream_inputs(item("reader", "other"), Take("data", "shuffle"), Take("data-", "shuffle", "*"))
-    cluster.do(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
-    assert cluster.restored().status("reader") == "cancelled"
+    cluster.apply_steps(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
+    assert cluster.copy_via_snapshot().status("reader") == "cancelled"
 
 
 def trained_with_export(level: int = 4) -> StateMachineCluster:
     """Build a cluster whose training has left weights and state, and whose export is assigned to a node."""
     cluster = new_cluster(level)
-    cluster.do(*played("games"), *ran(item("earlier", "other"), outputs=(output("old state", TRAINING_STATE),)))
+    cluster.apply_steps(
+        *played("games"), *ran(item("earlier", "other"), outputs=(output("old state", TRAINING_STATE),))
+    )
     inputs = (*files("games"), Input("init", digest_of("parent")), Input("state", digest_of("old state")))
     export = item("export", "export", params={TRAINING_ITEM: "train"})
-    cluster.do(
+    cluster.apply_steps(
         item("train", "training", inputs=inputs, params={NEXT_ITEM: "export", "steps": "7"}),
         with_upstream_inputs(export, Take("data", "train")),
         bound("train", "a"),
@@ -97,17 +99,17 @@ def trained_with_export(level: int = 4) -> StateMachineCluster:
 
 def exported() -> StateMachineCluster:
     cluster = trained_with_export()
-    cluster.do(completed("export", counts={}, outputs=(model_file("net"),)))
+    cluster.apply_steps(completed("export", counts={}, outputs=(model_file("net"),)))
     return cluster
 
 
 def test_only_the_last_stage_creates_a_candidate_which_belongs_to_the_training() -> None:
     cluster = trained_with_export()
     assert not cluster.state.models
-    cluster.refuses(completed("export", outputs=(output("other"),)), Code.INVALID, "export")
-    cluster.do(completed("export", counts={}, outputs=(model_file("net"),)))
+    cluster.assert_refused(completed("export", outputs=(output("other"),)), Code.INVALID, "export")
+    cluster.apply_steps(completed("export", counts={}, outputs=(model_file("net"),)))
 
-    (model,) = cluster.restored().state.models.values()
+    (model,) = cluster.copy_via_snapshot().state.models.values()
     assert (model.work, model.parent, model.state) == ("train", digest_of("parent"), digest_of("new state"))
     record = cluster.state.derivations[model.digest]
     assert (record.params["steps"], record.state) == ("7", digest_of("old state"))
@@ -117,8 +119,8 @@ def test_only_the_last_stage_creates_a_candidate_which_belongs_to_the_training()
 
 def test_weights_that_the_last_stage_passes_on_unchanged_are_stored_as_a_model() -> None:
     cluster = trained_with_export()
-    cluster.do(completed("export", counts={}, outputs=(model_file("raw"),)))
-    for state in (cluster.state, cluster.restored().state):
+    cluster.apply_steps(completed("export", counts={}, outputs=(model_file("raw"),)))
+    for state in (cluster.state, cluster.copy_via_snapshot().state):
         assert [digest for _, digest in state.index.artifacts["model", CONFIG]] == [*state.models] == [digest_of("raw")]
         assert ("weights", CONFIG) not in state.index.held["a"]
 
@@ -126,8 +128,8 @@ def test_weights_that_the_last_stage_passes_on_unchanged_are_stored_as_a_model()
 @pytest.mark.parametrize(("level", "kind"), [(3, "weights"), (4, "games"), (4, TRAINING_STATE)])
 def test_other_files_keep_their_kind_if_a_model_has_the_same_content(level: int, kind: str) -> None:
     cluster = new_cluster(level)
-    cluster.do(*ran(item("first", "other"), outputs=(output("same", kind),)))
-    cluster.do(*ran(item("train", "training"), outputs=(output("same", "model"),)))
+    cluster.apply_steps(*ran(item("first", "other"), outputs=(output("same", kind),)))
+    cluster.apply_steps(*ran(item("train", "training"), outputs=(output("same", "model"),)))
     assert cluster.state.artifacts[digest_of("same")].kind == kind
 
 
@@ -142,9 +144,11 @@ def test_the_links_and_the_state_mean_nothing_below_level_4() -> None:
 def test_links_to_items_without_a_result_are_ignored() -> None:
     cluster = new_cluster()
     params = {TRAINING_ITEM: "waiting"}
-    cluster.do(item("waiting", "training"), *ran(item("own", "other", params=params), outputs=(model_file("m"),)))
+    cluster.apply_steps(
+        item("waiting", "training"), *ran(item("own", "other", params=params), outputs=(model_file("m"),))
+    )
     assert cluster.state.models[digest_of("m")].work == "own"
-    cluster.do(*ran(item("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),)))
+    cluster.apply_steps(*ran(item("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),)))
     orphan = replace(cluster.state.models[digest_of("m")], work="orphan")
     assert lineage.find_producers(cluster.state, orphan) == []
 
@@ -152,16 +156,16 @@ def test_links_to_items_without_a_result_are_ignored() -> None:
 @pytest.mark.parametrize("candidate", [False, True])
 def test_a_reproduction_repeats_the_stages_after_training(candidate: bool) -> None:
     cluster = exported()
-    cluster.do(KeepModel(digest_of("net"), True))
+    cluster.apply_steps(KeepModel(digest_of("net"), True))
     assert {digest_of("old state"), digest_of("raw")} <= {*cluster.state.index.kept}
     command = ReproduceModel(digest_of("net"), "again", seed=1, candidate=candidate)
-    cluster.refuses(command, Code.CONFLICT, "init")
-    cluster.do(*ran(item("restore", "other"), outputs=(output("parent"),)), command)
-    assert cluster.do(command)["repeat"]
+    cluster.assert_refused(command, Code.CONFLICT, "init")
+    cluster.apply_steps(*ran(item("restore", "other"), outputs=(output("parent"),)), command)
+    assert cluster.apply_steps(command)["repeat"]
 
     assert inputs_of(cluster, "again-stage1")["state"] == digest_of("old state")
-    cluster.do(bound("again-stage1", "a"), completed("again-stage1", outputs=(model_file("raw again"),)))
+    cluster.apply_steps(bound("again-stage1", "a"), completed("again-stage1", outputs=(model_file("raw again"),)))
     assert inputs_of(cluster, "again") == {"data": digest_of("raw again")}
-    cluster.do(bound("again", "a"), completed("again", outputs=(model_file("net again"),)))
+    cluster.apply_steps(bound("again", "a"), completed("again", outputs=(model_file("net again"),)))
     assert {*cluster.state.models} == {digest_of("net"), *([digest_of("net again")] * candidate)}
     assert cluster.state.totals[CONFIG].training_jobs == 1

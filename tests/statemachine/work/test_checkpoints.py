@@ -83,15 +83,15 @@ def test_a_newer_checkpoint_takes_the_place_of_the_one_before() -> None:
 
 def test_the_same_checkpoint_again_changes_nothing() -> None:
     cluster = running(saved("w"))
-    assert cluster.do(saved("w")) is False
+    assert cluster.apply_steps(saved("w")) is False
 
 
 def test_a_completed_item_needs_no_checkpoint_and_what_it_publishes_is_left_alone() -> None:
     mine = Output("net.ckpt", TWO, 7, "checkpoint")
     cluster = running(saved("w"), completed("w", outputs=(mine,)))
     assert list(cluster.state.artifacts) == [TWO]
-    cluster.do(setting("retention", Retention(work_ms=1_000)))
-    cluster.after(5_000)
+    cluster.apply_steps(setting("retention", Retention(work_ms=1_000)))
+    cluster.advance_time(5_000)
     assert "w" not in cluster.state.work
     assert list(cluster.state.artifacts) == [TWO]
 
@@ -99,38 +99,38 @@ def test_a_completed_item_needs_no_checkpoint_and_what_it_publishes_is_left_alon
 def test_a_checkpoint_goes_with_the_row_of_its_item() -> None:
     cluster = running(saved("w"), failed("w", "preempted"), CancelWork("w", "a test"))
     assert list(cluster.state.artifacts) == [ONE], "a retry would go on from it"
-    cluster.do(setting("retention", Retention(work_ms=1_000)))
-    cluster.after(5_000)
+    cluster.apply_steps(setting("retention", Retention(work_ms=1_000)))
+    cluster.advance_time(5_000)
     assert not cluster.state.artifacts
 
 
 def test_a_checkpoint_removed_by_an_operator_is_not_required() -> None:
     cluster = running(saved("w"))
     cluster.machine.state.artifacts.pop(ONE)
-    assert cluster.do(completed("w"))["published"]
+    assert cluster.apply_steps(completed("w"))["published"]
 
 
 def test_a_checkpoint_under_a_fence_that_is_over_is_refused() -> None:
     cluster = running(failed("w", "preempted"), bound("w", "b"))
-    cluster.refuses(SaveCheckpoint("w.1", 1, ONE, 5), Code.ILLEGAL_TRANSITION, "w.1")
-    cluster.refuses(SaveCheckpoint("w.2", 1, ONE, 5), Code.STALE_FENCE)
+    cluster.assert_refused(SaveCheckpoint("w.1", 1, ONE, 5), Code.ILLEGAL_TRANSITION, "w.1")
+    cluster.assert_refused(SaveCheckpoint("w.2", 1, ONE, 5), Code.STALE_FENCE)
 
 
 def test_an_item_that_was_cancelled_takes_no_checkpoint() -> None:
     cluster = running(CancelWork("w", "a test"))
-    assert cluster.do(SaveCheckpoint("w.1", 1, ONE, 5)) is False
+    assert cluster.apply_steps(SaveCheckpoint("w.1", 1, ONE, 5)) is False
     assert not cluster.state.artifacts
 
 
 def test_a_job_that_completes_after_its_item_was_cancelled_leaves_no_checkpoint_behind() -> None:
     cluster = running(saved("w"), CancelWork("w", "a test"))
-    assert cluster.do(completed("w"))["published"] is False
+    assert cluster.apply_steps(completed("w"))["published"] is False
     assert not cluster.state.artifacts
 
 
 def test_a_file_of_another_kind_is_no_checkpoint() -> None:
     cluster = running(RegisterArtifact(ONE, 500, "games", "hex8_2p", "a"))
-    cluster.refuses(saved("w"), Code.CONFLICT, "games")
+    cluster.assert_refused(saved("w"), Code.CONFLICT, "games")
 
 
 # --- feature level 4 ------------------------------------------------------------------------------
@@ -146,24 +146,24 @@ def kept(cluster: StateMachineCluster) -> list[str]:
 def test_the_last_two_checkpoints_are_kept_across_attempts() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), saved("w", THREE))
     assert kept(cluster) == [THREE, TWO]
-    cluster.do(failed("w", "preempted"), bound("w", "b"), started("w"), saved("w", FOUR))
+    cluster.apply_steps(failed("w", "preempted"), bound("w", "b"), started("w"), saved("w", FOUR))
     assert kept(cluster) == [FOUR, THREE]
     assert set(cluster.state.artifacts) == {FOUR, THREE}
 
 
 def test_a_checkpoint_displaces_a_replicated_one_only_after_it_has_left_its_node() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), AddHolder(TWO, "b"))
-    cluster.do(saved("w", THREE), saved("w", FOUR), saved("w", FIVE))
+    cluster.apply_steps(saved("w", THREE), saved("w", FOUR), saved("w", FIVE))
     assert kept(cluster) == [FIVE, FOUR, TWO, ONE]
-    cluster.do(AddHolder(FOUR, "b"))
+    cluster.apply_steps(AddHolder(FOUR, "b"))
     assert kept(cluster) == [FIVE, FOUR, TWO]
-    cluster.do(AddHolder(FIVE, "store:s3"))
+    cluster.apply_steps(AddHolder(FIVE, "store:s3"))
     assert set(cluster.state.artifacts) == {FIVE, FOUR}
 
 
 def test_a_copy_that_is_reported_as_damaged_does_not_count_as_replicated() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), AddHolder(TWO, "b"))
-    cluster.do(DoubtHolder(TWO, "b", "a"), saved("w", THREE), AddHolder(THREE, "b"))
+    cluster.apply_steps(DoubtHolder(TWO, "b", "a"), saved("w", THREE), AddHolder(THREE, "b"))
     assert ONE in kept(cluster)
 
 
@@ -175,24 +175,26 @@ def test_the_last_two_replicated_checkpoints_survive_any_order_of_saves_and_copi
     for step in range(60):
         if not order or rng.random() < 0.6:
             order.append(digest_of(str(step)))
-            cluster.do(saved("w", order[-1]))
+            cluster.apply_steps(saved("w", order[-1]))
         elif rng.random() < 0.8:
             replicated.add(digest := rng.choice(kept(cluster)))
-            cluster.do(AddHolder(digest, "store:s3"))
+            cluster.apply_steps(AddHolder(digest, "store:s3"))
         else:
-            cluster.do(failed("w", "lost"), bound("w", rng.choice("ab")), started("w"))
+            cluster.apply_steps(failed("w", "lost"), bound("w", rng.choice("ab")), started("w"))
         assert set(cluster.state.artifacts) == {*order[-2:], *[d for d in order if d in replicated][-2:]}
         assert len(cluster.job("w").outputs) <= 5
-    cluster.do(completed("w"))
+    cluster.apply_steps(completed("w"))
     assert not cluster.state.artifacts
 
 
 def test_all_checkpoints_of_a_cancelled_item_are_deleted_with_it() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), failed("w", "preempted"))
-    cluster.do(bound("w", "b"), started("w"), saved("w", THREE), failed("w", "preempted"), CancelWork("w", "a test"))
+    cluster.apply_steps(
+        bound("w", "b"), started("w"), saved("w", THREE), failed("w", "preempted"), CancelWork("w", "a test")
+    )
     assert len(cluster.state.artifacts) == 3
-    cluster.do(setting("retention", Retention(work_ms=1_000)))
-    cluster.after(5_000)
+    cluster.apply_steps(setting("retention", Retention(work_ms=1_000)))
+    cluster.advance_time(5_000)
     assert not cluster.state.artifacts
 
 
@@ -209,17 +211,17 @@ def test_the_older_checkpoint_is_assigned_when_the_newer_one_was_removed() -> No
 
 def test_a_known_checkpoint_is_not_saved_again_and_never_shared_between_items() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), item("v"), bound("v", "b"))
-    assert cluster.do(saved("w", ONE)) is False
+    assert cluster.apply_steps(saved("w", ONE)) is False
     assert kept(cluster) == [TWO, ONE]
-    cluster.refuses(saved("v", ONE), Code.CONFLICT)
+    cluster.assert_refused(saved("v", ONE), Code.CONFLICT)
 
 
 def test_a_job_whose_lease_lapsed_can_neither_save_nor_report() -> None:
     cluster = running(LEVEL_4, saved("w", ONE))
     job = cluster.job("w")
-    cluster.after(job.lease_ms + 2_000, beating=["b"])
-    cluster.refuses(SaveCheckpoint(job.job, job.fence, TWO, 5), Code.STALE_FENCE)
-    cluster.refuses(ReportCheckpointProblem(job.job, job.fence, True, "gone"), Code.STALE_FENCE)
+    cluster.advance_time(job.lease_ms + 2_000, beating=["b"])
+    cluster.assert_refused(SaveCheckpoint(job.job, job.fence, TWO, 5), Code.STALE_FENCE)
+    cluster.assert_refused(ReportCheckpointProblem(job.job, job.fence, True, "gone"), Code.STALE_FENCE)
     assert kept(cluster) == [ONE]
 
 
@@ -231,7 +233,7 @@ def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:
         False,
     ]
     results = tuple(Output(digest, digest, 7, "checkpoint") for digest in (THREE, FOUR, FIVE))
-    cluster.do(completed("w", outputs=results), AddHolder(FIVE, "b"), AddHolder(TWO, "b"))
+    cluster.apply_steps(completed("w", outputs=results), AddHolder(FIVE, "b"), AddHolder(TWO, "b"))
     assert set(state.artifacts) == {TWO, THREE, FOUR, FIVE}
     assert not checkpoints.is_deletable_checkpoint(state, state.artifacts[THREE])
 
@@ -239,12 +241,12 @@ def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:
 def test_problems_become_events_and_a_loss_is_the_reason_of_the_item() -> None:
     cluster = running(LEVEL_4, ReportCheckpointProblem("w.1", 1, False, "too large"))
     assert (cluster.events("CheckpointNotSaved"), cluster.state.work["w"].reason) == (["w"], "")
-    cluster.do(ReportCheckpointProblem("w.1", 1, True, "gone"))
+    cluster.apply_steps(ReportCheckpointProblem("w.1", 1, True, "gone"))
     assert (cluster.events("CheckpointLost"), cluster.state.work["w"].reason) == (["w"], "gone")
-    cluster.do(CancelWork("w", "a test"), ReportCheckpointProblem("w.1", 1, True, "gone"))
+    cluster.apply_steps(CancelWork("w", "a test"), ReportCheckpointProblem("w.1", 1, True, "gone"))
     assert cluster.state.work["w"].reason == "a test"
-    cluster.do(completed("w"))
-    cluster.refuses(ReportCheckpointProblem("w.1", 1, True, "gone"), Code.ILLEGAL_TRANSITION)
+    cluster.apply_steps(completed("w"))
+    cluster.assert_refused(ReportCheckpointProblem("w.1", 1, True, "gone"), Code.ILLEGAL_TRANSITION)
 
 
 def joined(name: str, role: str, *labels: str, address: str = "") -> JoinPeer:
@@ -260,18 +262,18 @@ def test_a_checkpoint_is_uploaded_to_another_machine_even_from_a_storage_node(or
     own, host = joined("own", "voter", "storage"), joined("host", "ssh", address="http://own:1")
     others = joined("voter", "voter"), joined("storage", "follower", "storage"), joined("worker", "follower")
     cluster = given(LEVEL_4, own, host, *others, item("w"), bound("w", origin), started("w"), saved("w"))
-    cluster.do(AddHolder(ONE, "own"), AddHolder(ONE, "worker"))
+    cluster.apply_steps(AddHolder(ONE, "own"), AddHolder(ONE, "worker"))
     assert targets(cluster) == ["storage", "voter"]
-    cluster.do(DrainPeer("storage", True, "a test"))
+    cluster.apply_steps(DrainPeer("storage", True, "a test"))
     assert targets(cluster) == ["voter"]
-    cluster.do(AddHolder(ONE, "voter"))
+    cluster.apply_steps(AddHolder(ONE, "voter"))
     assert targets(cluster) == []
 
 
 def test_nothing_is_uploaded_that_is_deleted_or_of_which_no_copy_is_wanted() -> None:
     cluster = running(LEVEL_4, joined("voter", "voter"))
     assert targets(cluster) == []
-    cluster.do(saved("w"))
+    cluster.apply_steps(saved("w"))
     assert targets(cluster) == ["voter"]
-    cluster.do(setting("artifacts", Artifacts(copies={"checkpoint": 0})))
+    cluster.apply_steps(setting("artifacts", Artifacts(copies={"checkpoint": 0})))
     assert targets(cluster) == []

@@ -14,7 +14,7 @@ from tests.support.state_machine import claimable, claimed, completed, digest_of
 
 def claims(cluster, *names, **more):
     """Work ids that one claim of up to ten items gets."""
-    return [job["work"] for job in cluster.do(claimed(*names, limit=10, **more))]
+    return [job["work"] for job in cluster.apply_steps(claimed(*names, limit=10, **more))]
 
 
 def test_a_claim_answers_with_all_that_a_worker_needs():
@@ -44,7 +44,7 @@ def test_the_best_priority_goes_first_and_among_equals_the_oldest():
 
 def test_a_claim_takes_up_to_its_limit_over_all_types_and_configs():
     cluster = given(item("a"), item("b", "evaluation", priority=60), item("c", config="hex8_3p", priority=70))
-    assert len(cluster.do(claimed("c1", limit=2))) == 2
+    assert len(cluster.apply_steps(claimed("c1", limit=2))) == 2
     assert (cluster.status("c"), cluster.status("b"), cluster.status("a")) == ("claimed", "claimed", "pending")
 
 
@@ -73,26 +73,26 @@ def test_a_worker_takes_no_item_that_is_for_other_nodes_or_for_labels_it_has_not
 def test_a_claim_with_nothing_to_give_is_empty_and_may_succeed_later():
     cluster = given()
     assert claims(cluster, "c1") == []
-    cluster.do(item("w1"))
+    cluster.apply_steps(item("w1"))
     assert claims(cluster, "c1") == ["w1"]
 
 
 def test_a_repeated_claim_answers_with_the_same_jobs_and_takes_no_more():
     cluster = given(item("w1"), item("w2"), item("w3"))
-    first = cluster.do(claimed("c1", limit=2))
-    assert cluster.do(claimed("c1", limit=2)) == first
+    first = cluster.apply_steps(claimed("c1", limit=2))
+    assert cluster.apply_steps(claimed("c1", limit=2)) == first
     assert cluster.status("w3") == "pending"
 
 
 def test_two_workers_that_chose_one_claim_id_never_share_a_job():
     cluster = given(item("w1"), item("w2"), claimed("c1", "left"))
-    cluster.refuses(claimed("c1", "right"), Code.CONFLICT, "'c1'", "'left'")
+    cluster.assert_refused(claimed("c1", "right"), Code.CONFLICT, "'c1'", "'left'")
 
 
 def test_items_that_wait_for_their_backoff_do_not_hide_the_ready_ones_behind_them():
     cluster = given(*(item(f"w{n}", priority=90) for n in range(5)), item("ready", priority=10))
     for n in range(5):
-        cluster.do(claimed(f"c{n}"), failed(f"w{n}"))
+        cluster.apply_steps(claimed(f"c{n}"), failed(f"w{n}"))
     assert claims(cluster, "c9") == ["ready"]
 
 
@@ -104,7 +104,7 @@ def test_a_long_queue_of_one_config_does_not_starve_the_workers_of_another():
 def test_items_with_open_dependencies_are_passed_over():
     cluster = given(item("second", depends_on=("first",), priority=90), item("first"))
     assert claims(cluster, "c1") == ["first"]
-    cluster.do(completed("first"))
+    cluster.apply_steps(completed("first"))
     assert claims(cluster, "c2") == ["second"]
 
 
@@ -116,18 +116,18 @@ def test_one_claim_does_not_take_two_trainings_of_a_config():
 
 def test_nothing_is_claimed_while_the_cluster_is_paused_but_repeats_are_answered():
     cluster = given(item("w1"), item("w2"), claimed("c1"), PauseCluster(True))
-    cluster.refuses(claimed("c2"), Code.PAUSED)
+    cluster.assert_refused(claimed("c2"), Code.PAUSED)
     assert claims(cluster, "c1") == ["w1"]
 
 
 def test_a_draining_node_claims_nothing():
     cluster = given(node("a"), item("w1"), DrainPeer("a", True))
-    cluster.refuses(claimed("c1", "a"), Code.INELIGIBLE, "'a'")
+    cluster.assert_refused(claimed("c1", "a"), Code.INELIGIBLE, "'a'")
 
 
 def test_a_claimed_job_lives_by_its_own_renewals_and_not_by_heartbeats():
     cluster = given(node("a"), item("w1"), claimed("c1", "a"))
-    cluster.after(302_000, beating=("a",))
+    cluster.advance_time(302_000, beating=("a",))
     assert cluster.status("w1") == "pending"
     assert cluster.state.jobs["w1.1"].actual is Actual.LOST
 
@@ -136,8 +136,8 @@ def test_a_worker_that_only_renews_keeps_its_job_and_has_started_it():
     cluster = given(item("w1"), claimed("c1"))
     renewal = RenewJobs((JobProgress("w1.1", 1, {"games": 3}, {"games": 50}),))
     for _ in range(10):
-        assert cluster.do(renewal) == {"over": [], "stop": []}
-        cluster.after(100_000)
+        assert cluster.apply_steps(renewal) == {"over": [], "stop": []}
+        cluster.advance_time(100_000)
     assert cluster.status("w1") == "running"
     assert cluster.state.work["w1"].attempts == 1
     assert cluster.job("w1").counts == {"games": 3}
@@ -145,14 +145,14 @@ def test_a_worker_that_only_renews_keeps_its_job_and_has_started_it():
 
 def test_items_are_taken_by_workers_while_one_has_asked_for_them_lately():
     cluster = given(claimable("w1"))
-    cluster.do(claimed("c1", "asks-for-all"), claimed("c2", "asks-for-games", work_types=("games",)))
+    cluster.apply_steps(claimed("c1", "asks-for-all"), claimed("c2", "asks-for-games", work_types=("games",)))
     assert has_active_worker(cluster.state, "games", "hex8_2p")
     assert has_active_worker(cluster.state, "export", "hex8_2p")
     for _ in range(4):
         job = cluster.job("w1")
-        cluster.after(WORKER_ACTIVE_MS // 3).do(RenewJobs((JobProgress(job.job, job.fence),)))
+        cluster.advance_time(WORKER_ACTIVE_MS // 3).apply_steps(RenewJobs((JobProgress(job.job, job.fence),)))
     assert has_active_worker(cluster.state, "export", "hex8_2p"), "one works on what it got"
-    cluster.do(completed("w1"))
+    cluster.apply_steps(completed("w1"))
     assert not has_active_worker(cluster.state, "export", "hex8_2p")
 
 

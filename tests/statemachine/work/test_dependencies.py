@@ -36,7 +36,7 @@ KEPT_MS = 60_000
 
 def at_level(level: int, *steps: Any) -> StateMachineCluster:
     cluster = StateMachineCluster()
-    cluster.do(RaiseFeatureLevel(level), setting("retention", Retention(work_ms=KEPT_MS)), *steps)
+    cluster.apply_steps(RaiseFeatureLevel(level), setting("retention", Retention(work_ms=KEPT_MS)), *steps)
     return cluster
 
 
@@ -53,10 +53,10 @@ ONCE = claimable("first", max_attempts=1)
 
 def test_an_item_may_depend_only_on_what_exists():
     cluster = at_level(3, claimable("first"))
-    cluster.refuses(waits("second", "first", "frist"), Code.INVALID, "'second'", "'frist'")
+    cluster.assert_refused(waits("second", "first", "frist"), Code.INVALID, "'second'", "'frist'")
     takes = (Take("games", "frist"),)
-    cluster.refuses(AddWork2("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "'frist'")
-    cluster.do(waits("second", "first"))
+    cluster.assert_refused(AddWork2("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "'frist'")
+    cluster.apply_steps(waits("second", "first"))
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_an_item_may_depend_only_on_what_exists():
     [
         ((claimed("c"), failed("first")), ("'first'", "failed", "it broke")),
         ((CancelWork("first", "not needed"),), ("'first'", "cancelled", "not needed")),
-        ((lambda cluster: cluster.after(5_000) and beat()(cluster),), ("'first'", "expired", "4000")),
+        ((lambda cluster: cluster.advance_time(5_000) and beat()(cluster),), ("'first'", "expired", "4000")),
     ],
 )
 def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...], words: tuple[str, ...]):
@@ -74,9 +74,9 @@ def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...
         row = cluster.state.work[name]
         assert row.status == "cancelled"
         assert all(word in row.reason for word in words), row.reason
-    cluster.refuses(waits("late", "first"), Code.INVALID, "'first'", words[1])
-    cluster.refuses(RetryWork("second"), Code.INVALID, "'first'", words[1])
-    cluster.do(RetryWork("first"), RetryWork("second"), RetryWork("third"))
+    cluster.assert_refused(waits("late", "first"), Code.INVALID, "'first'", words[1])
+    cluster.assert_refused(RetryWork("second"), Code.INVALID, "'first'", words[1])
+    cluster.apply_steps(RetryWork("first"), RetryWork("second"), RetryWork("third"))
     check_rows(cluster.state)
     check_indexes(cluster.state)
 
@@ -87,14 +87,14 @@ def test_a_long_chain_ends_in_one_step():
     links = (waits(f"w{n}", f"w{n - 1}", work_type=f"t{n % 9}") for n in range(1, count))
     cluster = at_level(3, claimable("w0"))
     cluster.apply(*links)
-    cluster.do(CancelWork("w0"))
+    cluster.apply_steps(CancelWork("w0"))
     assert cluster.state.index.work_by_status[WorkStatus.CANCELLED] == count
 
 
 def test_a_missing_file_cancels_an_item_and_its_dependents():
     takes = (Take("model", "first", "model"),)
     cluster = at_level(3, claimable("first"), AddWork2("x", "export", depends_on=("first",), takes=takes))
-    cluster.do(waits("y", "x", "first"), claimed("c"), completed("first", outputs=(games_file("g", 10),)))
+    cluster.apply_steps(waits("y", "x", "first"), claimed("c"), completed("first", outputs=(games_file("g", 10),)))
     assert (cluster.status("x"), cluster.status("y")) == ("cancelled", "cancelled")
     assert mentions(cluster.state.work["y"].reason, "'first'", "model")
 
@@ -102,25 +102,25 @@ def test_a_missing_file_cancels_an_item_and_its_dependents():
 @pytest.mark.parametrize("twin", [False, True])
 def test_what_completed_is_kept_as_long_as_something_that_depends_on_it_may_run(twin: bool):
     cluster = at_level(3, claimable("first", "play"), waits("second", "first", max_attempts=1))
-    cluster.do(claimed("c"), completed("first", outputs=(games_file("g", 10),)))
-    cluster = cluster.restored() if twin else cluster
-    cluster.after(3 * KEPT_MS)
+    cluster.apply_steps(claimed("c"), completed("first", outputs=(games_file("g", 10),)))
+    cluster = cluster.copy_via_snapshot() if twin else cluster
+    cluster.advance_time(3 * KEPT_MS)
     # The completed item's file can still be consumed, even by a second attempt.
-    cluster.do(AddWork2("x", "export", depends_on=("first",), takes=(Take("games", "first"),)))
+    cluster.apply_steps(AddWork2("x", "export", depends_on=("first",), takes=(Take("games", "first"),)))
     assert cluster.state.work["x"].spec.inputs == (Input("games", digest_of("g")),)
-    cluster.do(claimed("d", limit=2), failed("second"), completed("x", counts={}))
-    cluster.after(KEPT_MS // 2)
-    cluster.do(RetryWork("second"), claimed("e"), completed("second"))
-    cluster.after(2_000)
+    cluster.apply_steps(claimed("d", limit=2), failed("second"), completed("x", counts={}))
+    cluster.advance_time(KEPT_MS // 2)
+    cluster.apply_steps(RetryWork("second"), claimed("e"), completed("second"))
+    cluster.advance_time(2_000)
     assert set(cluster.state.work) == {"x", "second"}
-    cluster.after(2 * KEPT_MS)
+    cluster.advance_time(2 * KEPT_MS)
     assert not cluster.state.work
     assert not cluster.state.jobs
 
 
 def test_released_levels_leave_such_items_waiting():
     cluster = at_level(2, ONCE, waits("second", "first"), waits("third", "nobody"), *fails("first"))
-    cluster.after(2 * KEPT_MS)
+    cluster.advance_time(2 * KEPT_MS)
     assert {name: cluster.status(name) for name in cluster.state.work} == {"second": "pending", "third": "pending"}
 
 
@@ -147,11 +147,11 @@ def test_whatever_happens_every_item_that_waits_can_still_run(history: list[Any]
 
     def end(name: str, how: Callable[[str], Any]) -> None:
         if name in cluster.state.work and cluster.state.work[name].status in LIVE_WORK:
-            cluster.do(how(name))
+            cluster.apply_steps(how(name))
 
     for step in history:
         if isinstance(step, int):
-            cluster.after(step)
+            cluster.advance_time(step)
         elif isinstance(step, tuple):
             end(*step)
         else:
@@ -161,13 +161,13 @@ def test_whatever_happens_every_item_that_waits_can_still_run(history: list[Any]
             if row.status in OPEN_WORK:
                 assert all(work[name].status in {*OPEN_WORK, WorkStatus.COMPLETED} for name in row.spec.depends_on)
     check_indexes(cluster.state)
-    twin = cluster.restored()
+    twin = cluster.copy_via_snapshot()
     for replica in (cluster, twin):
         for n in range(len(NAMES)):
-            replica.do(claimed(f"last{n}", limit=9))
+            replica.apply_steps(claimed(f"last{n}", limit=9))
             for name in [row.work for row in replica.state.work.values() if row.status in LIVE_WORK]:
-                replica.do(completed(name))
+                replica.apply_steps(completed(name))
         assert not replica.state.index.work_by_status[WorkStatus.PENDING]
-        replica.after(2 * KEPT_MS)
+        replica.advance_time(2 * KEPT_MS)
         assert not replica.state.work
     assert cluster.machine.chain == twin.machine.chain

@@ -108,11 +108,11 @@ OBSOLETE: dict[str, tuple[tuple[Step, ...], tuple[Step, ...], str]] = {
 @pytest.mark.parametrize("case", OBSOLETE)
 def test_the_retry_of_an_obsolete_item_is_refused_from_level_5(case: str) -> None:
     setup, change, named_value = OBSOLETE[case]
-    assert cluster_with(*setup).do(RetryWork("w")) == "pending"
-    assert cluster_with(*setup, *change, level=4).do(RetryWork("w")) == "pending"
+    assert cluster_with(*setup).apply_steps(RetryWork("w")) == "pending"
+    assert cluster_with(*setup, *change, level=4).apply_steps(RetryWork("w")) == "pending"
     cluster = cluster_with(*setup, *change)
-    cluster.refuses(RetryWork("w"), Code.CONFLICT, named_value)
-    cluster.restored().refuses(RetryWork("w"), Code.CONFLICT, named_value)
+    cluster.assert_refused(RetryWork("w"), Code.CONFLICT, named_value)
+    cluster.copy_via_snapshot().assert_refused(RetryWork("w"), Code.CONFLICT, named_value)
 
 
 @pytest.mark.parametrize(
@@ -125,18 +125,18 @@ def test_the_retry_of_an_obsolete_item_is_refused_from_level_5(case: str) -> Non
     ids=["an external worker may have the input", "training without state", "the branch has resumed"],
 )
 def test_a_harmless_retry_is_accepted(steps: tuple[Step, ...]) -> None:
-    assert cluster_with(*steps).do(RetryWork("w")) == "pending"
+    assert cluster_with(*steps).apply_steps(RetryWork("w")) == "pending"
 
 
 def test_an_item_that_was_added_after_its_branch_had_ended_can_be_retried() -> None:
-    cluster = cluster_with(POPULATION, EndBranch(BRANCH, "completed", "done")).after(1)
-    assert cluster.do(*cancelled(item("w", config=BRANCH)), RetryWork("w")) == "pending"
+    cluster = cluster_with(POPULATION, EndBranch(BRANCH, "completed", "done")).advance_time(1)
+    assert cluster.apply_steps(*cancelled(item("w", config=BRANCH)), RetryWork("w")) == "pending"
 
 
 @pytest.mark.parametrize(("level", "status"), [(4, "pending"), (5, "failed")])
 def test_an_item_whose_input_does_not_exist_fails_after_one_job(level: int, status: str) -> None:
     cluster = cluster_with(item("w", inputs=READS_FILE, unique="slot"), bound("w", "a"), level=level)
-    assert cluster.do(failed("w", "infrastructure")) == status
+    assert cluster.apply_steps(failed("w", "infrastructure")) == status
     assert mentions(cluster.state.work["w"].reason, FILE) == (status == "failed")
     assert ("slot" in cluster.state.index.unique) == (status == "pending")
     assert not cluster.state.peers["a"].start_failures
@@ -144,12 +144,14 @@ def test_an_item_whose_input_does_not_exist_fails_after_one_job(level: int, stat
 
 def test_a_gang_whose_input_does_not_exist_fails_and_can_be_retried_after_an_upload() -> None:
     cluster = cluster_with(gang_item("w", inputs=READS_FILE), placed("w", "a", "b"))
-    cluster.do(*(FailJob(job.job, job.fence, "infrastructure", "no file") for job in latest_members(cluster, "w")))
+    cluster.apply_steps(
+        *(FailJob(job.job, job.fence, "infrastructure", "no file") for job in latest_members(cluster, "w"))
+    )
     assert cluster.status("w") == "failed"
-    assert cluster.do(STORE_FILE, RetryWork("w")) == "pending"
+    assert cluster.apply_steps(STORE_FILE, RetryWork("w")) == "pending"
 
 
 @pytest.mark.parametrize("assignment", [(STORE_FILE, bound("w", "a")), (claimed("claim"),)], ids=["stored", "worker"])
 def test_other_infrastructure_failures_requeue_the_item(assignment: tuple[Step, ...]) -> None:
     cluster = cluster_with(item("w", inputs=READS_FILE), *assignment)
-    assert cluster.do(failed("w", "infrastructure")) == "pending"
+    assert cluster.apply_steps(failed("w", "infrastructure")) == "pending"

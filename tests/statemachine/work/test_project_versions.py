@@ -32,31 +32,33 @@ PROGRAM = Template(("play",), project="othello")
 
 def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_files_name_it():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
-    cluster.do(setting("project/othello", replace(BOTH, selected=NEW.digest)), item("w2"), bound("w2", "a"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
+    cluster.apply_steps(setting("project/othello", replace(BOTH, selected=NEW.digest)), item("w2"), bound("w2", "a"))
     first, second = queries.node_job_assignments(cluster.state, "a")
     assert (first.version, second.version) == (OLD, NEW)
     assert first.packed is not None
     assert first.packed.digest == OLD.digest
     file = games_file("g", 10)
-    cluster.do(completed("w1", outputs=(file,)))
+    cluster.apply_steps(completed("w1", outputs=(file,)))
     assert cluster.state.artifacts[file.digest].version == OLD.digest
 
 
 def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"))
-    cluster.do(RecordHeartbeats((Beat("a", 1, programs={OLD.digest: "its build failed", "other": "no tree"}),)))
-    cluster.refuses_placement(bound("w1", "a"), "program", "its build failed")
-    cluster.do(node("b"), item("w2"), bound("w2", "b"))
-    cluster.do(setting("project/othello", replace(BOTH, selected=NEW.digest)), bound("w1", "a"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"))
+    cluster.apply_steps(
+        RecordHeartbeats((Beat("a", 1, programs={OLD.digest: "its build failed", "other": "no tree"}),))
+    )
+    cluster.assert_placement_refused(bound("w1", "a"), "program", "its build failed")
+    cluster.apply_steps(node("b"), item("w2"), bound("w2", "b"))
+    cluster.apply_steps(setting("project/othello", replace(BOTH, selected=NEW.digest)), bound("w1", "a"))
     assert cluster.job("w1").version == NEW.digest
 
 
 @pytest.mark.parametrize("template", [Template(("play",)), PROGRAM])
 def test_a_job_without_a_known_project_has_no_version(template):
     cluster = given(RaiseFeatureLevel(3), node("a"), setting(f"template/{TEMPLATE}", template), item("w1"))
-    cluster.do(bound("w1", "a"))
+    cluster.apply_steps(bound("w1", "a"))
     [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.job.version is UNSET
     assert found.version is found.packed is None
@@ -77,7 +79,7 @@ def test_inconsistent_versions_are_rejected(name, value, why):
 def test_versions_wait_for_their_feature_level():
     cluster = given(RaiseFeatureLevel(2))
     for one in (setting("project/othello", BOTH), setting("template/play", PROGRAM)):
-        cluster.refuses(one, Code.INVALID)
+        cluster.assert_refused(one, Code.INVALID)
 
 
 def test_a_version_is_called_by_its_digest_and_commit():
@@ -102,23 +104,23 @@ def test_the_oldest_versions_leave_the_list_but_none_that_is_used():
 
 def test_versions_of_jobs_that_are_not_over_are_used():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.do(item("w0"), bound("w0", "a"))
+    cluster.apply_steps(item("w0"), bound("w0", "a"))
     assert versions_in_use(cluster.state) == set()
-    cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
     assert versions_in_use(cluster.state) == {OLD.digest}
-    cluster.do(completed("w1"))
+    cluster.apply_steps(completed("w1"))
     assert versions_in_use(cluster.state) == set()
 
 
 def test_a_listed_version_is_not_forgotten_and_has_as_many_copies_as_a_model():
     cluster = given(RaiseFeatureLevel(3), *(node(name, labels=("storage",)) for name in "abc"))
-    cluster.do(RegisterArtifact(OLD.digest, 500, PROJECT, "", "a"), setting("project/othello", BOTH))
-    cluster.refuses(ForgetArtifact(OLD.digest), Code.CONFLICT, OLD.digest, "project")
+    cluster.apply_steps(RegisterArtifact(OLD.digest, 500, PROJECT, "", "a"), setting("project/othello", BOTH))
+    cluster.assert_refused(ForgetArtifact(OLD.digest), Code.CONFLICT, OLD.digest, "project")
     assert len(replication.plan_copies(cluster.state).copies) == 1
-    cluster.do(AddHolder(OLD.digest, "b"))
-    cluster.refuses(ReleaseHolder(OLD.digest, "a"), Code.CONFLICT, 2)
-    cluster.do(setting("artifacts", Artifacts(copies={PROJECT: 1})), ReleaseHolder(OLD.digest, "a"))
-    cluster.do(setting("project/othello", ProjectVersions((NEW,), NEW.digest)), ForgetArtifact(OLD.digest))
+    cluster.apply_steps(AddHolder(OLD.digest, "b"))
+    cluster.assert_refused(ReleaseHolder(OLD.digest, "a"), Code.CONFLICT, 2)
+    cluster.apply_steps(setting("artifacts", Artifacts(copies={PROJECT: 1})), ReleaseHolder(OLD.digest, "a"))
+    cluster.apply_steps(setting("project/othello", ProjectVersions((NEW,), NEW.digest)), ForgetArtifact(OLD.digest))
 
 
 def test_versions_for_tests_never_displace_the_selected_previous_or_newest_version() -> None:

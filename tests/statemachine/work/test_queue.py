@@ -41,37 +41,37 @@ def test_a_queued_item_is_pending_and_ready():
 
 def test_the_same_item_again_is_answered_and_not_queued_twice():
     cluster = given(replace(item("w1"), at_ms=5), claimed("c1"))
-    assert cluster.do(replace(item("w1"), at_ms=9)) == {"work": "w1", "status": "claimed", "repeat": True}
+    assert cluster.apply_steps(replace(item("w1"), at_ms=9)) == {"work": "w1", "status": "claimed", "repeat": True}
     assert len(cluster.state.work) == 1
 
 
 @pytest.mark.parametrize("other", [{"priority": 51}, {"config": "hex8_3p"}, {"params": {"seed": "1"}}, {"ttl_ms": 1}])
 def test_an_id_with_other_content_is_refused(other):
     same = {"work": "w1", "work_type": "selfplay", "config": "square8_2p"}
-    given(item("w1")).refuses(AddWork(**{**same, **other}), Code.CONFLICT, "'w1'")
+    given(item("w1")).assert_refused(AddWork(**{**same, **other}), Code.CONFLICT, "'w1'")
 
 
 def test_each_type_and_config_has_a_queue_bound_of_its_own_so_none_starves_another():
     cluster = given(setting("limits", Limits(pending_per_class=2)), item("w1"), item("w2"))
-    cluster.refuses(item("w3"), Code.LIMIT, 2, "selfplay", "square8_2p", "limits.pending_per_class")
-    cluster.do(item("t1", "training"), item("h1", config="hex8_3p"), item("w1"))
-    cluster.do(claimed("c1"), item("w3"))
+    cluster.assert_refused(item("w3"), Code.LIMIT, 2, "selfplay", "square8_2p", "limits.pending_per_class")
+    cluster.apply_steps(item("t1", "training"), item("h1", config="hex8_3p"), item("w1"))
+    cluster.apply_steps(claimed("c1"), item("w3"))
 
 
 def test_two_open_items_never_hold_one_unique_name():
     cluster = given(item("t1", "training", unique="train-a"))
-    cluster.refuses(item("t2", "training", unique="train-a"), Code.CONFLICT, "'t1'", "'train-a'")
-    cluster.do(claimed("c1"))
-    cluster.refuses(item("t2", "training", unique="train-a"), Code.CONFLICT, "'t1'")
-    cluster.do(CancelWork("t1"), item("t2", "training", unique="train-a"))
+    cluster.assert_refused(item("t2", "training", unique="train-a"), Code.CONFLICT, "'t1'", "'train-a'")
+    cluster.apply_steps(claimed("c1"))
+    cluster.assert_refused(item("t2", "training", unique="train-a"), Code.CONFLICT, "'t1'")
+    cluster.apply_steps(CancelWork("t1"), item("t2", "training", unique="train-a"))
     assert cluster.state.index.unique == {"train-a": "t2"}
 
 
 def test_an_item_that_could_never_run_is_rejected_on_submission():
     cluster = given(template())
-    cluster.refuses(item("w1", template="walk"), Code.INVALID, "template/walk")
-    cluster.refuses(item("w1", depends_on=("w0", "w1")), Code.INVALID, "'w1'")
-    cluster.do(item("w1", template="run"))
+    cluster.assert_refused(item("w1", template="walk"), Code.INVALID, "template/walk")
+    cluster.assert_refused(item("w1", depends_on=("w0", "w1")), Code.INVALID, "'w1'")
+    cluster.apply_steps(item("w1", template="run"))
 
 
 # --- ending -----------------------------------------------------------------------------------------
@@ -79,8 +79,8 @@ def test_an_item_that_could_never_run_is_rejected_on_submission():
 
 def test_cancelling_ends_an_item_once():
     cluster = given(item("w1"))
-    assert cluster.do(CancelWork("w1", "duplicate")) == "cancelled"
-    assert cluster.do(CancelWork("w1", "again")) == "cancelled"
+    assert cluster.apply_steps(CancelWork("w1", "duplicate")) == "cancelled"
+    assert cluster.apply_steps(CancelWork("w1", "again")) == "cancelled"
     assert (cluster.state.work["w1"].reason, cluster.state.work["w1"].finished_at_ms) == ("duplicate", 1_000)
     assert cluster.events("WorkCancelled") == ["w1"]
 
@@ -93,24 +93,24 @@ def test_cancelling_a_running_item_tells_its_job_to_stop():
 
 def test_a_finished_item_is_not_cancelled():
     cluster = given(item("w1"), claimed("c1"), completed("w1"))
-    cluster.refuses(CancelWork("w1"), Code.ILLEGAL_TRANSITION, "'w1'", "completed")
-    cluster.refuses(CancelWork("w9"), Code.NOT_FOUND, "'w9'")
+    cluster.assert_refused(CancelWork("w1"), Code.ILLEGAL_TRANSITION, "'w1'", "completed")
+    cluster.assert_refused(CancelWork("w9"), Code.NOT_FOUND, "'w9'")
 
 
 def test_an_item_that_waits_longer_than_its_time_to_live_expires_with_the_reason():
-    cluster = given(item("w1", ttl_ms=5_000)).after(4_999)
+    cluster = given(item("w1", ttl_ms=5_000)).advance_time(4_999)
     assert cluster.status("w1") == "pending"
-    cluster.after(1)
+    cluster.advance_time(1)
     assert cluster.status("w1") == "expired"
     assert mentions(cluster.state.work["w1"].reason, 5_000)
     assert cluster.events("WorkExpired") == ["w1"]
 
 
 def test_an_item_does_not_expire_while_it_runs_but_when_it_comes_back_too_late():
-    cluster = given(item("w1", ttl_ms=5_000), claimed("c1")).after(9_000)
+    cluster = given(item("w1", ttl_ms=5_000), claimed("c1")).advance_time(9_000)
     assert cluster.status("w1") == "claimed"
-    cluster.do(failed("w1", "preempted"))
-    cluster.after(1)
+    cluster.apply_steps(failed("w1", "preempted"))
+    cluster.advance_time(1)
     assert cluster.status("w1") == "expired"
 
 
@@ -124,40 +124,40 @@ def dead_letter():
 def test_an_operator_gives_a_dead_letter_its_attempts_back():
     cluster = dead_letter()
     assert cluster.status("w1") == "failed"
-    cluster.after(1_000)
-    assert cluster.do(RetryWork("w1", "fixed the engine")) == "pending"
+    cluster.advance_time(1_000)
+    assert cluster.apply_steps(RetryWork("w1", "fixed the engine")) == "pending"
     work = cluster.state.work["w1"]
     assert (work.attempts, work.failed_on, work.error_class, work.job) == (0, (), "", "")
     assert (work.ready_at_ms, work.finished_at_ms, work.expires_at_ms) == (2_000, 0, 62_000)
-    assert cluster.do(RetryWork("w1")) == "pending"
+    assert cluster.apply_steps(RetryWork("w1")) == "pending"
     assert cluster.events("WorkRetried") == ["w1"]
 
 
 def test_a_retried_item_gets_a_job_and_a_fence_that_nobody_held_before():
     cluster = dead_letter().when(RetryWork("w1"), bound("w1", "a"))
     assert (cluster.job("w1").job, cluster.job("w1").fence) == ("w1.2", 2)
-    assert cluster.do(FailJob("w1.1", 1, "user", "boom")) == "claimed"
+    assert cluster.apply_steps(FailJob("w1.1", 1, "user", "boom")) == "claimed"
     assert cluster.status("w1") == "claimed"
 
 
 def test_an_item_is_not_retried_while_it_runs_or_after_it_was_counted():
     cluster = given(item("w1"), claimed("c1"))
-    cluster.refuses(RetryWork("w1"), Code.ILLEGAL_TRANSITION, "claimed")
-    cluster.do(completed("w1"))
-    cluster.refuses(RetryWork("w1"), Code.ILLEGAL_TRANSITION, "completed")
-    cluster.refuses(RetryWork("w9"), Code.NOT_FOUND, "'w9'")
+    cluster.assert_refused(RetryWork("w1"), Code.ILLEGAL_TRANSITION, "claimed")
+    cluster.apply_steps(completed("w1"))
+    cluster.assert_refused(RetryWork("w1"), Code.ILLEGAL_TRANSITION, "completed")
+    cluster.assert_refused(RetryWork("w9"), Code.NOT_FOUND, "'w9'")
 
 
 def test_a_cancelled_item_is_not_run_a_second_time_while_its_process_is_still_stopping():
     cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"), CancelWork("w1"))
-    cluster.refuses(RetryWork("w1"), Code.CONFLICT, "'w1.1'")
-    cluster.do(failed("w1", "stopped"), RetryWork("w1"), bound("w1", "a"))
+    cluster.assert_refused(RetryWork("w1"), Code.CONFLICT, "'w1.1'")
+    cluster.apply_steps(failed("w1", "stopped"), RetryWork("w1"), bound("w1", "a"))
 
 
 def test_a_retry_does_not_take_a_unique_name_from_another_item():
     cluster = given(item("t1", unique="u"), CancelWork("t1"), item("t2", unique="u"))
-    cluster.refuses(RetryWork("t1"), Code.CONFLICT, "'t2'", "'u'")
-    cluster.do(CancelWork("t2"), RetryWork("t1"))
+    cluster.assert_refused(RetryWork("t1"), Code.CONFLICT, "'t2'", "'u'")
+    cluster.apply_steps(CancelWork("t2"), RetryWork("t1"))
     assert cluster.state.work["t1"].expires_at_ms == 0
 
 
@@ -166,20 +166,20 @@ def test_a_retry_does_not_take_a_unique_name_from_another_item():
 
 def test_finished_items_are_kept_for_their_retention_and_go_with_all_their_jobs():
     cluster = given(setting("retention", Retention(work_ms=60_000)), item("w1"), claimed("c1"), failed("w1"))
-    cluster.after(10_000).do(claimed("c2"), completed("w1"))
+    cluster.advance_time(10_000).apply_steps(claimed("c2"), completed("w1"))
     assert list(cluster.state.jobs) == ["w1.1", "w1.2"]
-    cluster.after(59_000)
+    cluster.advance_time(59_000)
     assert "w1" in cluster.state.work
-    cluster.after(1_000)
+    cluster.advance_time(1_000)
     assert (cluster.state.work, cluster.state.jobs, cluster.state.index.claims) == ({}, {}, {})
     assert cluster.state.totals["square8_2p"].games == 10
 
 
 def test_an_item_that_ended_before_the_clock_moved_is_dropped_too():
     cluster = StateMachineCluster(clock_ms=0)
-    cluster.do(setting("retention", Retention(work_ms=1_000)), item("w1"), CancelWork("w1"))
+    cluster.apply_steps(setting("retention", Retention(work_ms=1_000)), item("w1"), CancelWork("w1"))
     assert cluster.now_ms == 0
-    cluster.after(2_000)
+    cluster.advance_time(2_000)
     assert cluster.state.work == {}
 
 

@@ -17,16 +17,18 @@ VERSION = ProjectVersion("b" * 64)
 def building(level: int = 3) -> StateMachineCluster:
     """Return a cluster whose job for w1 is starting on a node that has not built its version."""
     cluster = given(RaiseFeatureLevel(level), node("a"))
-    cluster.do(setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))
-    cluster.do(setting(f"template/{TEMPLATE}", Template(("play",), project="othello")), item("w1"), bound("w1", "a"))
-    cluster.do(ReportJob("w1.1", cluster.job("w1").fence, "starting"))
+    cluster.apply_steps(setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))
+    cluster.apply_steps(
+        setting(f"template/{TEMPLATE}", Template(("play",), project="othello")), item("w1"), bound("w1", "a")
+    )
+    cluster.apply_steps(ReportJob("w1.1", cluster.job("w1").fence, "starting"))
     return cluster
 
 
 def test_a_starting_job_waits_for_a_build_until_its_node_reports_the_version():
     cluster = building()
     assert VERSION.title in describe_build(cluster.state, cluster.job("w1"))
-    cluster.do(RecordHeartbeats((Beat("a", 1, programs={VERSION.digest: ""}),)))
+    cluster.apply_steps(RecordHeartbeats((Beat("a", 1, programs={VERSION.digest: ""}),)))
     assert describe_build(cluster.state, cluster.job("w1")) == ""
 
 
@@ -34,7 +36,7 @@ def test_a_starting_job_waits_for_a_build_until_its_node_reports_the_version():
 def test_the_start_timeout_names_the_build_from_level_4(level):
     cluster = building(level)
     for _ in range(1_000):
-        if cluster.after(5_000, beating=["a"]).job("w1").reason:
+        if cluster.advance_time(5_000, beating=["a"]).job("w1").reason:
             break
     assert cluster.job("w1").reason
     assert (VERSION.title in cluster.job("w1").reason) == (level == 4)

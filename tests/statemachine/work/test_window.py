@@ -39,32 +39,32 @@ def training(games: int) -> AddWork3:
 
 def test_an_agent_gets_every_file_of_a_large_window_also_after_a_snapshot() -> None:
     cluster = with_files(1_600)
-    cluster.do(training(1_500), bound("t", "a"))
-    (assignment,) = queries.node_job_assignments(cluster.restored().state, "a")
+    cluster.apply_steps(training(1_500), bound("t", "a"))
+    (assignment,) = queries.node_job_assignments(cluster.copy_via_snapshot().state, "a")
     names = [(f"games-{n - 100:04d}.db", digest_of(f"g{n}")) for n in range(100, 1_600)] + [("init", INIT.digest)]
     assert list(assignment.inputs) == [queries.resolve_input(cluster.state, *name) for name in names]
 
 
 def test_a_worker_that_claims_the_item_gets_the_window() -> None:
     cluster = with_files(3)
-    (answer,) = cluster.do(training(2), claimed("c"))
+    (answer,) = cluster.apply_steps(training(2), claimed("c"))
     assert list(answer["inputs"].values()) == [digest_of("g1"), digest_of("g2"), INIT.digest]
 
 
 def test_the_files_of_a_window_cannot_be_forgotten_while_the_item_is_open() -> None:
     cluster = with_files(3)
-    cluster.do(training(2), ForgetArtifact(digest_of("g0")))
-    cluster.refuses(ForgetArtifact(digest_of("g1")), Code.CONFLICT)
-    cluster.do(CancelWork("t"), ForgetArtifact(digest_of("g1")))
+    cluster.apply_steps(training(2), ForgetArtifact(digest_of("g0")))
+    cluster.assert_refused(ForgetArtifact(digest_of("g1")), Code.CONFLICT)
+    cluster.apply_steps(CancelWork("t"), ForgetArtifact(digest_of("g1")))
 
 
 def test_a_window_skips_lost_files_and_its_item_waits_for_one_that_is_lost_later() -> None:
     cluster = with_files(3)
-    cluster.do(DropHolder(digest_of("g1"), "b"), training(2))
+    cluster.apply_steps(DropHolder(digest_of("g1"), "b"), training(2))
     row = cluster.state.work["t"]
     assert row.window == (digest_of("g0"), digest_of("g2"))
     assert input_obstacle(row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest)) is None
-    cluster.do(DropHolder(digest_of("g0"), "a"))
+    cluster.apply_steps(DropHolder(digest_of("g0"), "a"))
     assert (
         input_obstacle(row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest)).code
         == "input_unserved"
@@ -72,15 +72,17 @@ def test_a_window_skips_lost_files_and_its_item_waits_for_one_that_is_lost_later
 
 
 def test_an_empty_window_is_refused() -> None:
-    with_files(0).refuses(training(2), Code.CONFLICT)
+    with_files(0).assert_refused(training(2), Code.CONFLICT)
 
 
 def test_a_model_of_a_window_records_it_keeps_it_and_is_reproduced_from_it() -> None:
     cluster = with_files(3)
-    cluster.do(AddGames(INIT.digest, 1, "other", "a", 1), *learnt(training(2), "m"), KeepModel(digest_of("m"), True))
+    cluster.apply_steps(
+        AddGames(INIT.digest, 1, "other", "a", 1), *learnt(training(2), "m"), KeepModel(digest_of("m"), True)
+    )
     assert cluster.state.derivations[digest_of("m")].window.files == 3
-    cluster.refuses(ForgetArtifact(digest_of("g1")), Code.CONFLICT)
-    cluster.do(AddGames(digest_of("later"), 1, CONFIG, "a", 1), ReproduceModel(digest_of("m"), "again", 1))
+    cluster.assert_refused(ForgetArtifact(digest_of("g1")), Code.CONFLICT)
+    cluster.apply_steps(AddGames(digest_of("later"), 1, CONFIG, "a", 1), ReproduceModel(digest_of("m"), "again", 1))
     assert cluster.state.work["again"].reads == cluster.state.work["t"].reads
 
 

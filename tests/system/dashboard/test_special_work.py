@@ -24,9 +24,9 @@ pytestmark = pytest.mark.long("test-dashboard")
 def url(page: Page, tmp_path: Path) -> Iterator[str]:
     cluster = given(RaiseFeatureLevel(4), gang_node("a"), gang_node("b"), gang_item("w"), placed("w", "a", "b"))
     start_gang(cluster, "w")
-    cluster.do(game_config())
+    cluster.apply_steps(game_config())
     config = replace(cluster.state.configs()[CONFIG], enabled=False, evaluation_only=True)
-    cluster.do(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(setting(f"config/{CONFIG}", config))
     voter = Voter("a", tmp_path)
     voter.adopt(cluster.machine)
     with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:

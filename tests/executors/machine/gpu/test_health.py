@@ -140,7 +140,9 @@ def fleet() -> StateMachineCluster:
 
 
 def on_gpu(cluster: StateMachineCluster, work: str, peer: str, gpu: str, program: str = "run") -> None:
-    cluster.do(item(work, template=program, needs=Needs(gpus=1)), bound(work, peer, gpus=(gpu,)), started(work))
+    cluster.apply_steps(
+        item(work, template=program, needs=Needs(gpus=1)), bound(work, peer, gpus=(gpu,)), started(work)
+    )
 
 
 def blamed(cluster: StateMachineCluster, *templates: str) -> dict[str, str]:
@@ -153,7 +155,7 @@ def test_a_program_that_fails_on_other_gpus_as_well_is_to_blame_and_no_device() 
         for error_class in ("cuda", "user"):
             cluster = fleet()
             on_gpu(cluster, "w", peer, gpu)
-            cluster.do(failed("w", error_class))
+            cluster.apply_steps(failed("w", error_class))
             assert not blamed(cluster, "run", "run", "run")
             assert not blamed(cluster, "run", "other", "other")
 
@@ -165,9 +167,9 @@ def test_a_device_is_to_blame_when_its_programs_work_on_other_gpus_meanwhile() -
         assert not blamed(cluster, "run", "run", "run"), "it has only been started there"
         job = cluster.job("w")
         counted = JobProgress(job.job, job.fence, {"games": 1})
-        cluster.do(RecordHeartbeats((Beat(peer, 1, progress=(counted,)),)))
+        cluster.apply_steps(RecordHeartbeats((Beat(peer, 1, progress=(counted,)),)))
         assert "f0, f1, f2" in blamed(cluster, "run", "run", "run")["gpu0"]
-        cluster.do(completed("w"))
+        cluster.apply_steps(completed("w"))
         assert blamed(cluster, "run", "run", "run")
         assert not blamed(cluster, "other", "other", "other")
 
@@ -175,10 +177,10 @@ def test_a_device_is_to_blame_when_its_programs_work_on_other_gpus_meanwhile() -
 def test_what_happened_on_the_same_device_or_before_says_nothing_of_other_devices() -> None:
     cluster = fleet()
     on_gpu(cluster, "w", "a", "gpu0")
-    cluster.do(completed("w"))
+    cluster.apply_steps(completed("w"))
     assert not blamed(cluster, "run", "run", "run")
     on_gpu(cluster, "v", "b", "gpu0")
-    cluster.do(completed("v"))
+    cluster.apply_steps(completed("v"))
     late = tuple(GpuFailure(f"f{n}", "run", cluster.now_ms + 1) for n in range(3))
     assert not devices_to_blame(cluster.state, "a", {"gpu0": late})
 

@@ -42,7 +42,7 @@ def states(cluster: StateMachineCluster) -> dict[str, str]:
 def with_export() -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
     config: GameConfig = cluster.state.configs()[CONFIG]
-    cluster.do(setting(f"config/{CONFIG}", replace(config, steps=(Step("export", config.initial),))))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, steps=(Step("export", config.initial),))))
     return cluster
 
 
@@ -56,20 +56,20 @@ def test_a_new_config_waits_for_its_first_model() -> None:
 def test_a_first_model_is_validated_before_the_loop_plays_with_it() -> None:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
     assert "random" not in states(cluster)["initial"]
-    cluster.do(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
+    cluster.apply_steps(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     assert "random" in states(cluster)["initial"]
 
 
 def exporting() -> StateMachineCluster:
     """Return a cluster in which a training job waits for a running export."""
     cluster = with_export()
-    cluster.do(
+    cluster.apply_steps(
         *trained("m"), AddHolder(digest_of("m"), "a"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
     )
     games = completed("g", 1_000, outputs=(games_file("g", 1_000),))
-    cluster.do(item("g"), claimed("c", "a", work_types=("selfplay",)), games)
-    cluster.do(*queue_training(cluster.state))
-    cluster.do(claimed("d", "a", work_types=("export",)))
+    cluster.apply_steps(item("g"), claimed("c", "a", work_types=("selfplay",)), games)
+    cluster.apply_steps(*queue_training(cluster.state))
+    cluster.apply_steps(claimed("d", "a", work_types=("export",)))
     return cluster
 
 
@@ -83,16 +83,16 @@ def test_an_export_runs_and_the_training_waits_for_it() -> None:
     assert "1" in said["export"]
     assert TRAINING not in said["export"]
     assert_mentions(said["training"], EXPORT, "claimed")
-    cluster.do(completed(EXPORT, outputs=(games_file("data", 1),)))
+    cluster.apply_steps(completed(EXPORT, outputs=(games_file("data", 1),)))
     assert TRAINING in states(cluster)["export"]
 
 
 def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
     cluster = exporting()
-    cluster.do(CancelWork(EXPORT, "bad-input\nTraceback"), CancelWork(TRAINING, "no"))
+    cluster.apply_steps(CancelWork(EXPORT, "bad-input\nTraceback"), CancelWork(TRAINING, "no"))
     assert_mentions(states(cluster)["export"], EXPORT, "cancelled", "bad-input")
     assert "Traceback" not in states(cluster)["export"]
-    cluster.do(PauseCluster(True, "power"))
+    cluster.apply_steps(PauseCluster(True, "power"))
     assert "power" in states(cluster)["training"]
 
 
@@ -100,7 +100,7 @@ def evaluation_state(level: int, players: int, **gate: object) -> str:
     cluster = given(RaiseFeatureLevel(level), template(), game_config())
     config = cluster.state.configs()[CONFIG]
     config = replace(config, players=players, gate=replace(config.gate, floor_games=2, **gate))
-    cluster.do(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(setting(f"config/{CONFIG}", config))
     return states(cluster)["evaluation"]
 
 

@@ -129,10 +129,10 @@ def test_a_commit_is_packed_with_its_submodules_and_its_own_build(repository: Pa
 )
 def test_a_setting_is_accepted_only_if_the_program_receives_it(player: str, argv: tuple[str, ...]) -> None:
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
-    cluster.do(setting(f"template/{TEMPLATE}", Template(argv=("match", "{a}", "{b}", *argv[1:]))))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", "{a}", "{b}", *argv[1:]))))
     with pytest.raises(Problem):
         PlayerNameResolver(cluster.state, CONFIG).resolve_player_names([player, "g1"])
-    cluster.do(setting(f"template/{TEMPLATE}", Template(argv=("match", *argv))))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", *argv))))
     assert len({*PlayerNameResolver(cluster.state, CONFIG).resolve_player_names([player, "g1", "random"])}) == 3
 
 
@@ -154,7 +154,7 @@ def test_options_survive_any_order_and_spacing() -> None:
 @pytest.mark.parametrize("test", [replace(LONG_TEST, games=3_000), replace(GATE, elo1=3, cap_games=3_000)])
 def test_the_jobs_of_a_test_get_consecutive_ranges_of_openings(test: Any) -> None:
     arena = Arena(nodes=1, slots=8)
-    arena.cluster.do(setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))), test)
+    arena.cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))), test)
     for _ in range(120):
         arena.step()
     params = [item.spec.params for item in arena.cluster.state.work.values() if item.spec.gauntlet == "t"]
@@ -166,7 +166,7 @@ def test_the_jobs_of_a_test_get_consecutive_ranges_of_openings(test: Any) -> Non
 @pytest.mark.parametrize("test", [replace(LONG_TEST, sprt=None), GATE])
 def test_why_names_the_limit_of_a_short_test(test: Any) -> None:
     arena = Arena(nodes=1, slots=20)
-    arena.cluster.do(test)
+    arena.cluster.apply_steps(test)
     arena.control()
     state = arena.cluster.state
     assert "test_limit" in [
@@ -178,7 +178,7 @@ def test_why_names_the_limit_of_a_short_test(test: Any) -> None:
 def test_every_gauntlet_mode_can_accept_and_reject(mode: Thoroughness) -> None:
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
     request = GauntletRun(config=CONFIG, mode=mode, model="g1", opponent="random")
-    cluster.do(command := build_start_gauntlet_command(cluster.state, request, "t"))
+    cluster.apply_steps(command := build_start_gauntlet_command(cluster.state, request, "t"))
     test, decisive = sprt.gauntlet_sprt(cluster.state.gauntlets["t"]), command.cap_games // 2 - 2
     won, lost = pairs("a", "b", wins=decisive, draws=2), pairs("a", "b", losses=decisive, draws=2)
     assert test.llr(build_sample(lost.tally, lost.histogram)) < test.bounds[0]

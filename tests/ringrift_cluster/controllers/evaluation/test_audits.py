@@ -27,9 +27,11 @@ def evaluated(permille: int = 1000, level: int = 2) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(level), node("a"), node("b"), game_config())
     if level > 1:
         config = cluster.state.configs()[CONFIG]
-        cluster.do(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille))))
+        cluster.apply_steps(
+            setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille)))
+        )
     result = pairs("heuristic", "random", 3, 1)
-    cluster.do(item("e", "evaluation", params={"groups": "4"}), bound("e", "a"), completed("e", match=result))
+    cluster.apply_steps(item("e", "evaluation", params={"groups": "4"}), bound("e", "a"), completed("e", match=result))
     return cluster
 
 
@@ -39,9 +41,9 @@ def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
     assert again.needs.peers == ("b",)
     assert again.params["groups"] == "4"
     assert again.params["seed"].isdecimal()
-    cluster.do(again)
+    cluster.apply_steps(again)
     assert queue_audits(cluster.state) == []
-    cluster.do(bound(again.work, "b"), completed(again.work, match=pairs("heuristic", "random", 3, 1)))
+    cluster.apply_steps(bound(again.work, "b"), completed(again.work, match=pairs("heuristic", "random", 3, 1)))
     (found,) = repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", "equal")
     assert queue_audits(cluster.state) == [], "a repetition is not repeated"
@@ -51,7 +53,7 @@ def test_no_audit_when_disabled_or_uninformative():
     assert queue_audits(evaluated(permille=0).state) == []
     assert queue_audits(evaluated(level=1).state) == []
     alone = evaluated()
-    alone.after(200_000, beating=("a",))
+    alone.advance_time(200_000, beating=("a",))
     assert queue_audits(alone.state) == [], "no other node is there"
     reported = given(RaiseFeatureLevel(2), game_config(), RecordMatch("m", CONFIG, pairs("heuristic", "random", 1)))
     assert queue_audits(reported.state) == []

@@ -54,8 +54,8 @@ class Arena:
     def __init__(self, *, nodes: int = 10, slots: int = 20, seed: int = 0) -> None:
         self.nodes = [f"n{number}" for number in range(nodes)]
         self.cluster: StateMachineCluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
-        self.cluster.do(*(node(name, slots, feature_level=4) for name in self.nodes))
-        self.cluster.do(AddHolder(digest_of("new"), "n0"), DropHolder(digest_of("new"), "trainer"))
+        self.cluster.apply_steps(*(node(name, slots, feature_level=4) for name in self.nodes))
+        self.cluster.apply_steps(AddHolder(digest_of("new"), "n0"), DropHolder(digest_of("new"), "trainer"))
         self.rng = Random(seed)
         self.ends_at_ms: dict[str, int] = {}
         #: The number of games in all evaluation jobs that were started.
@@ -99,7 +99,7 @@ class Arena:
 
     def step(self) -> None:
         """Advance by ten seconds."""
-        self.cluster.after(10_000, beating=self.nodes)
+        self.cluster.advance_time(10_000, beating=self.nodes)
         self.cluster.apply(
             *(self.result(job) for job in self.jobs() if self.ends_at_ms[job.job] <= self.cluster.now_ms)
         )
@@ -108,7 +108,7 @@ class Arena:
 
 def arena_with(*steps: object, **options: int) -> Arena:
     arena = Arena(**options)
-    arena.cluster.do(*steps)
+    arena.cluster.apply_steps(*steps)
     arena.control()
     return arena
 
@@ -139,10 +139,10 @@ def test_a_shorter_test_uses_fewer_slots() -> None:
 @pytest.mark.parametrize("stage", [{"params": {"games": "50"}}, {"needs": Needs(gpus=1)}], ids=["fixed size", "GPU"])
 def test_some_jobs_are_never_shortened(stage) -> None:
     cluster = Arena().cluster
-    cluster.do(node("gpu", gpus=64, slots=64, feature_level=4))
+    cluster.apply_steps(node("gpu", gpus=64, slots=64, feature_level=4))
     config = cluster.state.config(CONFIG)
     config = replace(config, gate=replace(config.gate, stage=replace(config.gate.stage, **stage)))
-    cluster.do(setting(f"config/{CONFIG}", config), LONG_TEST)
+    cluster.apply_steps(setting(f"config/{CONFIG}", config), LONG_TEST)
     assert [work.params["groups"] for work in advance_match_plans(cluster.state)] == ["25"] * 30
 
 
@@ -151,9 +151,9 @@ def test_the_slot_of_a_finished_gating_evaluation_goes_to_the_gating_match() -> 
     cluster = arena.cluster
     assert arena.jobs_by_test() == {"t": 2, "": 1}
     for name in ("t-1", "t-0"):
-        cluster.after(5_000, beating=arena.nodes).do(arena.result(cluster.job(name)))
+        cluster.advance_time(5_000, beating=arena.nodes).apply_steps(arena.result(cluster.job(name)))
         # The scheduler runs before the gating controller has seen the result.
-        cluster.do(*place_work(cluster.state))
+        cluster.apply_steps(*place_work(cluster.state))
         assert arena.jobs_by_test() == {"t": 2, "": 1}
 
 
@@ -161,9 +161,9 @@ def test_a_long_gating_match_leaves_self_play_its_fair_share() -> None:
     arena = arena_with(LONG_GATE, nodes=1)
     assert arena.jobs_by_test() == {"t": 20}
     cluster = arena.cluster
-    cluster.do(*(item(f"selfplay-{number}") for number in range(20)))
+    cluster.apply_steps(*(item(f"selfplay-{number}") for number in range(20)))
     for job in arena.jobs():
-        cluster.after(5_000, beating=arena.nodes).do(arena.result(job))
+        cluster.advance_time(5_000, beating=arena.nodes).apply_steps(arena.result(job))
         arena.control()
     assert 2 <= arena.jobs_by_test()["t"] <= 5
     assert len(arena.jobs()) == 20
@@ -173,7 +173,7 @@ def test_a_cancelled_evaluation_and_its_successor_count_as_one_failure() -> None
     arena = arena_with(GATE, nodes=1)
     for failures in range(1, 5):
         running = next(work for work in arena.cluster.state.work.values() if work.status == "running")
-        arena.cluster.do(CancelWork(running.work))
+        arena.cluster.apply_steps(CancelWork(running.work))
         arena.control()
         assert arena.cluster.state.gauntlets["t"].status == ("running" if failures <= 3 else "abandoned")
 

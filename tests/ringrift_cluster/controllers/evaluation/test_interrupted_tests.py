@@ -67,8 +67,8 @@ def cluster_with(*steps: Step) -> StateMachineCluster:
 
 def run_controllers(cluster: StateMachineCluster) -> StateMachineCluster:
     for controller in (advance_match_plans, run_gauntlets, run_searches, run_populations) * 2:
-        cluster.do(*controller(cluster.state))
-    return cluster.after(1)
+        cluster.apply_steps(*controller(cluster.state))
+    return cluster.advance_time(1)
 
 
 def open_items(cluster: StateMachineCluster) -> list[str]:
@@ -87,7 +87,7 @@ def gauntlet(config: str, opponent: str = "random") -> StartGauntlet:
 def test_a_plan_is_abandoned_when_its_branch_is_interrupted(interruption: str) -> None:
     cluster = run_controllers(cluster_with(plan("test", BRANCH)))
     assert open_items(cluster)
-    cluster.do(*INTERRUPTIONS[interruption])
+    cluster.apply_steps(*INTERRUPTIONS[interruption])
     ended_plan = run_controllers(cluster).state.plans["test"]
     assert (ended_plan.status, ended_plan.winner, ended_plan.forfeits) == ("abandoned", "", ())
     assert mentions(ended_plan.reason, BRANCH)
@@ -95,8 +95,8 @@ def test_a_plan_is_abandoned_when_its_branch_is_interrupted(interruption: str) -
 
 
 def test_plans_of_other_configs_and_plans_started_after_a_restart_continue() -> None:
-    cluster = cluster_with(plan("parent", CONFIG), plan("sibling", SIBLING)).after(1)
-    cluster.do(*INTERRUPTIONS["restarted"], plan("later", BRANCH))
+    cluster = cluster_with(plan("parent", CONFIG), plan("sibling", SIBLING)).advance_time(1)
+    cluster.apply_steps(*INTERRUPTIONS["restarted"], plan("later", BRANCH))
     assert {row.status for row in run_controllers(cluster).state.plans.values()} == {"running"}
 
 
@@ -110,9 +110,9 @@ def test_a_gauntlet_is_abandoned_when_its_opponent_is_lost_during_calibration() 
     cluster = run_controllers(cluster_with(*trained("m1"), *trained("m2"), gauntlet(CONFIG, participant("m2"))))
     evaluation = open_items(cluster)[0]
     wins_only = MatchResult(participant("m1"), participant("m2"), (Tally(1, 1, 1, 1, 0),))
-    cluster.do(bound(evaluation, "a"), completed(evaluation, games=2, match=wins_only))
+    cluster.apply_steps(bound(evaluation, "a"), completed(evaluation, games=2, match=wins_only))
     assert any(not cluster.state.work[name].spec.gauntlet for name in open_items(run_controllers(cluster)))
-    cluster.do(DropHolder(digest_of("m2"), "trainer"))
+    cluster.apply_steps(DropHolder(digest_of("m2"), "trainer"))
     assert run_controllers(cluster).state.gauntlets["test"].status == "abandoned"
 
 
@@ -129,14 +129,14 @@ def searching(*steps: Step, inputs: tuple[Input, ...] = ()) -> StateMachineClust
 
 def test_a_search_fails_when_its_branch_ends() -> None:
     cluster = searching()
-    cluster.do(END)
+    cluster.apply_steps(END)
     assert run_controllers(cluster).state.searches["s"].status == "failed"
 
 
 def test_a_search_fails_when_its_input_has_been_deleted() -> None:
     cluster = searching(RaiseFeatureLevel(5), inputs=(Input("model", digest_of("deleted")),))
     for name in open_items(cluster):
-        cluster.do(bound(name, "a"), failed(name, "infrastructure"))
+        cluster.apply_steps(bound(name, "a"), failed(name, "infrastructure"))
     assert run_controllers(cluster).state.searches["s"].status == "failed"
 
 
@@ -144,6 +144,6 @@ def test_a_search_raises_an_alert_while_no_node_has_its_input() -> None:
     digest = digest_of("lost")
     lost_file = RegisterArtifact(digest, 1, "model", CONFIG, "a"), DropHolder(digest, "a")
     cluster = searching(*lost_file, inputs=(Input("model", digest),))
-    cluster.after(cluster.state.timing.alarm_after_ms, beating="a")
+    cluster.advance_time(cluster.state.timing.alarm_after_ms, beating="a")
     (alert,) = (alarm for alarm in all_alarms(cluster.state) if alarm.work_type == "search")
     assert [reason.code for reason in alert.reasons] == ["input_unserved"]

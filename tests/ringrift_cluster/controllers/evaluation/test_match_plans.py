@@ -43,14 +43,14 @@ PLAYERS = tuple(participant(name) for name in MODELS)
 def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS, games: int = 4) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a", slots=64))
     for name in MODELS:
-        cluster.do(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a"))
-    cluster.do(StartPlan("cup", CONFIG, form, players, games))
+        cluster.apply_steps(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a"))
+    cluster.apply_steps(StartPlan("cup", CONFIG, form, players, games))
     return cluster
 
 
 def decided(cluster: StateMachineCluster) -> StateMachineCluster:
     while commands := advance_match_plans(cluster.state):
-        cluster.do(*commands)
+        cluster.apply_steps(*commands)
     return cluster
 
 
@@ -70,7 +70,7 @@ def play(cluster: StateMachineCluster, result: Callable[[AddWork], MatchResult] 
     while found := waiting(decided(cluster)):
         for spec in found:
             count += 1
-            cluster.do(bound(spec.work, "a"), started(spec.work), completed(spec.work, match=result(spec)))
+            cluster.apply_steps(bound(spec.work, "a"), started(spec.work), completed(spec.work, match=result(spec)))
     return count
 
 
@@ -108,14 +108,16 @@ def test_a_long_match_is_split_and_pending_parts_are_limited() -> None:
 def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
     cluster = decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=1_000))
     first = waiting(cluster)[0]
-    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
+    cluster.apply_steps(
+        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+    )
     decided(cluster)
     assert (cluster.state.plans["cup"].winner, waiting(cluster)) == (PLAYERS[0], [])
 
 
 def test_what_was_reported_from_outside_is_not_played_again() -> None:
     cluster = arena(games=2)
-    cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(PLAYERS[0], PLAYERS[3], wins=1)))
+    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(PLAYERS[0], PLAYERS[3], wins=1)))
     assert "1.1" not in {spec.params["meeting"] for spec in waiting(decided(cluster))}
 
 
@@ -123,9 +125,11 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
     cluster = arena(Format.SWISS)
     decided(cluster)
     first = waiting(cluster)[0]
-    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
-    cluster.new_leader()
-    assert advance_match_plans(cluster.restored().state) == []
+    cluster.apply_steps(
+        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+    )
+    cluster.elect_new_leader()
+    assert advance_match_plans(cluster.copy_via_snapshot().state) == []
     assert play(cluster) == 3
     assert cluster.state.plans["cup"].winner == PLAYERS[0]
 
@@ -135,9 +139,9 @@ def give_up(cluster: StateMachineCluster, work: str, error: str) -> None:
     for number in range(3):
         name = f"bad{number}"
         if name not in cluster.state.peers:
-            cluster.do(node(name, slots=64))
-        cluster.after(60_000, beating=("a", "bad0", "bad1", "bad2"))
-        cluster.do(bound(work, name), started(work), failed(work, error=error))
+            cluster.apply_steps(node(name, slots=64))
+        cluster.advance_time(60_000, beating=("a", "bad0", "bad1", "bad2"))
+        cluster.apply_steps(bound(work, name), started(work), failed(work, error=error))
 
 
 def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
@@ -157,7 +161,9 @@ def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
     cluster = decided(arena(Format.FIXED, PLAYERS[:2], games=400))
     first, second, *_ = waiting(cluster)
     give_up(cluster, second.work, "out of memory")
-    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
+    cluster.apply_steps(
+        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+    )
     assert play(cluster) == 7
     row = cluster.state.plans["cup"]
     assert (row.status, row.winner, row.forfeits) == ("completed", PLAYERS[0], ())
@@ -166,7 +172,9 @@ def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
 def test_an_unattributed_failure_blames_the_player_without_games() -> None:
     cluster = decided(arena(Format.ROUND_ROBIN))
     first, second = waiting(cluster)
-    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
+    cluster.apply_steps(
+        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+    )
     give_up(cluster, second.work, "it broke")
     decided(cluster)
     assert [(f.player, f.meeting) for f in cluster.state.plans["cup"].forfeits] == [("", "1.2")]
@@ -180,8 +188,8 @@ def test_an_unattributed_failure_blames_the_player_without_games() -> None:
 
 def test_a_player_whose_file_is_lost_forfeits() -> None:
     cluster = arena()
-    cluster.do(node("b"), DropHolder(digest_of("m0"), "a"), AddHolder(digest_of("m0"), "b"))
-    cluster.after(LOST_AFTER_MS + 2_000, beating=("a",))
+    cluster.apply_steps(node("b"), DropHolder(digest_of("m0"), "a"), AddHolder(digest_of("m0"), "b"))
+    cluster.advance_time(LOST_AFTER_MS + 2_000, beating=("a",))
     play(cluster)
     row = cluster.state.plans["cup"]
     assert [(f.player, bool(f.reason)) for f in row.forfeits] == [(PLAYERS[0], True)]
@@ -190,7 +198,7 @@ def test_a_player_whose_file_is_lost_forfeits() -> None:
 
 def test_an_unrelated_item_with_the_id_of_an_evaluation_is_skipped() -> None:
     cluster = arena(Format.SINGLE_ELIMINATION, PLAYERS[:2])
-    cluster.do(item("cup/1-0", "selfplay", params={"groups": "many"}))
+    cluster.apply_steps(item("cup/1-0", "selfplay", params={"groups": "many"}))
     assert [spec.work for spec in waiting(decided(cluster))] == ["cup/1-1"]
 
 
@@ -198,7 +206,7 @@ def test_a_plan_of_which_nothing_can_be_played_is_given_up() -> None:
     cluster = decided(arena())
     while found := waiting(decided(cluster)):
         for spec in found:
-            cluster.do(CancelWork(spec.work, "broken template"))
+            cluster.apply_steps(CancelWork(spec.work, "broken template"))
     row = cluster.state.plans["cup"]
     assert (row.status, "broken template" in row.reason) == ("abandoned", True)
     assert len(row.forfeits) <= MAX_UNPLAYED
@@ -207,7 +215,7 @@ def test_a_plan_of_which_nothing_can_be_played_is_given_up() -> None:
 def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() -> None:
     cluster = decided(arena())
     planned = [spec.work for spec in waiting(cluster)]
-    cluster.do(item("mine", "evaluation"), EndPlan("cup", "cancelled", "mistake"))
+    cluster.apply_steps(item("mine", "evaluation"), EndPlan("cup", "cancelled", "mistake"))
     commands = advance_match_plans(cluster.state)
     assert [(type(command), command.work) for command in commands] == [(CancelWork, work) for work in planned]
     assert ["cancelled" in command.reason for command in commands] == [True, True]
@@ -217,11 +225,11 @@ def test_the_files_of_players_are_kept_while_their_plan_goes_on() -> None:
     cluster = given(template(), game_config(), *trained("m0"), *trained("m1"))
     # Below feature level 2 any failed test rejects its candidate.
     rejection = ConcludeGauntlet("g", "abandoned", Evidence("gauntlet"))
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("m0"), "random"), rejection)
-    cluster.do(setting("retention", st.Retention(rejected_models=0)))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m0"), "random"), rejection)
+    cluster.apply_steps(setting("retention", st.Retention(rejected_models=0)))
     expired = expire_artifacts(cluster.state)
     assert [command.digest for command in expired if isinstance(command, ForgetArtifact)] == [digest_of("m0")]
-    cluster.do(StartPlan("cup", CONFIG, Format.FIXED, PLAYERS[:2], 4))
+    cluster.apply_steps(StartPlan("cup", CONFIG, Format.FIXED, PLAYERS[:2], 4))
     assert expire_artifacts(cluster.state) == []
-    cluster.do(EndPlan("cup", "cancelled"))
+    cluster.apply_steps(EndPlan("cup", "cancelled"))
     assert expire_artifacts(cluster.state) == expired

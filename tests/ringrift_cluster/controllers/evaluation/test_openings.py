@@ -24,7 +24,7 @@ TESTS = pytest.mark.parametrize("start", [LONG_TEST, replace(GATE, elo1=3, cap_g
 
 def arena_with_book() -> Arena:
     arena = Arena(nodes=1, slots=4)
-    arena.cluster.do(setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))))
+    arena.cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))))
     return arena
 
 
@@ -37,13 +37,13 @@ def assert_disjoint(items: list[AddWork]) -> None:
 def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start) -> None:
     arena = arena_with_book()
     cluster, specs = arena.cluster, {}
-    cluster.do(setting("retention", Retention(work_ms=60_000)), start)
+    cluster.apply_steps(setting("retention", Retention(work_ms=60_000)), start)
     arena.control()
     failing, cancelled, *_ = arena.jobs()
-    cluster.do(FailJob(failing.job, failing.fence, "user", "it crashed"), CancelWork(cancelled.work))
+    cluster.apply_steps(FailJob(failing.job, failing.fence, "user", "it crashed"), CancelWork(cancelled.work))
     for _ in range(12):
         specs |= {work.seq: work.spec for work in cluster.state.work.values() if work.spec.gauntlet}
-        cluster.do(*(arena.result(running) for running in arena.jobs()))
+        cluster.apply_steps(*(arena.result(running) for running in arena.jobs()))
         arena.step()  # This also asserts that no command of a controller is refused.
     assert cancelled.work not in cluster.state.work
     assert len({spec.work for spec in specs.values()}) == len(specs) > 40
@@ -54,9 +54,9 @@ def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start) -> 
 def test_a_match_continues_after_part_of_a_batch_was_refused(start) -> None:
     arena = arena_with_book()
     cluster = arena.cluster
-    cluster.do(start)
+    cluster.apply_steps(start)
     first, _, third, *_ = advance_match_plans(cluster.state) or run_gauntlets(cluster.state)
-    cluster.do(first, third, CancelWork(third.work))
+    cluster.apply_steps(first, third, CancelWork(third.work))
     arena.control()
     assert_disjoint([work.spec for work in cluster.state.work.values() if work.spec.gauntlet])
 

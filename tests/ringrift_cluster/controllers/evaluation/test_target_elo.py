@@ -35,8 +35,8 @@ from tests.support.state_machine import (
 
 def with_target(level=4, target=600):
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), *trained("m"))
-    cluster.do(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=target)))
-    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=target)))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     return cluster
 
 
@@ -48,8 +48,8 @@ def test_the_recorded_rating_is_the_published_one_and_stops_and_restarts_selfpla
     cluster = with_target()
     assert fit_ratings(collect_rating_inputs(cluster.state)) == []
     for name, wins, plays in (("strong", 90, False), ("weak", 10, True)):
-        cluster.do(against_random(name, wins))
-        cluster.do(*fit_ratings(collect_rating_inputs(cluster.state)))
+        cluster.apply_steps(against_random(name, wins))
+        cluster.apply_steps(*fit_ratings(collect_rating_inputs(cluster.state)))
         published = elo.find_champion_ranking(elo.rankings(elo.config_results(cluster.state, CONFIG)))
         assert elo.recorded_rating(cluster.state, CONFIG) == round(published.elo)
         assert bool(queue_selfplay(cluster.state)) is plays

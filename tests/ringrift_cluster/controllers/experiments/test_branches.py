@@ -119,26 +119,26 @@ def test_a_branch_goes_on_while_its_parent_has_the_same_trouble():
 
 def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster = populations.population()
-    cluster.after(5)
+    cluster.advance_time(5)
     keys = (populations.WEAK, populations.STRONG)
-    cluster.do(*(item(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
+    cluster.apply_steps(*(item(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
     assert [next_item_name(cluster.state, key) for key in keys] == [None, None]
-    cluster.do(populations.restart())
+    cluster.apply_steps(populations.restart())
     assert [next_item_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
-    cluster.do(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
+    cluster.apply_steps(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
     assert next_item_name(cluster.state, keys[1]) == f"{keys[1]}-1"
 
 
 def test_old_failures_are_ignored_after_a_restart_or_parent_change():
     for mends in ((populations.restart(),), (setting(f"config/{CONFIG}", branch_tests.config(weight=5)),)):
         cluster = populations.population()
-        cluster.after(5)
+        cluster.advance_time(5)
         for n in range(3):
             name = f"selfplay-{populations.WEAK}-{n}"
-            cluster.do(item(name, "selfplay", populations.WEAK, max_attempts=1), claimed(name), failed(name))
+            cluster.apply_steps(item(name, "selfplay", populations.WEAK, max_attempts=1), claimed(name), failed(name))
         assert failing_selfplay(cluster.state, populations.WEAK)
-        cluster.after(5)
-        cluster.do(*mends)
+        cluster.advance_time(5)
+        cluster.apply_steps(*mends)
         assert failing_selfplay(cluster.state, populations.WEAK) is None
     config = cluster.state.config(populations.WEAK)
     assert changed_at_ms(cluster.state, populations.WEAK, config) == cluster.state.now_ms
@@ -172,7 +172,7 @@ def test_a_branch_says_why_it_learns_nothing():
 
 def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_there_is():
     cluster = populations.population()
-    cluster.do(setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
     said = explain_idle_stage(cluster.state, populations.WEAK, cluster.state.config(populations.WEAK), "training")
     assert f"config/{CONFIG}" in said
     assert populations.WEAK not in said

@@ -135,12 +135,12 @@ def test_undoing_a_take_over_after_the_population_ended_ends_the_member() -> Non
 
 def test_no_member_continues_from_a_lost_champion() -> None:
     cluster = rules.learning()
-    cluster.do(replace(rules.START, machine_ms=ROUNDS * 1_000))
+    cluster.apply_steps(replace(rules.START, machine_ms=ROUNDS * 1_000))
     for name, member in (("w", rules.WEAK), ("s", rules.STRONG)):
-        cluster.do(*rules.promoted(name, "first", member))
-    cluster.do(EndBranch(rules.THIRD, "failed", "no such rate"), DropHolder(digest_of("w"), "trainer"))
-    cluster.do(item("x", config=rules.WEAK), bound("x", "a"), started("x"))
-    cluster.after(2_000, beating=("a",))
+        cluster.apply_steps(*rules.promoted(name, "first", member))
+    cluster.apply_steps(EndBranch(rules.THIRD, "failed", "no such rate"), DropHolder(digest_of("w"), "trainer"))
+    cluster.apply_steps(item("x", config=rules.WEAK), bound("x", "a"), started("x"))
+    cluster.advance_time(2_000, beating=("a",))
     (command,) = run_populations(cluster.state)
     assert isinstance(command, EndRound)
     assert (command.round.weakest, command.round.strongest) == (rules.THIRD, rules.STRONG)

@@ -41,13 +41,13 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
         RaiseFeatureLevel(4), template(), node("a", feature_level=4), start, BeginGeneration("s", 1, candidates, "")
     )
     while commands := run_searches(cluster.state):
-        cluster.do(*commands)
+        cluster.apply_steps(*commands)
         for work in [work for work in cluster.state.work.values() if work.status == "pending"]:
             if work.work in (f"search/s/confirm/{number}" for number in range(failed_confirmations)):
-                cluster.do(CancelWork(work.work))
+                cluster.apply_steps(CancelWork(work.work))
                 continue
             wins = sum(rng.random() < true_score(work.spec.params["Skill Level"]) for _ in range(GAMES))
-            cluster.do(bound(work.work, "a"), completed(work.work, counts={"games": GAMES, "wins": wins}))
+            cluster.apply_steps(bound(work.work, "a"), completed(work.work, counts={"games": GAMES, "wins": wins}))
     return build_search_view(cluster.state.searches["s"], detailed=False)
 
 

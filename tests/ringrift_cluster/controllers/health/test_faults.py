@@ -24,34 +24,34 @@ from tests.support.state_machine import (
 def silent_jobs(count: int) -> StateMachineCluster:
     cluster = given(setting("timing", Timing(hung_floor_ms=60_000)), node("a", slots=16))
     for n in range(3):
-        cluster.do(item(f"ok{n}"), bound(f"ok{n}", "a"), started(f"ok{n}"))
-        cluster.after(10_000, beating=("a",)).do(completed(f"ok{n}"))
+        cluster.apply_steps(item(f"ok{n}"), bound(f"ok{n}", "a"), started(f"ok{n}"))
+        cluster.advance_time(10_000, beating=("a",)).apply_steps(completed(f"ok{n}"))
     for n in range(count):
-        cluster.do(item(f"w{n}"), bound(f"w{n}", "a"), started(f"w{n}"))
+        cluster.apply_steps(item(f"w{n}"), bound(f"w{n}", "a"), started(f"w{n}"))
     return cluster
 
 
 def test_jobs_that_hang_are_stopped_as_failures_of_their_own_class() -> None:
     cluster = silent_jobs(2)
-    cluster.do(item("young"), bound("young", "a"))
+    cluster.apply_steps(item("young"), bound("young", "a"))
     assert stop_hung_jobs(cluster.state) == []
-    cluster.after(60_000, beating=("a",))
+    cluster.advance_time(60_000, beating=("a",))
     stops = stop_hung_jobs(cluster.state)
     assert [(s.job, s.error_class) for s in stops if isinstance(s, StopJob)] == [("w0.1", "hung"), ("w1.1", "hung")]
-    cluster.do(*stops)
+    cluster.apply_steps(*stops)
     assert stop_hung_jobs(cluster.state) == []
 
 
 def test_a_pass_stops_a_bounded_number(monkeypatch) -> None:
     monkeypatch.setattr(faults, "MAX_STOPPED", 2)
-    cluster = silent_jobs(4).after(60_000, beating=("a",))
+    cluster = silent_jobs(4).advance_time(60_000, beating=("a",))
     assert len(stop_hung_jobs(cluster.state)) == 2
 
 
 def fail_on(cluster: StateMachineCluster, *peers: str) -> None:
     for peer in peers:
         work = f"{peer}-{cluster.index}"
-        cluster.do(item(work, config=work), bound(work, peer), failed(work))
+        cluster.apply_steps(item(work, config=work), bound(work, peer), failed(work))
 
 
 def lifted(cluster: StateMachineCluster) -> list[str]:
@@ -65,7 +65,7 @@ def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
     assert lifted(cluster) == []
     fail_on(cluster, "c")
     assert lifted(cluster) == ["a", "b", "c"]
-    cluster.do(*release_quarantined_nodes(cluster.state))
+    cluster.apply_steps(*release_quarantined_nodes(cluster.state))
     assert lifted(cluster) == []
     assert not any(peer.held_until_ms or peer.draining for peer in cluster.state.peers.values())
 
@@ -79,12 +79,12 @@ def test_the_only_node_with_gpus_is_not_held_back_for_long() -> None:
 def test_a_node_that_an_operator_drains_stays_drained() -> None:
     cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a"))
     fail_on(cluster, "a")
-    cluster.do(DrainPeer("a", True, "it goes"))
+    cluster.apply_steps(DrainPeer("a", True, "it goes"))
     assert lifted(cluster) == []
 
 
 def test_from_level_2_the_state_machine_limits_quarantine() -> None:
     cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a", feature_level=2))
     fail_on(cluster, "a")
-    cluster.do(RaiseFeatureLevel(2))
+    cluster.apply_steps(RaiseFeatureLevel(2))
     assert lifted(cluster) == []

@@ -51,16 +51,16 @@ def league() -> StateMachineCluster:
     """Build a cluster with a former champion on node `a`, the champion on `b`, and a candidate on `c`."""
     cluster = given(template(), game_config(), node("a"), node("b"), node("c"))
     for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
-        cluster.do(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), holder))
-    cluster.do(PromoteModel(CONFIG, OLD, "", Evidence("initial")))
-    cluster.do(PromoteModel(CONFIG, CHAMPION, OLD, Evidence("operator", note="by hand")))
+        cluster.apply_steps(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), holder))
+    cluster.apply_steps(PromoteModel(CONFIG, OLD, "", Evidence("initial")))
+    cluster.apply_steps(PromoteModel(CONFIG, CHAMPION, OLD, Evidence("operator", note="by hand")))
     return cluster
 
 
 def decided(cluster: StateMachineCluster) -> StateMachineCluster:
     """Run the controller until it proposes no more commands."""
     while commands := run_gauntlets(cluster.state):
-        cluster.do(*commands)
+        cluster.apply_steps(*commands)
     return cluster
 
 
@@ -75,9 +75,9 @@ def verdicts(cluster: StateMachineCluster) -> list[str]:
 def test_a_lost_candidate_is_abandoned_and_does_not_block_others() -> None:
     cluster = decided(league())
     assert len(waiting(cluster)) == 2
-    cluster.after(LOST_AFTER_MS - 2_000, beating=("a", "b"))
+    cluster.advance_time(LOST_AFTER_MS - 2_000, beating=("a", "b"))
     assert run_gauntlets(cluster.state) == [], "its node may come back"
-    cluster.after(2_000, beating=("a", "b"))
+    cluster.advance_time(2_000, beating=("a", "b"))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.ABANDONED]
     assert cluster.state.models[CANDIDATE].status is ModelStatus.REJECTED
@@ -85,9 +85,9 @@ def test_a_lost_candidate_is_abandoned_and_does_not_block_others() -> None:
 
 
 def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback() -> None:
-    cluster = decided(league()).after(LOST_AFTER_MS, beating=("a", "c"))
+    cluster = decided(league()).advance_time(LOST_AFTER_MS, beating=("a", "c"))
     assert (run_gauntlets(cluster.state), rate_champions(cluster.state)) == ([], [])
-    cluster.do(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
+    cluster.apply_steps(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
     assert {i.digest for one in waiting(cluster) for i in one.inputs} == {CANDIDATE, OLD}
@@ -95,16 +95,16 @@ def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_r
 
 def test_a_candidate_that_a_worker_without_a_node_has_is_tested() -> None:
     cluster = league()
-    cluster.do(DropHolder(CANDIDATE, "c"), AddHolder(CANDIDATE, "worker"))
-    decided(cluster).after(LOST_AFTER_MS, beating=("a", "b"))
+    cluster.apply_steps(DropHolder(CANDIDATE, "c"), AddHolder(CANDIDATE, "worker"))
+    decided(cluster).advance_time(LOST_AFTER_MS, beating=("a", "b"))
     assert (verdicts(cluster), len(waiting(decided(cluster)))) == ([GauntletStatus.RUNNING], 2)
 
 
 def test_a_finished_gauntlet_cancels_only_its_own_pending_evaluations() -> None:
     cluster = decided(league())
     (test,) = cluster.state.gauntlets
-    cluster.do(item("mine", "evaluation", gauntlet=test))
-    cluster.do(ConcludeGauntlet(test, "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(item("mine", "evaluation", gauntlet=test))
+    cluster.apply_steps(ConcludeGauntlet(test, "abandoned", Evidence("gauntlet")))
     cancelled = [command for command in run_gauntlets(cluster.state) if isinstance(command, CancelWork)]
     assert [command.work for command in cancelled] == [f"{test}-0", f"{test}-1"]
     assert "abandoned" in cancelled[0].reason
@@ -112,28 +112,28 @@ def test_a_finished_gauntlet_cancels_only_its_own_pending_evaluations() -> None:
 
 def test_a_test_that_outlives_the_rows_of_its_evaluations_never_plays_the_same_games_again() -> None:
     cluster = league()
-    cluster.do(setting("retention", st.Retention(work_ms=60_000)))
+    cluster.apply_steps(setting("retention", st.Retention(work_ms=60_000)))
     seeds: list[str] = []
     for number in range(3):
         decided(cluster)
         first = waiting(cluster)[0]
         seeds += [spec.params["seed"] for spec in waiting(cluster)]
-        cluster.do(claimed(f"c{number}", work_types=("evaluation",), limit=2))
+        cluster.apply_steps(claimed(f"c{number}", work_types=("evaluation",), limit=2))
         for spec in [row.spec for row in cluster.state.work.values() if row.status == "claimed"]:
             drawn = pairs(participant("candidate"), participant("champion"), draws=1)
-            cluster.do(completed(spec.work, match=drawn))
-        cluster.after(62_000, beating=("a", "b", "c"))
+            cluster.apply_steps(completed(spec.work, match=drawn))
+        cluster.advance_time(62_000, beating=("a", "b", "c"))
         assert first.work not in cluster.state.work
     assert len(set(seeds)) == len(seeds) == 6
 
 
 def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
     cluster = league()
-    cluster.do(*rate_champions(cluster.state))
+    cluster.apply_steps(*rate_champions(cluster.state))
     (name,) = (work for work in cluster.state.work if work.startswith("rating-"))
-    cluster.after(LOST_AFTER_MS, beating=("a", "c"))
+    cluster.advance_time(LOST_AFTER_MS, beating=("a", "c"))
     assert [command.work for command in rate_champions(cluster.state) if isinstance(command, CancelWork)] == [name]
-    cluster.do(*rate_champions(cluster.state))
+    cluster.apply_steps(*rate_champions(cluster.state))
     assert rate_champions(cluster.state) == []
 
 
@@ -144,10 +144,10 @@ def league_of(*candidates: str) -> StateMachineCluster:
     """Build a cluster with a champion and candidates, all stored on node `a`."""
     quick = setting("timing", st.Timing(backoff_ms=1_000, backoff_cap_ms=1_000))
     cluster = given(RaiseFeatureLevel(2), quick, template(), game_config(), node("a"))
-    cluster.do(setting("controller/validation", st.Controller(enabled=False)))
+    cluster.apply_steps(setting("controller/validation", st.Controller(enabled=False)))
     for name in ("champion", *candidates):
-        cluster.do(*trained(name), AddHolder(digest_of(name), "a"))
-    cluster.do(PromoteModel(CONFIG, CHAMPION, "", Evidence("initial")))
+        cluster.apply_steps(*trained(name), AddHolder(digest_of(name), "a"))
+    cluster.apply_steps(PromoteModel(CONFIG, CHAMPION, "", Evidence("initial")))
     return cluster
 
 
@@ -158,10 +158,10 @@ def fail_all(cluster: StateMachineCluster, error: str = "no such option --bord")
         for spec in waiting(cluster):
             while cluster.status(spec.work) == "pending":
                 name = f"c{cluster.index}"
-                cluster.after(2_000, beating=("a",)).do(claimed(name, work_types=("evaluation",)))
+                cluster.advance_time(2_000, beating=("a",)).apply_steps(claimed(name, work_types=("evaluation",)))
                 live = [row.work for row in cluster.state.work.values() if row.status == "claimed"]
-                cluster.do(*(failed(work, "user", error) for work in live))
-        cluster.do(*run_gauntlets(cluster.state))
+                cluster.apply_steps(*(failed(work, "user", error) for work in live))
+        cluster.apply_steps(*run_gauntlets(cluster.state))
     return running.candidate
 
 
@@ -182,7 +182,7 @@ def test_a_candidate_whose_test_failed_is_tested_again_behind_those_that_never_w
     assert untested_candidates(cluster.state, CONFIG) == [second], "it keeps no training waiting"
     assert fail_all(cluster) == second
     assert running(decided(cluster)) == []
-    cluster.after(RETEST_AFTER_MS, beating=("a",))
+    cluster.advance_time(RETEST_AFTER_MS, beating=("a",))
     assert running(decided(cluster)) == [second], "the newest first"
     fail_all(cluster)
     assert sum(row.spec.gauntlet.startswith("gauntlet") for row in cluster.state.work.values()) == 4 + 4 + 2
@@ -197,17 +197,17 @@ def test_a_test_that_always_fails_is_given_up_until_its_settings_change() -> Non
         for _ in range(20):
             if running(decided(cluster)):
                 break
-            cluster.after(RETEST_AFTER_MS // 2, beating=("a",))
+            cluster.advance_time(RETEST_AFTER_MS // 2, beating=("a",))
         times.append(round((cluster.now_ms - begun) / RETEST_AFTER_MS))
     assert times == [1, 2, 4, 8, 10], "it waited longer each time, and in the end for somebody"
     assert running(cluster) == []
-    cluster.do(template(env={"MENDED": "1"}))
+    cluster.apply_steps(template(env={"MENDED": "1"}))
     assert running(decided(cluster)) == [CANDIDATE]
 
 
 def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_waiting() -> None:
-    cluster = league_of("candidate").after(LOST_AFTER_MS + 200_000)
-    cluster.do(DropHolder(CANDIDATE, "trainer"))
+    cluster = league_of("candidate").advance_time(LOST_AFTER_MS + 200_000)
+    cluster.apply_steps(DropHolder(CANDIDATE, "trainer"))
     assert untested_candidates(cluster.state, CONFIG) == []
     assert running(decided(cluster)) == []
 
@@ -215,12 +215,12 @@ def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_wait
 def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() -> None:
     cluster = decided(league_of("candidate"))
     spec = waiting(cluster)[0]
-    cluster.do(claimed("c", work_types=("evaluation",)))
-    cluster.do(completed(spec.work, match=pairs(participant("candidate"), participant("champion"), wins=10)))
-    cluster.after(1_000, beating=("a",)).do(template(name="another"))
+    cluster.apply_steps(claimed("c", work_types=("evaluation",)))
+    cluster.apply_steps(completed(spec.work, match=pairs(participant("candidate"), participant("champion"), wins=10)))
+    cluster.advance_time(1_000, beating=("a",)).apply_steps(template(name="another"))
     assert running(decided(cluster)) == [CANDIDATE]
     assert len(cluster.state.gauntlets) == 1, "another template counts nothing here"
-    cluster.do(template(summary="(?P<wins>[0-9]+) of (?P<games>[0-9]+)"))
+    cluster.apply_steps(template(summary="(?P<wins>[0-9]+) of (?P<games>[0-9]+)"))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
     old, new = cluster.state.gauntlets.values()
@@ -232,13 +232,13 @@ def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() ->
 def test_an_operators_test_against_another_model_is_played_and_decides_nothing() -> None:
     cluster = league_of("old", "candidate")
     by_hand = GauntletRun(config=CONFIG, mode=Thoroughness.QUICK, model=CANDIDATE, opponent=participant("old"))
-    cluster.do(build_start_gauntlet_command(cluster.state, by_hand, "by-hand"))
+    cluster.apply_steps(build_start_gauntlet_command(cluster.state, by_hand, "by-hand"))
     decided(cluster)
     (spec,) = waiting(cluster)
     assert (spec.params["groups"], spec.gauntlet) == ("10", "by-hand")
-    cluster.do(claimed("c", work_types=("evaluation",)))
-    cluster.do(completed(spec.work, match=pairs(participant("candidate"), participant("old"), losses=10)))
-    cluster.do(*run_gauntlets(cluster.state))
+    cluster.apply_steps(claimed("c", work_types=("evaluation",)))
+    cluster.apply_steps(completed(spec.work, match=pairs(participant("candidate"), participant("old"), losses=10)))
+    cluster.apply_steps(*run_gauntlets(cluster.state))
     assert cluster.state.gauntlets["by-hand"].status is GauntletStatus.REJECTED
     assert cluster.state.models[CANDIDATE].status is ModelStatus.CANDIDATE
 
@@ -246,9 +246,11 @@ def test_an_operators_test_against_another_model_is_played_and_decides_nothing()
 def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
     cluster = league_of("old", "candidate")
     by_hand = GauntletRun(config=CONFIG, model=CANDIDATE, opponent=participant("old"))
-    cluster.do(build_start_gauntlet_command(cluster.state, by_hand, "by-hand"), DropHolder(digest_of("old"), "trainer"))
-    cluster.do(DropHolder(digest_of("old"), "a"))
-    cluster.do(*run_gauntlets(cluster.state))
+    cluster.apply_steps(
+        build_start_gauntlet_command(cluster.state, by_hand, "by-hand"), DropHolder(digest_of("old"), "trainer")
+    )
+    cluster.apply_steps(DropHolder(digest_of("old"), "a"))
+    cluster.apply_steps(*run_gauntlets(cluster.state))
     row = cluster.state.gauntlets["by-hand"]
     assert (row.status, bool(row.evidence.note)) == ("abandoned", True)
     assert cluster.state.models[CANDIDATE].failed_tests is UNSET
@@ -257,15 +259,15 @@ def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
 @pytest.mark.parametrize(("mode", "games"), [("quick", 20), ("standard", 50), ("thorough", 100)])
 def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, games: int) -> None:
     cluster = league_of("candidate")
-    cluster.do(
+    cluster.apply_steps(
         build_start_gauntlet_command(cluster.state, GauntletRun(config=CONFIG, mode=Thoroughness(mode)), "by-hand")
     )
     while cluster.state.gauntlets["by-hand"].status == "running":
-        cluster.do(*run_gauntlets(cluster.state))
+        cluster.apply_steps(*run_gauntlets(cluster.state))
         for spec in waiting(cluster):
-            cluster.do(claimed(spec.work, work_types=("evaluation",)))
+            cluster.apply_steps(claimed(spec.work, work_types=("evaluation",)))
             won = pairs(participant("candidate"), participant("champion"), wins=int(spec.params["groups"]))
-            cluster.do(completed(spec.work, match=won))
+            cluster.apply_steps(completed(spec.work, match=won))
     row = cluster.state.gauntlets["by-hand"]
     assert (row.status, sum(t.games for t in row.tally)) == ("accepted", games)
     # The gate asks for 100 games, so only the longest of the three promotes.
@@ -276,18 +278,18 @@ def test_an_undecided_candidate_yields_and_later_resumes_its_gauntlet() -> None:
     cluster = league_of("first", "second")
     key = f"config/{CONFIG}"
     config = cluster.state.configs()[CONFIG]
-    cluster.do(setting(key, replace(config, gate=replace(config.gate, floor_games=100, cap_games=100))))
+    cluster.apply_steps(setting(key, replace(config, gate=replace(config.gate, floor_games=100, cap_games=100))))
 
     def play(**share: int) -> None:
         """Play the running gating match to its end, with `share` as the outcomes of every 25 pairs."""
         while active := running(decided(cluster)):
             for spec in waiting(cluster):
                 us = f"{active[0]}@policy-only"
-                cluster.do(claimed(spec.work, work_types=("evaluation",)))
-                cluster.do(completed(spec.work, match=pairs(us, participant("champion"), **share)))
+                cluster.apply_steps(claimed(spec.work, work_types=("evaluation",)))
+                cluster.apply_steps(completed(spec.work, match=pairs(us, participant("champion"), **share)))
             reading = [row for row in cluster.state.gauntlets.values() if row.spec.candidate == active[0]][-1]
             if sum(t.games for t in reading.tally) % 100 == 0:
-                cluster.do(*run_gauntlets(cluster.state))
+                cluster.apply_steps(*run_gauntlets(cluster.state))
                 return
 
     first, second = digest_of("first"), digest_of("second")
@@ -304,13 +306,15 @@ def test_an_undecided_candidate_yields_and_later_resumes_its_gauntlet() -> None:
 def test_an_undecided_test_does_not_go_on_with_games_that_another_template_counted() -> None:
     cluster = league_of("candidate")
     config = cluster.state.configs()[CONFIG]
-    cluster.do(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, floor_games=20, cap_games=20))))
+    cluster.apply_steps(
+        setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, floor_games=20, cap_games=20)))
+    )
     (spec, *_) = waiting(decided(cluster))
-    cluster.do(claimed("c", work_types=("evaluation",)))
+    cluster.apply_steps(claimed("c", work_types=("evaluation",)))
     drawn = pairs(participant("candidate"), participant("champion"), wins=5, losses=5)
-    cluster.do(completed(spec.work, match=drawn))
-    cluster.do(*run_gauntlets(cluster.state))
+    cluster.apply_steps(completed(spec.work, match=drawn))
+    cluster.apply_steps(*run_gauntlets(cluster.state))
     assert verdicts(cluster) == [GauntletStatus.INCONCLUSIVE]
-    cluster.after(1_000, beating=("a",)).do(template(env={"MENDED": "1"}))
+    cluster.advance_time(1_000, beating=("a",)).apply_steps(template(env={"MENDED": "1"}))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.INCONCLUSIVE, GauntletStatus.RUNNING]

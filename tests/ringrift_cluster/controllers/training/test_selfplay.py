@@ -47,29 +47,29 @@ def promoted() -> StateMachineCluster:
     """Build a cluster with the champion `new` and the former champion `old`, stored separately on nodes `a` and `b`."""
     cluster = given(template(), game_config(), node("a"), node("b"), *trained("old"), *trained("new"))
     for digest, holder in ((OLD, "a"), (NEW, "b")):
-        cluster.do(DropHolder(digest, "trainer"), AddHolder(digest, holder))
-    cluster.do(PromoteModel(CONFIG, OLD, "", Evidence("initial")), PromoteModel(CONFIG, NEW, OLD, BY_HAND))
+        cluster.apply_steps(DropHolder(digest, "trainer"), AddHolder(digest, holder))
+    cluster.apply_steps(PromoteModel(CONFIG, OLD, "", Evidence("initial")), PromoteModel(CONFIG, NEW, OLD, BY_HAND))
     return cluster
 
 
 @pytest.mark.parametrize(("target", "wins", "queued"), [(600, 9, False), (0, 9, True), (600, 5, True)])
 def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(target, wins, queued):
     cluster = promoted()
-    cluster.do(*(node(name, incarnation=2, feature_level=3) for name in "ab"), RaiseFeatureLevel(3))
+    cluster.apply_steps(*(node(name, incarnation=2, feature_level=3) for name in "ab"), RaiseFeatureLevel(3))
     config = cluster.state.configs()[CONFIG]
-    cluster.do(setting(f"config/{CONFIG}", structs.replace(config, target_elo=target)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", structs.replace(config, target_elo=target)))
     assert bool(queue_selfplay(cluster.state))
     games = pairs(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
-    cluster.do(RecordMatch("m", CONFIG, games))
+    cluster.apply_steps(RecordMatch("m", CONFIG, games))
     assert bool(queue_selfplay(cluster.state)) is queued
     assert (600 in numbers_in(target_reached_reason(cluster.state, CONFIG))) is not queued
-    assert [*queue_selfplay(cluster.restored().state)] == [*queue_selfplay(cluster.state)]
+    assert [*queue_selfplay(cluster.copy_via_snapshot().state)] == [*queue_selfplay(cluster.state)]
 
 
 def models_of_the_stock(cluster: StateMachineCluster) -> list[str]:
     """Run the controller once, and return the models of its pending items."""
     for command in queue_selfplay(cluster.state):
-        cluster.do(command)
+        cluster.apply_steps(command)
     group = cluster.state.index.group("selfplay", CONFIG)
     assert group is not None
     return [cluster.state.work[name].spec.inputs[0].digest for _, _, name in group.queue]
@@ -78,9 +78,9 @@ def models_of_the_stock(cluster: StateMachineCluster) -> list[str]:
 def test_after_a_rollback_from_a_champion_that_is_lost_selfplay_goes_on() -> None:
     cluster = promoted()
     assert models_of_the_stock(cluster) == [NEW, NEW]
-    cluster.after(200_000, beating=("a",))
+    cluster.advance_time(200_000, beating=("a",))
     assert place_work(cluster.state) == [], "nobody can deliver the champion"
-    cluster.do(RollbackModel(CONFIG, OLD, NEW, "it is lost"))
+    cluster.apply_steps(RollbackModel(CONFIG, OLD, NEW, "it is lost"))
     assert models_of_the_stock(cluster) == [OLD, OLD]
     assert all(isinstance(command, PlaceWork) for command in place_work(cluster.state))
     assert len(place_work(cluster.state)) == 2
@@ -89,9 +89,11 @@ def test_after_a_rollback_from_a_champion_that_is_lost_selfplay_goes_on() -> Non
 def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
     cluster = promoted()
     assert models_of_the_stock(cluster) == [NEW, NEW]
-    cluster.do(item("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random"))
+    cluster.apply_steps(
+        item("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random")
+    )
     assert queue_selfplay(cluster.state) == []
-    cluster.after(200_000, beating=("a",))
+    cluster.advance_time(200_000, beating=("a",))
     assert [command.work for command in queue_selfplay(cluster.state) if isinstance(command, CancelWork)] == [
         work for work in cluster.state.work if work.startswith(f"selfplay-{CONFIG}-")
     ]
@@ -99,20 +101,20 @@ def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
 
 def test_blocked_user_items_do_not_count_towards_the_queue_depth() -> None:
     cluster = promoted()
-    cluster.do(*(item(f"theirs{n}", depends_on=("never",)) for n in range(5)))
+    cluster.apply_steps(*(item(f"theirs{n}", depends_on=("never",)) for n in range(5)))
     assert len(queue_selfplay(cluster.state)) == 2
-    cluster.do(item("runs"), claimed("c", "a"))
+    cluster.apply_steps(item("runs"), claimed("c", "a"))
     assert len(queue_selfplay(cluster.state)) == 1
 
 
 def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
     cluster = promoted()
-    cluster.do(*queue_selfplay(cluster.state))
-    cluster.do(claimed("c1", "b", work_types=("selfplay",)), claimed("c2", "b", work_types=("selfplay",)))
+    cluster.apply_steps(*queue_selfplay(cluster.state))
+    cluster.apply_steps(claimed("c1", "b", work_types=("selfplay",)), claimed("c2", "b", work_types=("selfplay",)))
     assert queue_selfplay(cluster.state) == []
-    cluster.after(60_000, beating=("a",))
+    cluster.advance_time(60_000, beating=("a",))
     assert queue_selfplay(cluster.state) == [], "it may come back with its jobs"
-    cluster.after(32_000, beating=("a",))
+    cluster.advance_time(32_000, beating=("a",))
     assert cluster.state.index.live("selfplay", CONFIG) == 2
     assert len(queue_selfplay(cluster.state)) == 2
 
@@ -120,10 +122,10 @@ def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
 def test_a_config_whose_first_model_was_rejected_gets_another_one() -> None:
     cluster = given(template(), game_config())
     (first,) = queue_selfplay(cluster.state)
-    cluster.do(*trained("m", work_type="initial"))
+    cluster.apply_steps(*trained("m", work_type="initial"))
     assert queue_selfplay(cluster.state) == [], "its first model waits for promotion"
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
-    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
+    cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
     assert cluster.state.models[digest_of("m")].status is ModelStatus.REJECTED
     (command,) = queue_selfplay(cluster.state)
     assert isinstance(first, AddWork)
@@ -137,23 +139,23 @@ def test_selfplay_goes_on_when_all_games_that_waited_for_a_training_are_lost() -
     stage = Stage(template="run")
     selfplay, training = Selfplay(stage, ahead_games=1_000), Training(stage, games_between=1_000)
     bounded = GameConfig(initial=stage, selfplay=selfplay, training=training, gate=Gate(stage))
-    cluster.do(setting(f"config/{CONFIG}", bounded), item("w"), claimed("c", "a"))
-    cluster.do(completed("w", 1_000, outputs=(games_file("g", 1_000),)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", bounded), item("w"), claimed("c", "a"))
+    cluster.apply_steps(completed("w", 1_000, outputs=(games_file("g", 1_000),)))
     assert queue_selfplay(cluster.state) == [], "a training is to use them first"
-    cluster.after(200_000, beating=("b",))
+    cluster.advance_time(200_000, beating=("b",))
     assert len(queue_selfplay(cluster.state)) == 2
 
 
 def test_a_config_whose_items_always_fail_gets_one_at_a_time_after_a_pause() -> None:
-    cluster = promoted().after(60_000, beating=("a", "b"))
+    cluster = promoted().advance_time(60_000, beating=("a", "b"))
     while (commands := queue_selfplay(cluster.state)) and len(cluster.state.work) < 20:
         for command in commands:
             assert isinstance(command, AddWork)
-            cluster.do(structs.replace(command, max_attempts=1), claimed(command.work), failed(command.work))
+            cluster.apply_steps(structs.replace(command, max_attempts=1), claimed(command.work), failed(command.work))
     assert len(cluster.state.index.failed["selfplay", CONFIG]) == 4, "two and two, since each time two are in stock"
-    cluster.after(MIN_BACKOFF_MS, beating=("a", "b"))
+    cluster.advance_time(MIN_BACKOFF_MS, beating=("a", "b"))
     (command,) = queue_selfplay(cluster.state)
-    cluster.do(command)
+    cluster.apply_steps(command)
     assert queue_selfplay(cluster.state) == [], "one shows whether it works again"
 
 

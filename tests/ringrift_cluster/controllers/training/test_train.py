@@ -55,11 +55,11 @@ def played(*shards: tuple[str, str], level: int = 2) -> StateMachineCluster:
     it.
     """
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"), node("b"))
-    cluster.do(*trained("m"), *moved("m", "a"))
-    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.apply_steps(*trained("m"), *moved("m", "a"))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     for name, holder in shards:
         games = completed(name, GAMES, outputs=(games_file(name, GAMES),))
-        cluster.do(item(name), claimed(f"claim-{name}", holder, work_types=("selfplay",)), games)
+        cluster.apply_steps(item(name), claimed(f"claim-{name}", holder, work_types=("selfplay",)), games)
     return cluster
 
 
@@ -77,56 +77,58 @@ def inputs(command: AddWork) -> tuple[list[str], str]:
 
 def test_older_games_take_the_place_of_those_that_are_lost() -> None:
     cluster = played(*((f"g{n}", "a") for n in range(9)), *((f"lost{n}", "b") for n in range(4)))
-    cluster.after(200_000, beating=("a",))
+    cluster.advance_time(200_000, beating=("a",))
     files, _ = inputs(wanted(cluster))
     assert files == [digest_of(f"g{n}") for n in range(9)], "the window is as full as it can be"
 
 
 def test_training_resumes_from_the_newest_available_model() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
-    cluster.do(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
-    cluster.do(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
+    cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
     assert inputs(wanted(cluster))[1] == digest_of("later")
-    cluster.after(200_000, beating=("a",))
+    cluster.advance_time(200_000, beating=("a",))
     assert inputs(wanted(cluster))[1] == digest_of("m")
-    cluster.do(DropHolder(digest_of("m"), "a"))
+    cluster.apply_steps(DropHolder(digest_of("m"), "a"))
     assert queue_training(cluster.state) == []
 
 
 def test_where_games_come_before_the_first_model_training_waits_for_it() -> None:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
-    cluster.do(item("g"), claimed("c", "a", work_types=("selfplay",)))
-    cluster.do(completed("g", 5_000, outputs=(games_file("g", 5_000),)))
+    cluster.apply_steps(item("g"), claimed("c", "a", work_types=("selfplay",)))
+    cluster.apply_steps(completed("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
     config = cluster.state.configs()[CONFIG]
     training, selfplay = (
         explain_idle_stage(cluster.state, CONFIG, config, stage) for stage in ("training", "selfplay")
     )
     assert training == selfplay != "", "both stages wait for the first model"
-    cluster.do(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
-    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.apply_steps(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     assert inputs(wanted(cluster))[1] == digest_of("m")
 
 
 def test_a_training_goes_on_from_a_model_that_won_too_little_to_be_promoted_but_not_from_a_weaker_one() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
-    cluster.do(setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9))))
+    cluster.apply_steps(
+        setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
+    )
     for name in ("better", "worse", "unfit"):
-        cluster.do(RegisterArtifact(digest_of(name), 1_000, "model", CONFIG, "a"))
+        cluster.apply_steps(RegisterArtifact(digest_of(name), 1_000, "model", CONFIG, "a"))
 
     def met(name: str, wins: int, losses: int) -> None:
-        cluster.do(RecordMatch(name, CONFIG, pairs(participant(name), participant("m"), wins, losses)))
+        cluster.apply_steps(RecordMatch(name, CONFIG, pairs(participant(name), participant("m"), wins, losses)))
 
-    cluster.do(RefuseModel(CONFIG, digest_of("unfit"), "it cannot play"))
+    cluster.apply_steps(RefuseModel(CONFIG, digest_of("unfit"), "it cannot play"))
     assert inputs(wanted(cluster))[1] == digest_of("worse"), "it has not played"
     met("worse", 40, 60)
     met("better", 53, 47)
     assert inputs(wanted(cluster))[1] == digest_of("better")
     promoted = Evidence("operator", note="by hand")
-    cluster.do(PromoteModel(CONFIG, digest_of("worse"), digest_of("m"), promoted))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("worse"), digest_of("m"), promoted))
     assert inputs(wanted(cluster))[1] == digest_of("worse")
-    cluster.do(RollbackModel(CONFIG, digest_of("m"), digest_of("worse"), "it was weaker after all"))
+    cluster.apply_steps(RollbackModel(CONFIG, digest_of("m"), digest_of("worse"), "it was weaker after all"))
     assert inputs(wanted(cluster))[1] == digest_of("better")
 
 
@@ -134,67 +136,71 @@ def test_a_training_does_not_go_on_from_a_candidate_that_could_not_play() -> Non
     """The file may not be a valid model, and it is not yet known whether the program is at fault."""
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
-    cluster.do(setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9))))
-    cluster.do(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "a"))
+    cluster.apply_steps(
+        setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
+    )
+    cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "a"))
     match = f"validation-{CONFIG}-{digest_of('later')[:16]}"
-    cluster.do(item(match, "evaluation", max_attempts=1), bound(match, "a"), started(match))
+    cluster.apply_steps(item(match, "evaluation", max_attempts=1), bound(match, "a"), started(match))
     assert inputs(wanted(cluster))[1] == digest_of("later")
-    cluster.do(failed(match))
+    cluster.apply_steps(failed(match))
     assert inputs(wanted(cluster))[1] == digest_of("m")
 
 
 def test_files_that_only_an_object_store_has_are_trained_on() -> None:
     store = f"{STORE}s3"
     cluster = played(("g0", "b"), ("g1", "b"))
-    cluster.do(*(AddHolder(digest_of(name), store) for name in ("g0", "g1", "m")), DropHolder(digest_of("m"), "a"))
-    cluster.do(node("gate", labels=(store,)))
-    cluster.after(200_000, beating=("gate",))
+    cluster.apply_steps(
+        *(AddHolder(digest_of(name), store) for name in ("g0", "g1", "m")), DropHolder(digest_of("m"), "a")
+    )
+    cluster.apply_steps(node("gate", labels=(store,)))
+    cluster.advance_time(200_000, beating=("gate",))
     assert inputs(wanted(cluster)) == ([digest_of("g0"), digest_of("g1")], digest_of("m"))
 
 
 def test_a_training_whose_files_are_gone_makes_room_for_one_with_others() -> None:
     cluster = played(("g0", "a"), ("g1", "a"), ("lost", "b"))
-    cluster.do(waiting := wanted(cluster))
-    cluster.after(LOST_AFTER_MS - 2_000, beating=("a",))
+    cluster.apply_steps(waiting := wanted(cluster))
+    cluster.advance_time(LOST_AFTER_MS - 2_000, beating=("a",))
     assert queue_training(cluster.state) == [], "the node may come back"
-    cluster.after(2_000, beating=("a",))
+    cluster.advance_time(2_000, beating=("a",))
     (command,) = queue_training(cluster.state)
     assert isinstance(command, CancelWork)
     assert command.work == waiting.work
-    cluster.do(command)
+    cluster.apply_steps(command)
     assert inputs(wanted(cluster))[0] == [digest_of("g0"), digest_of("g1")]
 
 
 def test_a_stage_reports_missing_files_for_as_long_as_they_are_missing() -> None:
     cluster = played(("g0", "b"), ("g1", "b"))
-    cluster.do(wanted(cluster))
-    cluster.after(LOST_AFTER_MS, beating=("a",))
-    cluster.do(*queue_training(cluster.state))
+    cluster.apply_steps(wanted(cluster))
+    cluster.advance_time(LOST_AFTER_MS, beating=("a",))
+    cluster.apply_steps(*queue_training(cluster.state))
     for _ in range(2):
         assert queue_training(cluster.state) == []
         assert LOST_INPUT_REASON in explain_idle_stage(
             cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training"
         )
-        cluster.after(2 * RETRY_AFTER_MS, beating=("a",))
+        cluster.advance_time(2 * RETRY_AFTER_MS, beating=("a",))
 
 
 def test_user_items_and_items_with_files_in_a_store_are_not_cancelled() -> None:
     store = f"{STORE}s3"
     cluster = played(("g0", "a"), ("g1", "b"))
-    cluster.do(AddHolder(digest_of("g1"), store), node("gate", labels=(store,)))
-    cluster.do(wanted(cluster))
-    cluster.after(LOST_AFTER_MS, beating=("a",))
+    cluster.apply_steps(AddHolder(digest_of("g1"), store), node("gate", labels=(store,)))
+    cluster.apply_steps(wanted(cluster))
+    cluster.advance_time(LOST_AFTER_MS, beating=("a",))
     assert queue_training(cluster.state) == []
     mine = played(("g0", "a"), ("g1", "b"))
     theirs = wanted(mine)
-    mine.do(item("mine", "training", inputs=theirs.inputs, unique=theirs.unique))
-    mine.after(LOST_AFTER_MS, beating=("a",))
+    mine.apply_steps(item("mine", "training", inputs=theirs.inputs, unique=theirs.unique))
+    mine.advance_time(LOST_AFTER_MS, beating=("a",))
     assert queue_training(mine.state) == []
 
 
 def test_a_file_whose_holder_was_forgotten_is_given_up_at_once() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
-    cluster.do(wanted(cluster), DropHolder(digest_of("g1"), "a"))
+    cluster.apply_steps(wanted(cluster), DropHolder(digest_of("g1"), "a"))
     (command,) = queue_training(cluster.state)
     assert isinstance(command, CancelWork)
 
@@ -203,18 +209,18 @@ def test_the_steps_before_a_training_are_queued_with_it_and_each_takes_what_the_
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
     steps = (Step("export", config.initial), Step("filter", config.initial))
-    cluster.do(setting(f"config/{CONFIG}", replace(config, steps=steps)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, steps=steps)))
     export, filtering, training = queue_training(cluster.state)
     assert isinstance(export, AddWork)
     assert [i.name for i in export.inputs] == ["games-0000.npz", "games-0001.npz"]
     assert isinstance(training, AddWork2)
     assert [i.name for i in training.inputs] == ["init"]
-    cluster.do(export, filtering, training)
+    cluster.apply_steps(export, filtering, training)
     assert queue_training(cluster.state) == []
     for name in (export.work, f"{training.work}-filter"):
         work_type = cluster.state.work[name].spec.work_type
         made = games_file(work_type, 1)
-        cluster.do(claimed(f"c-{name}", "a", work_types=(work_type,)), completed(name, outputs=(made,)))
+        cluster.apply_steps(claimed(f"c-{name}", "a", work_types=(work_type,)), completed(name, outputs=(made,)))
     data = {i.name: i.digest for i in cluster.state.work[training.work].spec.inputs}
     assert data == {"init": digest_of("m"), "data": digest_of("filter")}
 
@@ -223,12 +229,14 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
     stage = replace(config.initial, max_attempts=1)
-    cluster.do(setting(f"config/{CONFIG}", replace(config, steps=(Step("export", stage), Step("pack", stage)))))
+    cluster.apply_steps(
+        setting(f"config/{CONFIG}", replace(config, steps=(Step("export", stage), Step("pack", stage))))
+    )
     export, pack, training = queue_training(cluster.state)
     assert isinstance(export, AddWork)
     assert isinstance(training, AddWork)
     assert isinstance(pack, AddWork)
-    cluster.do(
+    cluster.apply_steps(
         export, pack, training, bound(export.work, "a"), started(export.work), failed(export.work, error="no games")
     )
     commands = queue_training(cluster.state)
@@ -237,19 +245,19 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
     assert isinstance(command, CancelWork)
     assert export.work in command.reason
     assert "no games" in command.reason
-    cluster.do(*commands)
+    cluster.apply_steps(*commands)
     assert queue_training(cluster.state) == [], "there is time to repair it"
 
 
 def test_a_model_that_lost_to_an_earlier_champion_is_not_built_on() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
-    cluster.do(*trained("late"), *moved("late", "a"), *trained("lost"), *moved("lost", "a"))
-    cluster.do(StartGauntlet("g", CONFIG, digest_of("lost"), participant("m")))
-    cluster.do(item("g-0", "evaluation", gauntlet="g"), claimed("g-0", work_types=("evaluation",)))
-    cluster.do(completed("g-0", match=pairs(participant("lost"), participant("m"), losses=150)))
-    cluster.do(ConcludeGauntlet("g", "rejected", Evidence("gauntlet", "g", 300, 150, -3_000, -2_944, 2_944)))
-    cluster.do(PromoteModel(CONFIG, digest_of("late"), digest_of("m"), Evidence("operator", note="good")))
-    cluster.do(item("more"), claimed("more", "a", work_types=("selfplay",)), completed("more", 2 * GAMES))
+    cluster.apply_steps(*trained("late"), *moved("late", "a"), *trained("lost"), *moved("lost", "a"))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("lost"), participant("m")))
+    cluster.apply_steps(item("g-0", "evaluation", gauntlet="g"), claimed("g-0", work_types=("evaluation",)))
+    cluster.apply_steps(completed("g-0", match=pairs(participant("lost"), participant("m"), losses=150)))
+    cluster.apply_steps(ConcludeGauntlet("g", "rejected", Evidence("gauntlet", "g", 300, 150, -3_000, -2_944, 2_944)))
+    cluster.apply_steps(PromoteModel(CONFIG, digest_of("late"), digest_of("m"), Evidence("operator", note="good")))
+    cluster.apply_steps(item("more"), claimed("more", "a", work_types=("selfplay",)), completed("more", 2 * GAMES))
     assert inputs(wanted(cluster))[1] == digest_of("late")
 
 
@@ -283,7 +291,7 @@ def test_selfplay_takes_the_parameters_of_its_number_of_games() -> None:
     games = cluster.state.totals[CONFIG].games
     later = {0: {"score_scale": "0.2"}, games: {"score_scale": "0.7"}, games + 1: {"score_scale": "1.0"}}
     selfplay = replace(config.selfplay, stock=1, params_by_games=later)
-    cluster.do(setting(f"config/{CONFIG}", replace(config, selfplay=selfplay)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, selfplay=selfplay)))
     item = next(c for c in queue_selfplay(cluster.state) if isinstance(c, AddWork))
     assert item.params["score_scale"] == "0.7"
 
@@ -295,7 +303,7 @@ def test_the_schedule_takes_the_place_of_the_stages_parameters() -> None:
     training = replace(
         config.training, stage=stage, steps_per_thousand_games=100, params_by_games={0: {"learning_rate": "0.002"}}
     )
-    cluster.do(setting(f"config/{CONFIG}", replace(config, training=training)))
+    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, training=training)))
     params = wanted(cluster).params
     assert (params["steps"], params["learning_rate"], params["batch_size"]) == ("120", "0.002", "64")
 
@@ -307,14 +315,14 @@ def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
 ) -> None:
     cluster = played(level=level)
     config = replace(cluster.state.configs()[CONFIG], steps=steps)
-    cluster.do(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(setting(f"config/{CONFIG}", config))
     digests = [digest_of(f"g{n}") for n in range(5_200)]
     cluster.apply(*(AddGames(digest, 9, CONFIG, "a", 1) for digest in digests))
     commands = queue_training(cluster.state)
     assert not any(command_problem(encode_command(command)) for command in commands)
-    cluster.do(*commands)
+    cluster.apply_steps(*commands)
     reads = cluster.state.work[commands[0].work].reads
     assert [digest for digest in reads if digest != digest_of("m")] == digests[-files:]
     assert queue_training(cluster.state) == []
-    cluster.do(DropHolder(digests[-files], "a"))
+    cluster.apply_steps(DropHolder(digests[-files], "a"))
     assert {type(command) for command in queue_training(cluster.state)} == {CancelWork}

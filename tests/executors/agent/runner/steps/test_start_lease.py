@@ -71,9 +71,9 @@ async def test_the_process_starts_with_the_full_lease_and_grace_period(tmp_path:
 async def test_a_job_that_the_cluster_has_given_up_does_not_start(event: str) -> None:
     cluster, runner = preparing_runner()
     if event == "stop requested":
-        cluster.do(StopJob(*runner.key, "asked"))
+        cluster.apply_steps(StopJob(*runner.key, "asked"))
     else:
-        cluster.after(WINDOW_MS)
+        cluster.advance_time(WINDOW_MS)
     with pytest.raises(JobPreparationCancelled):
         await start_lease.require_full_lease(runner, PreparedJob())
     assert runner.job.lease_ms == WINDOW_MS
