@@ -8,185 +8,45 @@ from __future__ import annotations
 
 import hashlib
 import traceback
-from collections.abc import Callable
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
-from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.artifacts import imported_models, orphans, removals
-from statemachine.artifacts import registry as artifact_registry
+# Importing a module registers its transitions. The other modules with transitions are imported by name below.
+import statemachine.artifacts.imported_models
+import statemachine.artifacts.registry
+import statemachine.artifacts.removals
+import statemachine.evaluation.gauntlets
+import statemachine.evaluation.matches
+import statemachine.evaluation.plans
+import statemachine.experiments.branches
+import statemachine.experiments.populations
+import statemachine.experiments.searches
+import statemachine.jobs.results
+import statemachine.models.registry
+import statemachine.models.reproductions
+import statemachine.work.assignment
+import statemachine.work.gang_placement  # noqa: F401
+from statemachine.artifacts import orphans
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import tokens
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL as SUPPORTED_FEATURE_LEVEL
-from statemachine.commands import Once, Signed
-from statemachine.commands.artifacts import (
-    AddGames,
-    AddHolder,
-    AddModel,
-    DoubtHolder,
-    DropHolder,
-    ForgetArtifact,
-    RegisterArtifact,
-    ReleaseHolder,
-    RemoveArtifacts,
-    RequestSync,
-)
-from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
-from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
-from statemachine.commands.gangs import PlaceGang, ReportMemberReady
-from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
-from statemachine.commands.jobs import (
-    CompleteJob,
-    FailJob,
-    ReleaseJob,
-    RenewJobs,
-    ReportCheckpointProblem,
-    ReportJob,
-    RestartJob,
-    SaveCheckpoint,
-    StopJob,
-)
-from statemachine.commands.matches import RecordMatch, VoidMatch, VoidNodeMatches
-from statemachine.commands.models import (
-    KeepModel,
-    PromoteModel,
-    RecordRating,
-    RefuseModel,
-    ReproduceModel,
-    RollbackModel,
-)
-from statemachine.commands.orphans import RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
-from statemachine.commands.peers import (
-    DrainGpu,
-    DrainPeer,
-    JoinEphemeralPeer,
-    JoinPeer,
-    LeavePeer,
-    RecordHeartbeats,
-    RemovePeer,
-    VouchForPeer,
-)
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
-from statemachine.commands.populations import EndRound, StartPopulation
-from statemachine.commands.searches import (
-    BeginGeneration,
-    ConfirmSearch,
-    EndSearch,
-    StartSearch,
-    StartSearch2,
-    TellCandidate,
-)
-from statemachine.commands.tokens import (
-    CreateEphemeralJoinToken,
-    CreateToken,
-    RedeemToken,
-    RevokeJoinToken,
-    RevokeToken,
-)
-from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands import Command, Once, Signed
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
-from statemachine.evaluation import gauntlets, matches, plans
-from statemachine.experiments import branches, populations, searches
 from statemachine.feature_levels import EARLIER_CLUSTER_IDS
 from statemachine.jobs import lifecycle as job_lifecycle
-from statemachine.jobs import results as job_results
-from statemachine.models import registry as model_registry
-from statemachine.models import reproductions
 from statemachine.nodes import peers
 from statemachine.schema.cluster import VOTERS_KEY, Voters
 from statemachine.state import State, Txn
+from statemachine.transitions import HANDLERS as HANDLERS
+from statemachine.transitions import Handler, check_transitions_match_commands, handles
 from statemachine.types import VoterInfo
-from statemachine.work import assignment, gang_placement
 from statemachine.work import queue as work_queue
 
-Handler = Callable[[Txn, Any], Any]
 
-HANDLERS: dict[type[Struct], Handler] = {
-    JoinPeer: peers.register_node,
-    JoinEphemeralPeer: peers.register_ephemeral_node,
-    RecordHeartbeats: peers.record_heartbeats,
-    VouchForPeer: peers.record_indirect_contact,
-    LeavePeer: peers.record_node_departure,
-    DrainPeer: peers.set_node_draining,
-    DrainGpu: peers.drain_gpu,
-    RemovePeer: peers.remove_node,
-    AddWork: work_queue.add,
-    AddWork2: work_queue.add_chained_item,
-    AddWork3: work_queue.add_with_window,
-    ClaimWork: assignment.claim_work_items,
-    PlaceWork: assignment.assign_item_to_node,
-    PlaceGang: gang_placement.place_gang,
-    ReportMemberReady: job_lifecycle.record_member_ready,
-    CancelWork: work_queue.cancel_work_item,
-    RetryWork: work_queue.retry_work_item,
-    ReportJob: job_lifecycle.record_job_status,
-    SaveCheckpoint: job_lifecycle.register_checkpoint,
-    ReportCheckpointProblem: job_lifecycle.report_checkpoint_problem,
-    RestartJob: job_lifecycle.record_program_restart,
-    RenewJobs: job_lifecycle.renew_leases,
-    CompleteJob: job_lifecycle.complete_job,
-    FailJob: job_lifecycle.fail_job,
-    ReleaseJob: job_lifecycle.release_unstarted_job,
-    StopJob: job_lifecycle.stop_job,
-    AddHolder: artifact_registry.add_holder,
-    DropHolder: artifact_registry.drop_holder,
-    ReleaseHolder: artifact_registry.release_holder,
-    DoubtHolder: artifact_registry.mark_copy_suspect,
-    RequestSync: artifact_registry.request_sync,
-    RegisterArtifact: artifact_registry.register_external_file,
-    AddGames: artifact_registry.add_to_game_total,
-    ReportOrphans: orphans.record_orphan_counts,
-    ReportOrphanedStates: orphans.record_orphaned_states,
-    RegisterOrphan: orphans.register_orphaned_file,
-    RegisterOrphan2: orphans.register_orphaned_file,
-    ForgetArtifact: artifact_registry.delete_artifact_record,
-    AddModel: imported_models.add_model,
-    RemoveArtifacts: removals.remove_artifacts,
-    RecordMatch: matches.record_match,
-    VoidMatch: job_results.void_match,
-    StartGauntlet: gauntlets.start,
-    ConcludeGauntlet: gauntlets.conclude_gauntlet,
-    ResumeGauntlet: gauntlets.resume_gauntlet,
-    RefuseModel: model_registry.reject_after_baseline_check,
-    PromoteModel: model_registry.promote,
-    RollbackModel: model_registry.rollback,
-    RecordRating: model_registry.record_rating,
-    KeepModel: reproductions.set_deletion_protection,
-    ReproduceModel: reproductions.queue_reproduction,
-    ChangeSetting: cluster_control.change_setting,
-    PauseCluster: cluster_control.pause,
-    ConfigureVoters: cluster_control.configure_voters,
-    RaiseFeatureLevel: cluster_control.raise_feature_level,
-    CreateToken: tokens.create_token,
-    CreateEphemeralJoinToken: tokens.create_ephemeral_join_token,
-    RevokeJoinToken: tokens.revoke_join_token,
-    RevokeToken: tokens.revoke_token,
-    RedeemToken: tokens.redeem_join_token,
-    RecordAct: cluster_control.record_audit_event,
-    StartPlan: plans.start,
-    StartPlan2: plans.start_with_options,
-    RecordMeeting: plans.record_external_result,
-    ForfeitMatch: plans.record_forfeit,
-    EndPlan: plans.end_plan,
-    VoidNodeMatches: job_results.void_node_matches,
-    StartSearch: searches.start,
-    StartSearch2: searches.start_with_options,
-    ConfirmSearch: searches.record_confirmations,
-    BeginGeneration: searches.begin_generation,
-    TellCandidate: searches.record_candidate_result,
-    EndSearch: searches.end_search,
-    StartBranches: branches.start,
-    EndBranch: branches.end_branch,
-    TakeOverBranch: branches.apply_branch_to_parent,
-    TakeBackBranch: branches.undo_takeover,
-    StartPopulation: populations.start,
-    EndRound: populations.end_round,
-}
-
-
+@handles(Once)
 def run_idempotently(txn: Txn, cmd: Once, by: str = "") -> Any:
     """Run a command at most once per request ID. Its writes and its stored result are committed atomically."""
     stored_result = cluster_control.stored_request_result(txn, cmd)
@@ -200,6 +60,7 @@ def run_idempotently(txn: Txn, cmd: Once, by: str = "") -> Any:
     return value
 
 
+@handles(Signed)
 def run_with_audit_event(txn: Txn, cmd: Signed) -> Any:
     """Run a command and emit an audit event that identifies its token, unless the command is refused or a duplicate."""
     if isinstance(cmd.command, Once):
@@ -210,8 +71,7 @@ def run_with_audit_event(txn: Txn, cmd: Signed) -> Any:
     return value
 
 
-HANDLERS[Signed] = run_with_audit_event
-HANDLERS[Once] = run_idempotently
+check_transitions_match_commands(get_args(Command))
 
 ON_DUE: dict[str, Handler] = {
     "peers": peers.handle_node_deadline,

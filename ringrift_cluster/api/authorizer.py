@@ -26,36 +26,11 @@ from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
 from statemachine.cluster.tokens import GRANTS, ROOT, node_token_name
 from statemachine.commands import Command, Effect, Once, Signed
-from statemachine.commands.artifacts import (
-    AddGames,
-    AddHolder,
-    DoubtHolder,
-    DropHolder,
-    RegisterArtifact,
-    ReleaseHolder,
-)
+from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.cluster import RecordAct
-from statemachine.commands.gangs import ReportMemberReady
-from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.commands.jobs import (
-    CompleteJob,
-    FailJob,
-    ReleaseJob,
-    RenewJobs,
-    ReportCheckpointProblem,
-    ReportJob,
-    RestartJob,
-    SaveCheckpoint,
-    StopJob,
-)
-from statemachine.commands.matches import RecordMatch
-from statemachine.commands.models import ReproduceModel
-from statemachine.commands.orphans import ReportOrphanedStates, ReportOrphans
-from statemachine.commands.peers import DrainGpu, JoinEphemeralPeer, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
-from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
+from statemachine.commands.jobs import RenewJobs
+from statemachine.commands.peers import DrainGpu, RecordHeartbeats
 from statemachine.commands.tokens import RedeemToken
-from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, RetryWork
 from statemachine.errors import Code
 from statemachine.replica import Replica
 from statemachine.schema.artifacts import STORE
@@ -265,7 +240,7 @@ class Authorizer:
         inner = command.command if isinstance(command, Signed) else command
         effect = inner.command if isinstance(inner, Once) else inner
         kind = str(effect.__struct_config__.tag)
-        required_scope = REQUIRED_SCOPE.get(type(effect), Scope.ADMIN)
+        required_scope = effect.required_scope
         if required_scope not in GRANTS[caller.scope]:
             raise self._forbidden_error(
                 f"token {caller.name!r} has scope {caller.scope}, but {kind} requires scope {required_scope}"
@@ -340,60 +315,3 @@ class Authorizer:
         state = self._replica.live_state()
         rows = (state.jobs.get(job) for job in jobs) if state is not None else ()
         return [row.peer for row in rows if row is not None]
-
-
-#: The scope required to propose each command. Commands that are not listed require the admin scope.
-REQUIRED_SCOPE: dict[type[Struct], Scope] = {
-    **dict.fromkeys(
-        (
-            JoinPeer,
-            JoinEphemeralPeer,
-            LeavePeer,
-            RecordHeartbeats,
-            VouchForPeer,
-            ClaimWork,
-            ReportJob,
-            RenewJobs,
-            CompleteJob,
-            FailJob,
-            ReleaseJob,
-            SaveCheckpoint,
-            ReportCheckpointProblem,
-            ReportMemberReady,
-            RestartJob,
-            AddHolder,
-            DropHolder,
-            ReleaseHolder,
-            DoubtHolder,
-            ReportOrphans,
-            ReportOrphanedStates,
-            RegisterArtifact,
-            AddGames,
-            DrainGpu,
-        ),
-        Scope.NODE,
-    ),
-    **dict.fromkeys(
-        (
-            AddWork,
-            AddWork2,
-            CancelWork,
-            RetryWork,
-            StopJob,
-            RecordMatch,
-            ReproduceModel,
-            StartGauntlet,
-            StartPlan,
-            StartPlan2,
-            RecordMeeting,
-            ForfeitMatch,
-            EndPlan,
-            StartSearch,
-            StartSearch2,
-            TellCandidate,
-            EndSearch,
-        ),
-        Scope.SUBMIT,
-    ),
-    RedeemToken: Scope.JOIN,
-}

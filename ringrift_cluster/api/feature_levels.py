@@ -4,46 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from msgspec import Struct
-
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.base import View
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Effect, command_wire_name, required_feature_level, unwrap_command
-from statemachine.commands.artifacts import AddGames, AddModel, RemoveArtifacts
-from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.commands.matches import VoidNodeMatches
-from statemachine.commands.models import KeepModel, ReproduceModel
-from statemachine.commands.orphans import RegisterOrphan, RegisterOrphan2
-from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan, StartPlan2
-from statemachine.commands.populations import StartPopulation
-from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2, TellCandidate
-from statemachine.commands.tokens import CreateEphemeralJoinToken, RevokeJoinToken
+from statemachine.commands.searches import StartSearch
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
-
-#: The user-facing feature that each command belongs to. Commands that only the leader proposes are not listed.
-FEATURE_NAMES: dict[type[Struct], str] = {
-    **dict.fromkeys((StartPlan, RecordMeeting, EndPlan), "a tournament or A/B test"),
-    **dict.fromkeys((StartSearch, TellCandidate, EndSearch), "a parameter search"),
-    **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch), "a branch"),
-    StartPlan2: "a one-sided SPRT or a player with options",
-    StartSearch2: "a search with confirmations, or with spaces or more than 32 characters in a parameter name",
-    StartPopulation: "population-based training",
-    VoidNodeMatches: "voiding all matches of a node",
-    KeepModel: "pinning a model and its games",
-    ReproduceModel: "reproducing a model",
-    AddGames: "adding games",
-    AddModel: "storing the file name of an imported model",
-    CreateEphemeralJoinToken: "a join value",
-    RevokeJoinToken: "revoking the nodes of a join token",
-    RemoveArtifacts: "removing files",
-    RegisterOrphan: "registering files of another cluster",
-    RegisterOrphan2: "registering files of another cluster with their origins",
-}
 
 
 def required_level(command: Command) -> int:
@@ -66,7 +36,7 @@ def describe_feature(effect: Effect) -> str:
             if effect.name == "rentals"
             else f"the setting {effect.name}"
         )
-    return FEATURE_NAMES.get(type(effect)) or f"the command {command_wire_name(effect)}"
+    return effect.feature or f"the command {command_wire_name(effect)}"
 
 
 async def feature_level_errors(call: RequestContext, commands: Iterable[Command]) -> dict[int, str]:

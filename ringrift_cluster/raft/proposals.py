@@ -22,11 +22,9 @@ from ringrift_cluster.raft.messages import ForwardedResults, ForwardProposals, F
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
 from ringrift_cluster.raft.status import RaftCounters
 from statemachine.commands import (
-    FEATURE_LEVELS,
+    COMMAND_TYPES,
     CheckedCommand,
     Command,
-    Once,
-    Signed,
     command_wire_name,
     decode_command,
     required_feature_level,
@@ -38,6 +36,7 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.entries import ENTRY_FORMAT, MAX_ENTRY_BYTES, Entry, encode_entry
 from statemachine.errors import Result
+from statemachine.feature_levels import BASE_LEVEL
 from statemachine.replica import Busy, Halted, NoLeader, OutcomeUnknown, Proposed, ReplicaError, TooLarge
 
 Outcome = Proposed | ReplicaError
@@ -420,17 +419,17 @@ _REFUSALS: dict[type[ReplicaError], str] = {
 }
 _ERRORS = {word: error for error, word in _REFUSALS.items()}
 
-#: Command types that always need checking: wrappers around other commands, `ConfigureVoters` (which only the Raft layer
-#: may append) and `JoinPeer` (which registers a node).
-_ALWAYS_CHECKED_TYPES = frozenset({Once, Signed, ConfigureVoters, JoinPeer})
+_BASE_LEVEL_TYPES = frozenset(kind for kind in COMMAND_TYPES if kind.required_level == BASE_LEVEL)
+#: Command types that skip validation. Only the Raft layer may append `ConfigureVoters`, and `JoinPeer` registers a node
+#: whose release must be checked. The wrappers `Once` and `Signed` are always validated.
+_UNCHECKED_TYPES = _BASE_LEVEL_TYPES - {ConfigureVoters, JoinPeer}
 
 
 def _validate_commands(commands: Sequence[Command], level: int) -> str | None:
     """Return why these commands may not be appended to the log at this feature level, or None if they may."""
     for command in commands:
-        command_type = type(command)
         is_gang = isinstance(command, AddWork) and command.asks_for_gang
-        if command_type not in _ALWAYS_CHECKED_TYPES and command_type not in FEATURE_LEVELS and not is_gang:
+        if type(command) in _UNCHECKED_TYPES and not is_gang:
             continue
         required_level = required_feature_level(command)
         if required_level > level:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from statemachine.artifacts.registry import register_external_file
 from statemachine.commands.artifacts import AddModel, RegisterArtifact
 from statemachine.state import Txn
+from statemachine.transitions import handles
 
 
+@handles(AddModel)
 def add_model(txn: Txn, cmd: AddModel) -> bool:
     """Register a model as a candidate, and keep the first name that it was given. Return whether the file is new."""
     is_new = register_external_file(txn, RegisterArtifact(cmd.digest, cmd.size_bytes, "model", cmd.config, cmd.peer))

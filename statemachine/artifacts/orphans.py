@@ -18,12 +18,14 @@ from statemachine.schema.artifacts import RECOVERED, TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import SSH
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.types import Evidence
 
 #: Promotion evidence for a stand-in: a former champion that is used because its config has no other champion.
 STAND_IN = Evidence(kind="operator", note="former champion of its previous cluster")
 
 
+@handles(ReportOrphans)
 def record_orphan_counts(txn: Txn, cmd: ReportOrphans) -> bool:
     """Replace a node's orphan counts."""
     txn.peers.require(cmd.peer)
@@ -31,6 +33,7 @@ def record_orphan_counts(txn: Txn, cmd: ReportOrphans) -> bool:
     return True
 
 
+@handles(ReportOrphanedStates)
 def record_orphaned_states(txn: Txn, cmd: ReportOrphanedStates) -> bool:
     """Replace the configs whose training waits for a node's orphans, and drop the entries of removed nodes."""
     txn.peers.require(cmd.peer)
@@ -49,6 +52,8 @@ def await_orphan_reports(txn: Txn) -> None:
         txn.cluster = replace(txn.cluster, orphaned_states=dict.fromkeys(names, ()) or UNSET)
 
 
+@handles(RegisterOrphan)
+@handles(RegisterOrphan2)
 def register_orphaned_file(txn: Txn, cmd: RegisterOrphan) -> bool:
     """Register an orphan. If the file is already registered, only add its holders and return False."""
     is_new = cmd.digest not in txn.artifacts.rows

@@ -35,6 +35,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import Work
 from statemachine.state import State, Txn
+from statemachine.transitions import handles
 from statemachine.types import Output
 from statemachine.work import chains, checkpoints, project_versions
 
@@ -110,6 +111,7 @@ def _artifact_kind(txn: Txn, output: Output, work: Work) -> str:
     return output.kind
 
 
+@handles(RegisterArtifact)
 def register_external_file(txn: Txn, cmd: RegisterArtifact) -> bool:
     """Register a file that was not produced by a job of this cluster. A model becomes a candidate of its config."""
     existing = txn.artifacts.get(cmd.digest)
@@ -147,6 +149,7 @@ def register_external_file(txn: Txn, cmd: RegisterArtifact) -> bool:
     return True
 
 
+@handles(AddGames)
 def add_to_game_total(txn: Txn, cmd: AddGames) -> bool:
     """Add a file's games to its config's total, even if the file was uploaded earlier.
 
@@ -169,10 +172,12 @@ def add_to_game_total(txn: Txn, cmd: AddGames) -> bool:
     return True
 
 
+@handles(AddHolder)
 def add_holder(txn: Txn, cmd: AddHolder) -> bool:
     return _record_verified_copy(txn, txn.artifacts.require(cmd.digest), cmd.peer)
 
 
+@handles(DropHolder)
 def drop_holder(txn: Txn, cmd: DropHolder) -> bool:
     row = txn.artifacts.require(cmd.digest)
     if cmd.peer not in row.holders:
@@ -181,6 +186,7 @@ def drop_holder(txn: Txn, cmd: DropHolder) -> bool:
     return True
 
 
+@handles(ReleaseHolder)
 def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     """Remove a holder so that it can delete its copy. Refuse if the copy is the last one or is still required."""
     artifact = txn.artifacts.require(cmd.digest)
@@ -209,6 +215,7 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     return True
 
 
+@handles(DoubtHolder)
 def mark_copy_suspect(txn: Txn, cmd: DoubtHolder) -> bool:
     """Mark a copy as suspect until its holder verifies it. Return False if the copy is already suspect or is gone."""
     row = txn.artifacts.require(cmd.digest)
@@ -219,12 +226,14 @@ def mark_copy_suspect(txn: Txn, cmd: DoubtHolder) -> bool:
     return True
 
 
+@handles(RequestSync)
 def request_sync(txn: Txn, cmd: RequestSync) -> int:
     txn.cluster = replace(txn.cluster, syncs=txn.cluster.syncs + 1)
     txn.emit("SyncRequested", "cluster", reason=cmd.reason)
     return txn.cluster.syncs
 
 
+@handles(ForgetArtifact)
 def delete_artifact_record(txn: Txn, cmd: ForgetArtifact) -> bool:
     """Delete a file's record. Refuse if a retained model or an unfinished work item needs the file."""
     row = txn.artifacts.get(cmd.digest)

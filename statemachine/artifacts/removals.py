@@ -15,10 +15,12 @@ from statemachine.errors import Code, Refused
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import OPEN_WORK, Work
 from statemachine.state import State, Txn
+from statemachine.transitions import handles
 from statemachine.work import checkpoints
 from statemachine.work import queue as work_queue
 
 
+@handles(RemoveArtifacts)
 def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     """Remove the files atomically, and cancel the training items that read them."""
     state = txn.state

@@ -18,6 +18,7 @@ from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, V
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State, Txn
+from statemachine.transitions import handles
 
 #: The newest feature level that this release can apply.
 SUPPORTED_FEATURE_LEVEL = 5
@@ -37,6 +38,7 @@ def emit_operator_act(txn: Txn, by: str, cmd: Struct) -> None:
     txn.emit(OPERATOR_ACTED, by, act=str(cmd.__struct_config__.tag), target=target)
 
 
+@handles(RecordAct)
 def record_audit_event(txn: Txn, cmd: RecordAct) -> bool:
     txn.emit(OPERATOR_ACTED, cmd.by, act=cmd.act, target=cmd.target)
     return True
@@ -58,6 +60,7 @@ def advance(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
     return replace(cluster, clock_ms=cluster.clock_ms + min(step, MAX_STEP_MS), clock_elapsed_ms=elapsed_ms)
 
 
+@handles(ChangeSetting)
 def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
     is_removal = not cmd.value and settings_codec.is_removable(cmd.name, txn.cluster.feature_level)
     try:
@@ -104,6 +107,7 @@ def undecodable_setting_error(commands: Iterable[Command]) -> str:
     return ""
 
 
+@handles(PauseCluster)
 def pause(txn: Txn, cmd: PauseCluster) -> bool:
     cluster = txn.cluster
     if cluster.paused != cmd.paused:
@@ -112,6 +116,7 @@ def pause(txn: Txn, cmd: PauseCluster) -> bool:
     return cmd.paused
 
 
+@handles(ConfigureVoters)
 def configure_voters(txn: Txn, cmd: ConfigureVoters) -> int:
     before = {v.node: v for v in txn.state.voters.voters}
     after = {v.node: v for v in cmd.voters}
@@ -135,6 +140,7 @@ def nodes_below_level(state: State, level: int) -> list[Peer]:
     ]
 
 
+@handles(RaiseFeatureLevel)
 def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
     cluster = txn.cluster
     if cmd.level < cluster.feature_level:

@@ -22,6 +22,7 @@ from statemachine.feature_levels import REGISTRATION_DEADLINES, SORTED_TOKEN_REV
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.tokens import Token
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.types import Scope
 
 #: The name of the root token, which comes from the node configuration and is not stored in the state.
@@ -49,6 +50,7 @@ def node_token_name(peer: str) -> str:
     return f"node:{peer}"
 
 
+@handles(CreateToken)
 def create_token(txn: Txn, cmd: CreateToken) -> dict[str, str | int]:
     """Create a token. Repeating the command changes nothing, not even the expiry time."""
     if cmd.name == ROOT:
@@ -64,6 +66,7 @@ def create_token(txn: Txn, cmd: CreateToken) -> dict[str, str | int]:
     return _store_token(txn, row)
 
 
+@handles(CreateEphemeralJoinToken)
 def create_ephemeral_join_token(txn: Txn, cmd: CreateEphemeralJoinToken) -> dict[str, str | int]:
     """Create a join token for ephemeral nodes. Repeating the command changes nothing."""
     result = create_token(txn, CreateToken(cmd.name, Scope.JOIN, cmd.sha256, "", cmd.expires_in_ms, cmd.uses))
@@ -98,6 +101,7 @@ def _delete_oldest_ephemeral_token(txn: Txn) -> bool:
     return bool(ended)
 
 
+@handles(RevokeToken)
 def revoke_token(txn: Txn, cmd: RevokeToken) -> bool:
     """Revoke a token. Return False if it has already been revoked or has expired."""
     row = txn.tokens.require(cmd.name)
@@ -109,6 +113,7 @@ def revoke_token(txn: Txn, cmd: RevokeToken) -> bool:
     return True
 
 
+@handles(RevokeJoinToken)
 def revoke_join_token(txn: Txn, cmd: RevokeJoinToken) -> list[str]:
     """Revoke a join token, even an expired one, and its nodes' tokens. Return the nodes whose token was revoked."""
     row = txn.tokens.require(cmd.name)
@@ -125,6 +130,7 @@ def _is_issued_by(node_token: Token, join_token: Token) -> bool:
     return node_token.bought_with == join_token.name and node_token.created_at_ms >= join_token.created_at_ms
 
 
+@handles(RedeemToken)
 def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     """Exchange one use of a join token for a node token. Repeating the command does not consume another use.
 

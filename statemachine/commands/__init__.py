@@ -1,56 +1,54 @@
 """Commands of the Raft log, with one module per resource. This module has the code that is common to all commands.
 
-Commands are the wire format of the log. Each command is a frozen Struct that is tagged with an explicit kind.
+Commands are the wire format of the log. Each command is a frozen Struct that is tagged with an explicit kind. It
+declares its feature level and token scope (see `Base`), and its transition is decorated with `@handles`.
 
 - A kind is never removed and never changes its meaning. A new meaning needs a new, numbered kind (`work.add.2`).
 - A field with a default may be appended until the kind's feature level is released. After that, a new field (even in a
-  nested value) needs a new kind in `FEATURE_LEVELS`, because older releases cannot decode unknown fields.
+  nested value) needs a new kind at a new level, because older releases cannot decode unknown fields.
 - Values are integers and strings, so that no result depends on floating-point behaviour. The proposer determines any
   value that needs a clock or randomness.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
-from msgspec import Struct
 
 from statemachine import old_names
-from statemachine.commands import cluster as cluster
-from statemachine.commands import jobs as jobs
-from statemachine.commands import peers as peers
-from statemachine.commands import tokens as tokens
-from statemachine.commands.artifacts import AddGames, AddModel, RemoveArtifacts
-from statemachine.commands.base import MAX_COMMAND_BYTES, Base
-from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
-from statemachine.commands.gangs import PlaceGang, ReportMemberReady
-from statemachine.commands.gauntlets import ResumeGauntlet
-from statemachine.commands.jobs import ReportCheckpointProblem
-from statemachine.commands.matches import VoidNodeMatches
-from statemachine.commands.models import KeepModel, RecordRating, RefuseModel, ReproduceModel
-from statemachine.commands.orphans import RegisterOrphan, RegisterOrphan2, ReportOrphanedStates, ReportOrphans
-from statemachine.commands.peers import JoinEphemeralPeer
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan, StartPlan2
-from statemachine.commands.populations import EndRound, StartPopulation
-from statemachine.commands.searches import (
-    BeginGeneration,
-    ConfirmSearch,
-    EndSearch,
-    StartSearch,
-    StartSearch2,
-    TellCandidate,
+
+# Every module of commands is imported here, so that `COMMAND_TYPES` includes its classes.
+from statemachine.commands import (  # noqa: F401
+    artifacts,
+    branches,
+    cluster,
+    gangs,
+    gauntlets,
+    jobs,
+    matches,
+    models,
+    orphans,
+    peers,
+    plans,
+    populations,
+    searches,
+    tokens,
+    work,
 )
-from statemachine.commands.tokens import CreateEphemeralJoinToken, RevokeJoinToken
-from statemachine.commands.work import AddWork, AddWork2, AddWork3
+from statemachine.commands.base import MAX_COMMAND_BYTES, Base, CommandStruct
+from statemachine.commands.searches import StartSearch
+from statemachine.commands.work import AddWork
+from statemachine.feature_levels import GANGS
 from statemachine.types import Id, Natural, Short
 
 T = TypeVar("T")
 
 
-class Once(Base, frozen=True, tag="once"):
+class Once(CommandStruct, frozen=True, tag="once"):
     """Run a command at most once. The result is stored under the request ID until the request expires."""
 
     request: Id
@@ -58,52 +56,31 @@ class Once(Base, frozen=True, tag="once"):
     command: Effect
 
 
-class Signed(Base, frozen=True, tag="signed"):
+class Signed(CommandStruct, frozen=True, tag="signed"):
     """Atomically run a command and emit an audit event that identifies the token that was used."""
 
     by: Short
     command: Effect | Once
 
 
+def _walk_subclasses(parent: type[Base]) -> Iterator[type[Base]]:
+    for subclass in parent.__subclasses__():
+        yield subclass
+        yield from _walk_subclasses(subclass)
+
+
+#: All commands except the wrappers `Once` and `Signed`. `Effect` is their union.
+COMMAND_TYPES = tuple(_walk_subclasses(Base))
+
 if TYPE_CHECKING:
     Effect = Base
 else:
     __getattr__ = old_names.module_getattr(__name__)
-    #: All commands from the modules imported above, excluding the wrappers `Once` and `Signed`.
-    _kinds = [
-        *Base.__subclasses__(),
-        *AddWork.__subclasses__(),
-        StartPlan2,
-        StartSearch2,
-        JoinEphemeralPeer,
-        RegisterOrphan2,
-    ]
-    Effect = reduce(or_, (kind for kind in _kinds if kind not in (Once, Signed)))
+    Effect = reduce(or_, COMMAND_TYPES)
 Command = Effect | Once | Signed
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
-
-
-#: The minimum feature level of each command that was added after level 1.
-FEATURE_LEVELS: dict[type[Struct], int] = {
-    **dict.fromkeys((AddWork2, ResumeGauntlet, RefuseModel), 2),
-    **dict.fromkeys((StartPlan, RecordMeeting, ForfeitMatch, EndPlan), 2),
-    **dict.fromkeys((StartSearch, BeginGeneration, TellCandidate, EndSearch), 2),
-    VoidNodeMatches: 2,
-    **dict.fromkeys((KeepModel, ReproduceModel), 3),
-    AddGames: 3,
-    **dict.fromkeys((StartPlan2, StartSearch2, ConfirmSearch), 4),
-    ReportCheckpointProblem: 4,
-    **dict.fromkeys((PlaceGang, ReportMemberReady), 4),
-    **dict.fromkeys((JoinEphemeralPeer, CreateEphemeralJoinToken, RevokeJoinToken), 4),
-    AddModel: 4,
-    **dict.fromkeys((AddWork3, RemoveArtifacts), 4),
-    **dict.fromkeys((ReportOrphans, RegisterOrphan), 4),
-    **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch, StartPopulation, EndRound), 3),
-    RecordRating: 4,
-    **dict.fromkeys((RegisterOrphan2, ReportOrphanedStates), 5),
-}
 
 
 def unwrap_command(command: Command) -> Effect:
@@ -117,8 +94,8 @@ def required_feature_level(command: Command) -> int:
     """Return the feature level that the cluster needs before this command may be appended to the log."""
     effect = unwrap_command(command)
     if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
-        return FEATURE_LEVELS[PlaceGang]
-    return FEATURE_LEVELS.get(type(effect), 1)
+        return GANGS
+    return effect.required_level
 
 
 def command_wire_name(command: Command) -> str:

@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import MAX_COUNT, Counts, Digest, Id, Natural, Short
+from statemachine.feature_levels import ARTIFACT_REMOVAL, BASE_LEVEL, GAME_IMPORTS, MODEL_FILE_NAMES
+from statemachine.types import MAX_COUNT, Counts, Digest, Id, Natural, Scope, Short
 
 
 class AddHolder(Base, frozen=True, tag="artifact.hold"):
     """Record that a node has verified its copy of a file."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     digest: Digest
     peer: Id
@@ -20,6 +25,10 @@ class AddHolder(Base, frozen=True, tag="artifact.hold"):
 class DropHolder(Base, frozen=True, tag="artifact.drop"):
     """Record that a node no longer has a file."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     digest: Digest
     peer: Id
 
@@ -27,12 +36,20 @@ class DropHolder(Base, frozen=True, tag="artifact.drop"):
 class ReleaseHolder(Base, frozen=True, tag="artifact.release"):
     """Request permission for a node to delete its copy of a file. Refused if too few other copies exist."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     digest: Digest
     peer: Id
 
 
 class DoubtHolder(Base, frozen=True, tag="artifact.doubt"):
     """Report that a holder served corrupt data. The holder then verifies its copy."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     digest: Digest
     holder: Id
@@ -42,11 +59,19 @@ class DoubtHolder(Base, frozen=True, tag="artifact.doubt"):
 class RequestSync(Base, frozen=True, tag="artifact.sync"):
     """Make every node check immediately whether it needs to copy files."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     reason: Short = ""
 
 
 class RegisterArtifact(Base, frozen=True, tag="artifact.register"):
     """Register a file that was not produced by a job, such as an imported model or an uploaded data set."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     digest: Digest
     size_bytes: Natural
@@ -58,6 +83,10 @@ class RegisterArtifact(Base, frozen=True, tag="artifact.register"):
 
 class AddGames(Base, frozen=True, tag="games.add"):
     """Add the games in an imported file to their config's total. A file is counted only once."""
+
+    required_level = GAME_IMPORTS
+    required_scope = Scope.NODE
+    feature = "adding games"
 
     digest: Digest
     size_bytes: Natural
@@ -71,6 +100,10 @@ class AddGames(Base, frozen=True, tag="games.add"):
 class AddModel(Base, frozen=True, tag="model.add"):
     """Register an uploaded model with its file name, from whose extension engines infer the format."""
 
+    required_level = MODEL_FILE_NAMES
+    required_scope = Scope.ADMIN
+    feature = "storing the file name of an imported model"
+
     digest: Digest
     size_bytes: Natural
     config: Annotated[str, Meta(max_length=64)]
@@ -81,12 +114,20 @@ class AddModel(Base, frozen=True, tag="model.add"):
 class ForgetArtifact(Base, frozen=True, tag="artifact.forget"):
     """Unregister a file that is no longer needed. Its holders then delete their copies."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     digest: Digest
     reason: Short = ""
 
 
 class RemoveArtifacts(Base, frozen=True, tag="artifact.remove"):
     """Remove files at an operator's request, and cancel the pipeline's training items that read them."""
+
+    required_level = ARTIFACT_REMOVAL
+    required_scope = Scope.ADMIN
+    feature = "removing files"
 
     reason: Short
     digests: Annotated[tuple[Digest, ...], Meta(min_length=1, max_length=1000)]

@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import HEX_OR_NOTHING, NamePart, Natural, Ref, Short, Text, Value
+from statemachine.feature_levels import EXPERIMENT_BRANCHES
+from statemachine.types import HEX_OR_NOTHING, NamePart, Natural, Ref, Scope, Short, Text, Value
 
 
 class BranchSpec(Value, frozen=True):
@@ -36,11 +37,19 @@ class BranchSpec(Value, frozen=True):
 class StartBranches(Base, frozen=True, tag="branch.start"):
     """Atomically start experiment branches, which run in parallel with their parent config."""
 
+    required_level = EXPERIMENT_BRANCHES
+    required_scope = Scope.ADMIN
+    feature = "a branch"
+
     branches: Annotated[tuple[BranchSpec, ...], Meta(min_length=1, max_length=64)]
 
 
 class EndBranch(Base, frozen=True, tag="branch.end"):
     """Mark a branch as completed, cancelled or failed, and cancel its unfinished work. Its models and games remain."""
+
+    required_level = EXPERIMENT_BRANCHES
+    required_scope = Scope.ADMIN
+    feature = "a branch"
 
     branch: Ref
     status: Short
@@ -50,6 +59,10 @@ class EndBranch(Base, frozen=True, tag="branch.end"):
 class TakeOverBranch(Base, frozen=True, tag="branch.take-over"):
     """Make a branch's parent config adopt the branch's settings, code version, champion and games."""
 
+    required_level = EXPERIMENT_BRANCHES
+    required_scope = Scope.ADMIN
+    feature = "a branch"
+
     branch: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
     by: Short = ""
@@ -57,6 +70,10 @@ class TakeOverBranch(Base, frozen=True, tag="branch.take-over"):
 
 class TakeBackBranch(Base, frozen=True, tag="branch.take-back"):
     """Undo `TakeOverBranch`."""
+
+    required_level = EXPERIMENT_BRANCHES
+    required_scope = Scope.ADMIN
+    feature = "a branch"
 
     branch: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]

@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Id, Short, VoterInfo
+from statemachine.feature_levels import BASE_LEVEL
+from statemachine.types import Id, Scope, Short, VoterInfo
 
 
 class ChangeSetting(Base, frozen=True, tag="setting.change"):
@@ -15,6 +16,10 @@ class ChangeSetting(Base, frozen=True, tag="setting.change"):
 
     An empty value removes the setting. It is refused unless the setting's group is removable, as machines are.
     """
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     name: Id
     value: Annotated[str, Meta(max_length=65536)]
@@ -26,12 +31,20 @@ class ChangeSetting(Base, frozen=True, tag="setting.change"):
 class PauseCluster(Base, frozen=True, tag="cluster.pause"):
     """Pause or resume scheduling and the controllers. Reports and reads are still served during a pause."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     paused: bool
     reason: Short = ""
 
 
 class ConfigureVoters(Base, frozen=True, tag="cluster.voters"):
     """Set the voters from this entry on. Only the Raft layer appends this command, and it is never refused."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     voters: Annotated[tuple[VoterInfo, ...], Meta(min_length=1, max_length=64)]
     #: The ID of the request for this change, or empty if the Raft layer only recorded details that it discovered.
@@ -41,11 +54,19 @@ class ConfigureVoters(Base, frozen=True, tag="cluster.voters"):
 class RaiseFeatureLevel(Base, frozen=True, tag="cluster.feature"):
     """Raise the feature level to allow newer commands. Replicas that do not support the level become read-only."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     level: Annotated[int, Meta(ge=1, le=1000)]
 
 
 class RecordAct(Base, frozen=True, tag="audit.record"):
     """Record an operator action that is not a command, such as a shutdown or a leadership transfer."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     by: Short
     act: Short

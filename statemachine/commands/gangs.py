@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import HEX_OR_NOTHING, MAX_GANG_NODES, Id, Natural, Ref, Short, Value
+from statemachine.feature_levels import GANGS
+from statemachine.types import HEX_OR_NOTHING, MAX_GANG_NODES, Id, Natural, Ref, Scope, Short, Value
 
 
 class MemberPlacement(Value, frozen=True):
@@ -21,6 +22,10 @@ class MemberPlacement(Value, frozen=True):
 class PlaceGang(Base, frozen=True, tag="gang.place"):
     """Assign a pending item to all of its nodes, or to none if any placement is invalid."""
 
+    required_level = GANGS
+    required_scope = Scope.ADMIN
+    feature = None
+
     work: Ref
     #: The members, in the order of their ranks.
     members: Annotated[tuple[MemberPlacement, ...], Meta(min_length=2, max_length=MAX_GANG_NODES)]
@@ -29,6 +34,10 @@ class PlaceGang(Base, frozen=True, tag="gang.place"):
 
 class ReportMemberReady(Base, frozen=True, tag="gang.ready"):
     """Report that a gang member has its inputs and waits at the start barrier. Only the first report has an effect."""
+
+    required_level = GANGS
+    required_scope = Scope.NODE
+    feature = None
 
     job: Ref
     fence: Natural

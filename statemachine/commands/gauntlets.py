@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, Short
+from statemachine.feature_levels import BASE_LEVEL, REPEATABLE_GATING
+from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, Scope, Short
 
 
 class StartGauntlet(Base, frozen=True, tag="gauntlet.start"):
     """Start a gating match of a candidate model against the champion, with games against baselines for its rating."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.SUBMIT
+    feature = None
 
     gauntlet: GauntletId
     config: Id
@@ -31,6 +36,10 @@ class StartGauntlet(Base, frozen=True, tag="gauntlet.start"):
 class ConcludeGauntlet(Base, frozen=True, tag="gauntlet.conclude"):
     """Finish a gating match with its decision: accepted, rejected, inconclusive or abandoned."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     gauntlet: Id
     verdict: Short
     evidence: Evidence
@@ -38,6 +47,10 @@ class ConcludeGauntlet(Base, frozen=True, tag="gauntlet.conclude"):
 
 class ResumeGauntlet(Base, frozen=True, tag="gauntlet.resume"):
     """Resume a gating match that finished without a decision. The games already played still count."""
+
+    required_level = REPEATABLE_GATING
+    required_scope = Scope.ADMIN
+    feature = None
 
     gauntlet: Id
     cap_games: Annotated[int, Meta(ge=2, le=10**6)]

@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Short
+from statemachine.feature_levels import BASE_LEVEL, CHECKPOINT_REPLICATION
+from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Scope, Short
 
 
 class ReportJob(Base, frozen=True, tag="job.report"):
     """Report that a job is `starting` or `running`. A running job counts against the item's `max_attempts`."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     job: Ref
     fence: Natural
@@ -22,11 +27,19 @@ class ReportJob(Base, frozen=True, tag="job.report"):
 class RenewJobs(Base, frozen=True, tag="job.renew"):
     """Renew the job leases of an external worker, which sends no heartbeats. The result lists the stale fences."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     jobs: Annotated[tuple[JobProgress, ...], Meta(min_length=1, max_length=256)]
 
 
 class CompleteJob(Base, frozen=True, tag="job.complete"):
     """Report that a job succeeded. Its counts, output files and match results are recorded atomically and only once."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     job: Ref
     fence: Natural
@@ -43,6 +56,10 @@ class CompleteJob(Base, frozen=True, tag="job.complete"):
 class FailJob(Base, frozen=True, tag="job.fail"):
     """Report that a job failed. The error class determines how the item is retried, and the message is required."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     job: Ref
     fence: Natural
     #: One of user, infrastructure, oom, cuda, preempted, timeout, hung, no_output, lost or stopped.
@@ -58,6 +75,10 @@ class RestartJob(Base, frozen=True, tag="job.restart"):
     A restart does not count against `max_attempts`.
     """
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     job: Ref
     fence: Natural
     #: The number of restarts, including this one. A number that was already recorded marks a duplicate command.
@@ -71,6 +92,10 @@ class RestartJob(Base, frozen=True, tag="job.restart"):
 class SaveCheckpoint(Base, frozen=True, tag="job.checkpoint"):
     """Register a running job's checkpoint, stored on its node. See `statemachine.work.checkpoints` for retention."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     job: Ref
     fence: Natural
     digest: Digest
@@ -79,6 +104,10 @@ class SaveCheckpoint(Base, frozen=True, tag="job.checkpoint"):
 
 class ReportCheckpointProblem(Base, frozen=True, tag="job.checkpoint_problem"):
     """A job could not restore or save a checkpoint. The job continues."""
+
+    required_level = CHECKPOINT_REPLICATION
+    required_scope = Scope.NODE
+    feature = None
 
     job: Ref
     fence: Natural
@@ -90,6 +119,10 @@ class ReportCheckpointProblem(Base, frozen=True, tag="job.checkpoint_problem"):
 class ReleaseJob(Base, frozen=True, tag="job.release"):
     """Requeue the item of a job that its node has not started. This does not count against `max_attempts`."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     job: Ref
     fence: Natural
     reason: Short
@@ -97,6 +130,10 @@ class ReleaseJob(Base, frozen=True, tag="job.release"):
 
 class StopJob(Base, frozen=True, tag="job.stop"):
     """Request a graceful stop of a job. Its work item returns to the queue."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.SUBMIT
+    feature = None
 
     job: Ref
     fence: Natural

@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Id, MatchResult, Natural, Ref, Short
+from statemachine.feature_levels import BASE_LEVEL, MATCH_CORRECTIONS
+from statemachine.types import Id, MatchResult, Natural, Ref, Scope, Short
 
 
 class RecordMatch(Base, frozen=True, tag="match.record"):
     """Record the games between two players. Each match ID is counted only once."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.SUBMIT
+    feature = None
 
     match: Id
     config: Id
@@ -22,12 +27,20 @@ class RecordMatch(Base, frozen=True, tag="match.record"):
 class VoidMatch(Base, frozen=True, tag="match.void"):
     """Void a match, subtracting its results from the standings."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     match: Id
     reason: Short
 
 
 class VoidNodeMatches(Base, frozen=True, tag="match.void.node"):
     """Void all matches that a node reported since a given time, subtracting their results from the standings."""
+
+    required_level = MATCH_CORRECTIONS
+    required_scope = Scope.ADMIN
+    feature = "voiding all matches of a node"
 
     peer: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]

@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Digest, Evidence, Id, Natural, Short, Text, WorkId
+from statemachine.feature_levels import BASE_LEVEL, BASELINE_CHECKS, MODEL_REPRODUCTION, RECORDED_RATINGS
+from statemachine.types import Digest, Evidence, Id, Natural, Scope, Short, Text, WorkId
 
 
 class RefuseModel(Base, frozen=True, tag="model.refuse"):
     """Reject a candidate model before its gating match, because it cannot play or loses to a baseline."""
+
+    required_level = BASELINE_CHECKS
+    required_scope = Scope.ADMIN
+    feature = None
 
     config: Id
     model: Digest
@@ -20,6 +25,10 @@ class RefuseModel(Base, frozen=True, tag="model.refuse"):
 
 class PromoteModel(Base, frozen=True, tag="model.promote"):
     """Promote a model to champion of its config, if the champion that it was tested against is still current."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     config: Id
     model: Digest
@@ -30,6 +39,10 @@ class PromoteModel(Base, frozen=True, tag="model.promote"):
 class RollbackModel(Base, frozen=True, tag="model.rollback"):
     """Restore a former champion."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     config: Id
     model: Digest
     previous: Digest
@@ -39,6 +52,10 @@ class RollbackModel(Base, frozen=True, tag="model.rollback"):
 class RecordRating(Base, frozen=True, tag="model.rating"):
     """Record the rating of a config's champion; null if no games connect the champion to a baseline."""
 
+    required_level = RECORDED_RATINGS
+    required_scope = Scope.ADMIN
+    feature = None
+
     config: Id
     model: Digest
     elo: Annotated[int, Meta(ge=-(10**9), le=10**9)] | None
@@ -47,6 +64,10 @@ class RecordRating(Base, frozen=True, tag="model.rating"):
 class KeepModel(Base, frozen=True, tag="model.keep"):
     """Set whether a model and the files needed to reproduce it are exempt from the retention settings."""
 
+    required_level = MODEL_REPRODUCTION
+    required_scope = Scope.ADMIN
+    feature = "pinning a model and its games"
+
     model: Digest
     keep: bool
     reason: Short = ""
@@ -54,6 +75,10 @@ class KeepModel(Base, frozen=True, tag="model.keep"):
 
 class ReproduceModel(Base, frozen=True, tag="model.reproduce"):
     """Queue a repeat of a model's training run as the work item `work`."""
+
+    required_level = MODEL_REPRODUCTION
+    required_scope = Scope.SUBMIT
+    feature = "reproducing a model"
 
     model: Digest
     work: WorkId

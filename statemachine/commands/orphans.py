@@ -7,8 +7,9 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from statemachine.commands.base import Base
+from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION
 from statemachine.schema.models import Derivation, ModelStatus
-from statemachine.types import Counts, Digest, Id, Natural, Short, Text
+from statemachine.types import Counts, Digest, Id, Natural, Scope, Short, Text
 
 MAX_REPORTED_CONFIGS = 1024
 
@@ -16,12 +17,20 @@ MAX_REPORTED_CONFIGS = 1024
 class ReportOrphans(Base, frozen=True, tag="orphans.report"):
     """Record how many orphans a node keeps, by holder: the node itself, and the bucket that it audits."""
 
+    required_level = ORPHAN_REGISTRATION
+    required_scope = Scope.NODE
+    feature = None
+
     peer: Id
     files: Annotated[dict[Id, Natural], Meta(max_length=2)]
 
 
 class RegisterOrphan(Base, frozen=True, tag="orphans.register"):
     """Register a file from another cluster, with the metadata that was stored next to it."""
+
+    required_level = ORPHAN_REGISTRATION
+    required_scope = Scope.ADMIN
+    feature = "registering files of another cluster"
 
     digest: Digest
     size_bytes: Natural
@@ -57,11 +66,19 @@ class Origin(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True
 class RegisterOrphan2(RegisterOrphan, frozen=True, tag="orphans.register.2"):
     """Register a file like `RegisterOrphan`, and restore its place in the history of training."""
 
+    required_level = ORPHAN_ORIGINS
+    required_scope = Scope.ADMIN
+    feature = "registering files of another cluster with their origins"
+
     origin: Origin = Origin()
 
 
 class ReportOrphanedStates(Base, frozen=True, tag="orphans.report.states"):
     """Record the configs that have training states among the orphans of a node and of the bucket that it audits."""
+
+    required_level = ORPHAN_ORIGINS
+    required_scope = Scope.NODE
+    feature = None
 
     peer: Id
     configs: Annotated[tuple[Id, ...], Meta(max_length=MAX_REPORTED_CONFIGS)] = ()

@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Beat, Id, Natural, PeerFacts, Short
+from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES
+from statemachine.types import Beat, Id, Natural, PeerFacts, Scope, Short
 
 
 class JoinPeer(Base, frozen=True, tag="peer.join"):
     """Register a node process. A new boot ID means that the machine rebooted, so none of its processes survived."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     peer: Id
     incarnation: Natural
@@ -25,15 +30,27 @@ class JoinPeer(Base, frozen=True, tag="peer.join"):
 class JoinEphemeralPeer(JoinPeer, frozen=True, tag="peer.join.ephemeral"):
     """Register the process of an ephemeral node, whose disk may disappear at any time."""
 
+    required_level = EPHEMERAL_NODES
+    required_scope = Scope.NODE
+    feature = None
+
 
 class RecordHeartbeats(Base, frozen=True, tag="peer.heartbeats"):
     """Record the heartbeats that one voter collected. The result lists the nodes whose heartbeat was rejected."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     beats: Annotated[tuple[Beat, ...], Meta(max_length=4096)]
 
 
 class VouchForPeer(Base, frozen=True, tag="peer.vouch"):
     """Record that another node reached a suspect node, so that it is not declared dead for missing heartbeats."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     peer: Id
     incarnation: Natural
@@ -43,6 +60,10 @@ class VouchForPeer(Base, frozen=True, tag="peer.vouch"):
 class LeavePeer(Base, frozen=True, tag="peer.leave"):
     """Record that a node has shut down. Its active jobs are marked as lost immediately."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     peer: Id
     incarnation: Natural
     reason: Short = ""
@@ -50,6 +71,10 @@ class LeavePeer(Base, frozen=True, tag="peer.leave"):
 
 class DrainPeer(Base, frozen=True, tag="peer.drain"):
     """Exclude a node from scheduling, or include it again. If a deadline is set, its jobs are stopped at that time."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     peer: Id
     drain: bool
@@ -60,6 +85,10 @@ class DrainPeer(Base, frozen=True, tag="peer.drain"):
 class DrainGpu(Base, frozen=True, tag="gpu.drain"):
     """Exclude one GPU from scheduling for `for_ms` (0 means indefinitely), or include it again."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
+
     peer: Id
     gpu: Id
     drain: bool
@@ -69,6 +98,10 @@ class DrainGpu(Base, frozen=True, tag="gpu.drain"):
 
 class RemovePeer(Base, frozen=True, tag="peer.remove"):
     """Remove a dead or drained node. Its active jobs are marked as lost immediately."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     peer: Id
     reason: Short = ""

@@ -7,7 +7,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Params, Priority, Short, Text, Value
+from statemachine.feature_levels import MATCH_PLANS, PLAN_OPTIONS
+from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Params, Priority, Scope, Short, Text, Value
 
 #: The largest magnitude of an SPRT bound in normalized Elo.
 MAX_NORMALIZED_ELO = 200
@@ -26,6 +27,10 @@ class OneSidedSprt(Value, frozen=True):
 
 class StartPlan(Base, frozen=True, tag="plan.start"):
     """Start a tournament or an A/B test among players of a config. List the strongest players first."""
+
+    required_level = MATCH_PLANS
+    required_scope = Scope.SUBMIT
+    feature = "a tournament or A/B test"
 
     plan: GauntletId
     config: Id
@@ -46,6 +51,10 @@ class StartPlan(Base, frozen=True, tag="plan.start"):
 class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
     """Version 2 of StartPlan: a sequential test can be one-sided, and players can have options."""
 
+    required_level = PLAN_OPTIONS
+    required_scope = Scope.SUBMIT
+    feature = "a one-sided SPRT or a player with options"
+
     #: The hypotheses of a one-sided test, which replace `elo`.
     sprt: OneSidedSprt | None = None
     #: The options of each player that has any. They are passed to the evaluation program.
@@ -54,6 +63,10 @@ class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
 
 class RecordMeeting(Base, frozen=True, tag="plan.match"):
     """Record externally played games for a plan's match and for the ratings. Each match ID is counted only once."""
+
+    required_level = MATCH_PLANS
+    required_scope = Scope.SUBMIT
+    feature = "a tournament or A/B test"
 
     match: Id
     plan: Id
@@ -69,6 +82,10 @@ class ForfeitMatch(Base, frozen=True, tag="plan.forfeit"):
     scores.
     """
 
+    required_level = MATCH_PLANS
+    required_scope = Scope.SUBMIT
+    feature = None
+
     plan: Id
     meeting: Id
     reason: Short
@@ -77,6 +94,10 @@ class ForfeitMatch(Base, frozen=True, tag="plan.forfeit"):
 
 class EndPlan(Base, frozen=True, tag="plan.end"):
     """Finish a plan: either completed with its result, or cancelled or abandoned with a reason."""
+
+    required_level = MATCH_PLANS
+    required_scope = Scope.SUBMIT
+    feature = "a tournament or A/B test"
 
     plan: Id
     status: Short

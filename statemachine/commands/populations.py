@@ -8,7 +8,8 @@ from msgspec import Meta
 
 from statemachine.commands.base import Base
 from statemachine.commands.branches import BranchSpec
-from statemachine.types import Natural, Ref, Short, Text, Value
+from statemachine.feature_levels import POPULATION_TRAINING
+from statemachine.types import Natural, Ref, Scope, Short, Text, Value
 
 #: Number of evaluation rounds. A population is evaluated at equal intervals of its machine time budget.
 ROUNDS = 20
@@ -29,6 +30,10 @@ class Round(Value, frozen=True):
 
 class StartPopulation(Base, frozen=True, tag="population.start"):
     """Atomically start the branches of one group as a population."""
+
+    required_level = POPULATION_TRAINING
+    required_scope = Scope.ADMIN
+    feature = "population-based training"
 
     members: Annotated[tuple[BranchSpec, ...], Meta(min_length=2, max_length=16)]
     #: The path of each varied config field, mapped to its range as the user wrote it.
@@ -55,6 +60,10 @@ class StartPopulation(Base, frozen=True, tag="population.start"):
 
 class EndRound(Base, frozen=True, tag="population.end-round"):
     """Record the results of a round. If the round specifies a weakest member, restart it from the strongest."""
+
+    required_level = POPULATION_TRAINING
+    required_scope = Scope.ADMIN
+    feature = None
 
     population: Ref
     round: Round

@@ -8,7 +8,8 @@ from msgspec import Meta
 
 from statemachine.commands.base import MAX_COMMAND_BYTES, Base
 from statemachine.commands.work import AddWork
-from statemachine.types import Dimension, Natural, Number, Ref, SearchId, Short
+from statemachine.feature_levels import PARAMETER_SEARCHES, SEARCH_CONFIRMATIONS
+from statemachine.types import Dimension, Natural, Number, Ref, Scope, SearchId, Short
 
 #: The name of a search parameter. Unlike an ID, it may contain spaces, as the options of UCI engines do.
 ParameterName = Annotated[str, Meta(max_length=64, pattern=r"^[A-Za-z0-9]( ?[A-Za-z0-9._:@/+-])*$(?!\n)")]
@@ -17,6 +18,10 @@ MAX_CONFIRMATIONS = 256
 
 class StartSearch(Base, frozen=True, tag="search.start"):
     """Start a search for the parameters that minimize or maximize an objective value."""
+
+    required_level = PARAMETER_SEARCHES
+    required_scope = Scope.SUBMIT
+    feature = "a parameter search"
 
     search: SearchId
     space: Annotated[tuple[Dimension, ...], Meta(min_length=1, max_length=64)]
@@ -47,6 +52,10 @@ class StartSearch(Base, frozen=True, tag="search.start"):
 class StartSearch2(StartSearch, frozen=True, tag="search.start.2"):
     """Version 2 of StartSearch: parameter names may contain spaces, and the best candidate can be evaluated again."""
 
+    required_level = SEARCH_CONFIRMATIONS
+    required_scope = Scope.SUBMIT
+    feature = "a search with confirmations, or with spaces or more than 32 characters in a parameter name"
+
     #: The parameter names, in the order of `space`. If set, they replace the names in `space`.
     names: Annotated[tuple[ParameterName, ...], Meta(max_length=64)] = ()
     #: Number of new evaluations of the best candidate before the search completes.
@@ -56,12 +65,20 @@ class StartSearch2(StartSearch, frozen=True, tag="search.start.2"):
 class ConfirmSearch(Base, frozen=True, tag="search.confirm"):
     """Record the values of the new evaluations of a search's best candidate, without those that failed."""
 
+    required_level = SEARCH_CONFIRMATIONS
+    required_scope = Scope.ADMIN
+    feature = None
+
     search: Ref
     values: Annotated[tuple[Number, ...], Meta(max_length=MAX_CONFIRMATIONS)]
 
 
 class BeginGeneration(Base, frozen=True, tag="search.generation"):
     """Record the next generation of candidates and the optimizer state needed to generate later ones."""
+
+    required_level = PARAMETER_SEARCHES
+    required_scope = Scope.ADMIN
+    feature = None
 
     search: Ref
     generation: Annotated[int, Meta(ge=1, le=10**6)]
@@ -72,6 +89,10 @@ class BeginGeneration(Base, frozen=True, tag="search.generation"):
 
 class TellCandidate(Base, frozen=True, tag="search.tell"):
     """Report a candidate's objective value, or the reason that its evaluation failed."""
+
+    required_level = PARAMETER_SEARCHES
+    required_scope = Scope.SUBMIT
+    feature = "a parameter search"
 
     search: Ref
     generation: Natural
@@ -84,6 +105,10 @@ class TellCandidate(Base, frozen=True, tag="search.tell"):
 
 class EndSearch(Base, frozen=True, tag="search.end"):
     """Mark a search as completed, cancelled or failed. Its unfinished evaluations are cancelled."""
+
+    required_level = PARAMETER_SEARCHES
+    required_scope = Scope.SUBMIT
+    feature = "a parameter search"
 
     search: Ref
     status: Short

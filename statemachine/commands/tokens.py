@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
+from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES, JOIN_TOKEN_REVOCATION
 from statemachine.types import Count, Digest, Id, Natural, Scope, Short, TokenName
 
 
 class CreateToken(Base, frozen=True, tag="token.create"):
     """Create a token. The log contains only the SHA-256 digest of the secret."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     name: TokenName
     scope: Scope
@@ -28,12 +33,20 @@ class CreateToken(Base, frozen=True, tag="token.create"):
 class RevokeToken(Base, frozen=True, tag="token.revoke"):
     """Revoke a token immediately."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     name: TokenName
     reason: Short = ""
 
 
 class RedeemToken(Base, frozen=True, tag="token.redeem"):
     """Exchange one use of a join token for a node token."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.JOIN
+    feature = None
 
     join: TokenName
     peer: Id
@@ -43,6 +56,10 @@ class RedeemToken(Base, frozen=True, tag="token.redeem"):
 class CreateEphemeralJoinToken(Base, frozen=True, tag="token.create.ephemeral"):
     """Create a join token that admits only ephemeral nodes, and that cannot take the ID of any other node."""
 
+    required_level = EPHEMERAL_NODES
+    required_scope = Scope.ADMIN
+    feature = "a join value"
+
     name: TokenName
     sha256: Digest
     expires_in_ms: Natural = 0
@@ -51,6 +68,10 @@ class CreateEphemeralJoinToken(Base, frozen=True, tag="token.create.ephemeral"):
 
 class RevokeJoinToken(Base, frozen=True, tag="token.revoke.nodes"):
     """Revoke a join token and the tokens of all nodes that joined with it."""
+
+    required_level = JOIN_TOKEN_REVOCATION
+    required_scope = Scope.ADMIN
+    feature = "revoking the nodes of a join token"
 
     name: TokenName
     reason: Short = ""

@@ -7,11 +7,16 @@ from typing import Annotated
 from msgspec import Meta
 
 from statemachine.commands.base import Base
-from statemachine.types import Id, Input, Natural, Needs, Params, Priority, Ref, Short, Take, WorkId
+from statemachine.feature_levels import BASE_LEVEL, CHAINED_WORK, LARGE_TRAINING_WINDOWS
+from statemachine.types import Id, Input, Natural, Needs, Params, Priority, Ref, Scope, Short, Take, WorkId
 
 
 class AddWork(Base, frozen=True, tag="work.add"):
     """Queue a work item under a client-chosen ID. Submitting the same item again does not queue a duplicate."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.SUBMIT
+    feature = None
 
     work: WorkId
     work_type: Ref
@@ -47,11 +52,19 @@ class AddWork(Base, frozen=True, tag="work.add"):
 class AddWork2(AddWork, frozen=True, tag="work.add.2"):
     """Version 2 of AddWork: outputs of the item's dependencies become its inputs when the dependencies complete."""
 
+    required_level = CHAINED_WORK
+    required_scope = Scope.SUBMIT
+    feature = None
+
     takes: Annotated[tuple[Take, ...], Meta(max_length=32)] = ()
 
 
 class AddWork3(AddWork, frozen=True, tag="work.add.3"):
     """Version 3 of AddWork: the item also reads a training window, which may have more files than fit in a command."""
+
+    required_level = LARGE_TRAINING_WINDOWS
+    required_scope = Scope.ADMIN
+    feature = None
 
     #: The item reads the config's newest available files that together contain this many games.
     window_games: Annotated[int, Meta(ge=1)] = 1
@@ -59,6 +72,10 @@ class AddWork3(AddWork, frozen=True, tag="work.add.3"):
 
 class ClaimWork(Base, frozen=True, tag="work.claim"):
     """Assign up to `limit` of the highest-ranked pending items to an external worker."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.NODE
+    feature = None
 
     claim: Id
     peer: Id
@@ -70,6 +87,10 @@ class ClaimWork(Base, frozen=True, tag="work.claim"):
 class PlaceWork(Base, frozen=True, tag="work.place"):
     """Assign a pending item to a node, whose agent will run it."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
+
     work: Ref
     peer: Ref
     incarnation: Natural
@@ -80,12 +101,20 @@ class PlaceWork(Base, frozen=True, tag="work.place"):
 class CancelWork(Base, frozen=True, tag="work.cancel"):
     """Cancel a work item. Its running job is asked to stop, and further reports from that job are rejected."""
 
+    required_level = BASE_LEVEL
+    required_scope = Scope.SUBMIT
+    feature = None
+
     work: Ref
     reason: Short = ""
 
 
 class RetryWork(Base, frozen=True, tag="work.retry"):
     """Requeue a failed, cancelled or expired item, and reset its attempt count."""
+
+    required_level = BASE_LEVEL
+    required_scope = Scope.SUBMIT
+    feature = None
 
     work: Ref
     reason: Short = ""

@@ -28,6 +28,7 @@ from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model
 from statemachine.state import State, Txn
 from statemachine.tallies import sum_histograms, sum_tallies, swap_player_sides, total_games, wins_draws_losses
+from statemachine.transitions import handles
 from statemachine.types import Evidence, MatchResult
 
 VERDICTS = frozenset(GauntletStatus) - {GauntletStatus.RUNNING}
@@ -37,6 +38,7 @@ UNDECIDED = frozenset({GauntletStatus.ABANDONED, GauntletStatus.SUPERSEDED})
 KEEPS_CANDIDATE = frozenset({GauntletStatus.ACCEPTED, GauntletStatus.SUPERSEDED})
 
 
+@handles(StartGauntlet)
 def start(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
     existing = txn.gauntlets.get(cmd.gauntlet)
     if existing is not None:
@@ -88,6 +90,7 @@ def update_gauntlet_totals(txn: Txn, name: str, result: MatchResult, sign: int =
     return True
 
 
+@handles(ConcludeGauntlet)
 def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
     gauntlet = txn.gauntlets.require(cmd.gauntlet)
     if cmd.verdict not in VERDICTS:
@@ -140,6 +143,7 @@ def _apply_verdict(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, eviden
             reject_candidate(txn, spec.candidate, replace(evidence, note=score))
 
 
+@handles(ResumeGauntlet)
 def resume_gauntlet(txn: Txn, cmd: ResumeGauntlet) -> bool:
     """Resume an inconclusive gauntlet. Return False if it is already running."""
     gauntlet = txn.gauntlets.require(cmd.gauntlet)

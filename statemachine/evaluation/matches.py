@@ -16,9 +16,11 @@ from statemachine.schema.artifacts import HEURISTIC, Artifact
 from statemachine.schema.matches import InPlan, Match, PairStanding, pair_key
 from statemachine.state import Txn
 from statemachine.tallies import add_match_to_standing, total_games, wins_draws_losses
+from statemachine.transitions import handles
 from statemachine.types import MatchResult
 
 
+@handles(RecordMatch)
 def record_match(txn: Txn, cmd: RecordMatch) -> dict[str, object]:
     return add_match(txn, cmd.match, cmd.config, cmd.result, peer=cmd.peer)
 

@@ -29,6 +29,7 @@ from statemachine.schema.matches import InPlan
 from statemachine.schema.plans import Forfeit, Plan, PlanStatus
 from statemachine.state import Txn
 from statemachine.tallies import total_games
+from statemachine.transitions import handles
 from statemachine.types import Format, MatchResult
 
 #: The A/B test formats, which have exactly two players.
@@ -40,6 +41,7 @@ FINAL_STATUSES = frozenset(PlanStatus) - {PlanStatus.RUNNING}
 MAX_FORFEITS = 512
 
 
+@handles(StartPlan2)
 def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
     """Start a plan whose options are stored in the row beside the plain `StartPlan`."""
     spec = StartPlan(*(getattr(cmd, name) for name in StartPlan.__struct_fields__))
@@ -60,6 +62,7 @@ def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
     return start(txn, spec, cmd.sprt, cmd.options or UNSET)
 
 
+@handles(StartPlan)
 def start(
     txn: Txn,
     cmd: StartPlan,
@@ -139,6 +142,7 @@ def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | Un
     return InPlan(spec.gauntlet, meeting)
 
 
+@handles(RecordMeeting)
 def record_external_result(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
     """Record a result for a plan's match that was played outside the work queue."""
     plan = txn.plans.require(cmd.plan)
@@ -150,6 +154,7 @@ def record_external_result(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
     return matches.add_match(txn, cmd.match, plan.spec.config, cmd.result, peer=cmd.peer, counted=in_plan)
 
 
+@handles(ForfeitMatch)
 def record_forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
     """Record that a match cannot be played. Return False if the forfeit is already recorded."""
     plan = _require_running(txn, cmd.plan)
@@ -166,6 +171,7 @@ def record_forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
     return True
 
 
+@handles(EndPlan)
 def end_plan(txn: Txn, cmd: EndPlan) -> str:
     """Finish a plan and keep its recorded results."""
     if cmd.status not in FINAL_STATUSES:

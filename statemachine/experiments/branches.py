@@ -44,6 +44,7 @@ from statemachine.schema.work import LIVE_WORK
 from statemachine.settings import branches as branch_settings
 from statemachine.settings import codec as settings_codec
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.types import Evidence
 from statemachine.work import project_versions
 from statemachine.work import queue as work_queue
@@ -52,6 +53,7 @@ from statemachine.work import queue as work_queue
 FINAL_STATUSES = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, BranchStatus.FAILED})
 
 
+@handles(StartBranches)
 def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
     """Start all the given branches atomically. Repeating the same command has no effect."""
     names = [spec.branch for spec in cmd.branches]
@@ -123,6 +125,7 @@ def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
     return changed_config
 
 
+@handles(EndBranch)
 def end_branch(txn: Txn, cmd: EndBranch) -> str:
     """Finish a branch and cancel its unfinished work."""
     branch = txn.branches.require(cmd.branch)
@@ -161,6 +164,7 @@ def _cancel_open_work(txn: Txn, branch: Branch, reason: str) -> None:
         gauntlets.conclude_gauntlet(txn, ConcludeGauntlet(name, str(GauntletStatus.SUPERSEDED), evidence))
 
 
+@handles(TakeOverBranch)
 def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     """Apply a branch's settings, code version, champion and games to its parent config."""
     branch = txn.branches.require(cmd.branch)
@@ -234,6 +238,7 @@ def _move_champion_to_parent(txn: Txn, digest: str, previous_champion: str, pare
     )
 
 
+@handles(TakeBackBranch)
 def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     """Undo a take-over by restoring the parent config's previous settings and champion."""
     branch = txn.branches.require(cmd.branch)

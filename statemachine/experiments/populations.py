@@ -12,8 +12,10 @@ from statemachine.errors import Code, Refused
 from statemachine.experiments import branches
 from statemachine.schema.populations import Population
 from statemachine.state import Txn
+from statemachine.transitions import handles
 
 
+@handles(StartPopulation)
 def start(txn: Txn, cmd: StartPopulation) -> dict[str, object]:
     """Start all members of a population. Repeating the same command has no effect."""
     name, parent, group = cmd.population, cmd.parent, cmd.group
@@ -39,6 +41,7 @@ def start(txn: Txn, cmd: StartPopulation) -> dict[str, object]:
     return {"population": name, "members": members}
 
 
+@handles(EndRound)
 def end_round(txn: Txn, cmd: EndRound) -> bool:
     """Record a round and restart its weakest branch, if it names one. Return False if it is already recorded."""
     population, new_round = txn.populations.require(cmd.population), cmd.round

@@ -34,6 +34,7 @@ from statemachine.errors import Code, Refused
 from statemachine.schema.searches import Confirmation, Found, Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.types import Dimension
 from statemachine.work import queue as work_queue
 
@@ -71,6 +72,7 @@ def is_search_evaluation(txn: Txn, item: str) -> bool:
     return prefix == "search" and rest.rsplit("/", 2)[0] in txn.searches.rows
 
 
+@handles(StartSearch2)
 def start_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
     """Start a search whose options are stored in the row beside the plain `StartSearch`."""
     if len(cmd.names) not in (0, len(cmd.space)):
@@ -85,6 +87,7 @@ def start_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
     return start(txn, spec, cmd.names, cmd.confirmations)
 
 
+@handles(StartSearch)
 def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations: int = 0) -> dict[str, object]:
     existing = txn.searches.get(cmd.search)
     if existing is not None:
@@ -165,6 +168,7 @@ def _require_running(txn: Txn, search: str) -> Search:
     return row
 
 
+@handles(BeginGeneration)
 def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
     """Store the next generation's candidates and cancel the previous generation's unfinished evaluations."""
     search = _require_running(txn, cmd.search)
@@ -195,6 +199,7 @@ def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
     return cmd.generation
 
 
+@handles(TellCandidate)
 def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     """Record a candidate's objective value or failure. Repeating the same value has no effect."""
     search = _require_running(txn, cmd.search)
@@ -224,6 +229,7 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     return {"search": cmd.search, "best": best.value}
 
 
+@handles(ConfirmSearch)
 def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
     """Record the values of the new evaluations of the best candidate."""
     search = _require_running(txn, cmd.search)
@@ -243,6 +249,7 @@ def is_better(spec: StartSearch, value: str, than: str) -> bool:
     return a > b if spec.maximize else a < b
 
 
+@handles(EndSearch)
 def end_search(txn: Txn, cmd: EndSearch) -> str:
     search = txn.searches.require(cmd.search)
     if cmd.status not in FINAL_STATUSES:

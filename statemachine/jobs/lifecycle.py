@@ -32,6 +32,7 @@ from statemachine.jobs import gangs, hung_jobs, quarantine, results, retries, st
 from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Desired, Job, Restarts
 from statemachine.schema.work import LIVE_WORK, WorkStatus
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.types import JobProgress, Output
 from statemachine.work import checkpoints
 from statemachine.work.obsolete_items import missing_input_error
@@ -68,6 +69,7 @@ def check_transition(job: Job, to: Actual) -> None:
         raise Refused(Code.ILLEGAL_TRANSITION, f"job {job.job!r} is {job.actual} and cannot become {to}")
 
 
+@handles(ReportJob)
 def record_job_status(txn: Txn, cmd: ReportJob) -> str:
     """Record that a job is `starting` or `running`. A running job counts as one attempt of its work item."""
     job = require_current_fence(txn, cmd.job, cmd.fence)
@@ -84,6 +86,7 @@ def record_job_status(txn: Txn, cmd: ReportJob) -> str:
     return job.desired
 
 
+@handles(ReportMemberReady)
 def record_member_ready(txn: Txn, cmd: ReportMemberReady) -> str:
     """Record that a gang member waits at the start barrier. Return the job's desired state."""
     gangs.record_ready(txn, require_current_fence(txn, cmd.job, cmd.fence), cmd)
@@ -127,6 +130,7 @@ def update_job_progress(txn: Txn, update: JobProgress, peer: str) -> bool:
     return True
 
 
+@handles(RenewJobs)
 def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
     """Renew the leases of jobs. Return the jobs whose fences are invalid and the jobs that should stop.
 
@@ -151,6 +155,7 @@ def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
     return {"over": stale_jobs, "stop": stopping_jobs}
 
 
+@handles(RestartJob)
 def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
     """Record that a job's failed program is about to restart. Return `run`, or `stop_job` if it must not restart."""
     job = require_current_fence(txn, cmd.job, cmd.fence)
@@ -174,6 +179,7 @@ def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
     return job.desired
 
 
+@handles(SaveCheckpoint)
 def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
     """Register a checkpoint. Return False if the work item has finished or the checkpoint is already registered."""
     job = require_current_fence(txn, cmd.job, cmd.fence)
@@ -206,6 +212,7 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
     return True
 
 
+@handles(ReportCheckpointProblem)
 def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
     """Emit an event for a checkpoint that could not be restored or saved. A lost one also sets the item's `reason`."""
     job = require_current_fence(txn, cmd.job, cmd.fence)
@@ -221,6 +228,7 @@ def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
         txn.emit("CheckpointNotSaved", job.work, job=job.job, peer=job.peer, error=cmd.error, **txn.subject(job))
 
 
+@handles(CompleteJob)
 def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     """Complete a job, recording its totals, artifacts, models and matches atomically and exactly once."""
     job = require_current_fence(txn, cmd.job, cmd.fence)
@@ -281,6 +289,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     return {"published": True}
 
 
+@handles(FailJob)
 def fail_job(txn: Txn, cmd: FailJob) -> str:
     """Record a job's failure and return the new status of its work item."""
     job = require_current_fence(txn, cmd.job, cmd.fence)
@@ -331,6 +340,7 @@ def _partial_result_reason(txn: Txn, job: Job) -> str:
     return stored_texts.PARTIAL_RESULT.render(txn)
 
 
+@handles(ReleaseJob)
 def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
     """Release a job that never started, returning its work item to the queue."""
     job = require_current_fence(txn, cmd.job, cmd.fence)
@@ -351,6 +361,7 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
     return _finish_without_result(txn, job, "released", cmd.reason)
 
 
+@handles(StopJob)
 def stop_job(txn: Txn, cmd: StopJob) -> bool:
     job = require_current_fence(txn, cmd.job, cmd.fence)
     return job.actual in LIVE_JOB and request_stop(txn, job, cmd.reason, cmd.error_class)

@@ -26,6 +26,7 @@ from statemachine.schema.matches import Match
 from statemachine.schema.work import Work
 from statemachine.state import Txn
 from statemachine.tallies import total_games
+from statemachine.transitions import handles
 from statemachine.work import chains
 
 #: The parameter of an audit evaluation that identifies the match it replays.
@@ -102,6 +103,7 @@ def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
     return sum(games for file, games in files if file.config == config and file.job not in new_file_jobs)
 
 
+@handles(VoidMatch)
 def void_match(txn: Txn, cmd: VoidMatch) -> bool:
     """Void a match, subtracting it from the standings and from the totals of its gauntlet."""
     match = txn.matches.require(cmd.match)
@@ -113,6 +115,7 @@ def void_match(txn: Txn, cmd: VoidMatch) -> bool:
     return True
 
 
+@handles(VoidNodeMatches)
 def void_node_matches(txn: Txn, cmd: VoidNodeMatches) -> int:
     """Atomically void all matches that a node has reported since `since_ms`, and return their number."""
     match_ids = [row.match for row in txn.matches.rows.values() if row.peer == cmd.peer and row.at_ms >= cmd.since_ms]

@@ -25,6 +25,7 @@ from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
 from statemachine.state import State, Txn
 from statemachine.tallies import total_games
+from statemachine.transitions import handles
 from statemachine.types import Evidence
 
 
@@ -93,6 +94,7 @@ def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
     return related and config in index.champions
 
 
+@handles(PromoteModel)
 def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
     model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
@@ -192,6 +194,7 @@ def _check_promotion_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> Non
         )
 
 
+@handles(RollbackModel)
 def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
     model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
@@ -217,6 +220,7 @@ def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
     return {"model": cmd.model, "previous": champion}
 
 
+@handles(RecordRating)
 def record_rating(txn: Txn, cmd: RecordRating) -> bool:
     """Store a champion's rating, unless another model became champion while the ratings were being fitted."""
     if txn.state.index.champions.get(cmd.config) != cmd.model:
@@ -229,6 +233,7 @@ def record_rating(txn: Txn, cmd: RecordRating) -> bool:
     return True
 
 
+@handles(RefuseModel)
 def reject_after_baseline_check(txn: Txn, cmd: RefuseModel) -> bool:
     """Reject a candidate model that failed its baseline check. Return False if it is no longer a candidate."""
     model = _require_model_in_config(txn, cmd.model, cmd.config)

@@ -18,6 +18,7 @@ from statemachine.models.lineage import find_producer, find_producers
 from statemachine.schema.models import Model
 from statemachine.schema.work import Reproduces, Work
 from statemachine.state import State, Txn
+from statemachine.transitions import handles
 from statemachine.work import chains, project_versions
 from statemachine.work import queue as work_queue
 from statemachine.work.window import all_item_inputs
@@ -29,6 +30,7 @@ MAX_LISTED_FILES = 3
 MAX_STEM_CHARS = 89
 
 
+@handles(KeepModel)
 def set_deletion_protection(txn: Txn, cmd: KeepModel) -> bool:
     """Protect a model, its work item and that item's inputs from deletion, or remove the protection.
 
@@ -67,6 +69,7 @@ def reproduction_obstacle(state: State, model: Model) -> str:
     return ""
 
 
+@handles(ReproduceModel)
 def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
     """Queue a work item that repeats a model's training job."""
     model = txn.models.require(cmd.model)

@@ -43,6 +43,7 @@ from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.types import GpuDrain
 
 #: Maximum number of drained GPUs per node, equal to the maximum number of GPUs that a node can have.
@@ -54,6 +55,7 @@ EPHEMERAL_RETENTION_MS = 300_000
 RETAINED_NODE_CHECK_MS = 3_600_000
 
 
+@handles(JoinPeer)
 def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     """Register a new node, or a newer process (incarnation) of an existing node."""
     if cmd.peer.startswith(STORE):
@@ -105,6 +107,7 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     return {"incarnation": cmd.incarnation, "clock_ms": now}
 
 
+@handles(JoinEphemeralPeer)
 def register_ephemeral_node(txn: Txn, cmd: JoinEphemeralPeer) -> dict[str, int]:
     """Register a node like `register_node`, and mark it as ephemeral."""
     if any(voter.node == cmd.peer for voter in txn.state.voters.voters):
@@ -133,6 +136,7 @@ def _refuse_other_machine(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
         )
 
 
+@handles(RecordHeartbeats)
 def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
     """Record heartbeats. Return the error code for each node whose heartbeat was refused."""
     refused: dict[str, str] = {}
@@ -175,6 +179,7 @@ def _require_incarnation(txn: Txn, peer: str, incarnation: int, request_name: st
     return node
 
 
+@handles(VouchForPeer)
 def record_indirect_contact(txn: Txn, cmd: VouchForPeer) -> bool:
     node = _require_incarnation(txn, cmd.peer, cmd.incarnation, "the liveness confirmation")
     if node.status is not PeerStatus.SUSPECT:
@@ -183,6 +188,7 @@ def record_indirect_contact(txn: Txn, cmd: VouchForPeer) -> bool:
     return True
 
 
+@handles(LeavePeer)
 def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     """Record that a node has left, and mark its jobs as lost without waiting for their leases to expire."""
     node = _require_incarnation(txn, cmd.peer, cmd.incarnation, "the leave request")
@@ -208,6 +214,7 @@ def _schedule_removal(txn: Txn, node: Peer) -> None:
     txn.peers.change(node.peer, remove_at_ms=max([txn.now_ms + EPHEMERAL_RETENTION_MS, *lease_ends]))
 
 
+@handles(DrainPeer)
 def set_node_draining(txn: Txn, cmd: DrainPeer) -> bool:
     node = txn.peers.require(cmd.peer)
     deadline = txn.now_ms + cmd.deadline_ms if cmd.drain and cmd.deadline_ms else 0
@@ -226,6 +233,7 @@ def set_node_draining(txn: Txn, cmd: DrainPeer) -> bool:
     return cmd.drain
 
 
+@handles(DrainGpu)
 def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
     """Drain or undrain one GPU. An existing drain is kept if it lasts longer than the requested drain."""
     node = txn.peers.require(cmd.peer)
@@ -252,6 +260,7 @@ def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
     return True
 
 
+@handles(RemovePeer)
 def remove_node(txn: Txn, cmd: RemovePeer) -> bool:
     node = txn.peers.require(cmd.peer)
     if node.status is PeerStatus.ALIVE or not (node.status is PeerStatus.DEAD or node.draining):

@@ -15,6 +15,7 @@ from statemachine.feature_levels import START_LEASES
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State, Txn
+from statemachine.transitions import handles
 from statemachine.types import Needs
 from statemachine.work import project_versions
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
@@ -33,6 +34,7 @@ MIN_LEASE_HEARTBEATS = 3
 _CLAIMED, _RUN, _GRANTED = WorkStatus.CLAIMED, Desired.RUN, Actual.PENDING
 
 
+@handles(ClaimWork)
 def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
     """Assign the most urgent pending items to an external worker, which runs them and renews their leases.
 
@@ -123,6 +125,7 @@ def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
     }
 
 
+@handles(PlaceWork)
 def assign_item_to_node(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
     """Assign a pending work item to a node's agent, if the placement is still valid."""
     item = txn.work.require(cmd.work)

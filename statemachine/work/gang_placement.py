@@ -11,10 +11,12 @@ from statemachine.commands.work import PlaceWork
 from statemachine.errors import Code, Refused
 from statemachine.schema.jobs import Membership
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.work import assignment
 from statemachine.work.gang_members import gang_network, member_job_id
 
 
+@handles(PlaceGang)
 def place_gang(txn: Txn, cmd: PlaceGang) -> dict[str, object]:
     """Create a job with its own fence and lease for each member of a gang, if all placements are still valid."""
     item = txn.work.require(cmd.work)

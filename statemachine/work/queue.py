@@ -21,6 +21,7 @@ from statemachine.feature_levels import MULTIPLE_OUTPUT_INPUTS, STRICT_DEPENDENC
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import Txn
+from statemachine.transitions import handles
 from statemachine.types import Input, Take, is_valid_id
 from statemachine.work import chains, checkpoints, gang_members, obsolete_items
 from statemachine.work import window as work_window
@@ -38,6 +39,7 @@ def _content_conflict(work: str) -> Refused:
     return Refused(Code.CONFLICT, f"work item {work!r} already exists with different content; choose another ID")
 
 
+@handles(AddWork)
 def add(
     txn: Txn, cmd: AddWork, takes: tuple[Take, ...] | UnsetType = UNSET, window: tuple[str, ...] | UnsetType = UNSET
 ) -> dict[str, object]:
@@ -99,6 +101,7 @@ def _to_stored_spec(cmd: AddWork) -> AddWork:
     return AddWork(*(getattr(cmd, name) for name in AddWork.__struct_fields__))
 
 
+@handles(AddWork3)
 def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     """Queue an item that reads the current training window of its config."""
     window = tuple(
@@ -109,6 +112,7 @@ def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     return add(txn, _to_stored_spec(cmd), window=window)
 
 
+@handles(AddWork2)
 def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     """Queue a work item that uses the outputs of its dependencies as inputs."""
     names = {take.name for take in cmd.takes}
@@ -216,6 +220,7 @@ def check_dependencies(txn: Txn, spec: AddWork) -> None:
             )
 
 
+@handles(CancelWork)
 def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     """Cancel a work item. Its live job, if any, is asked to stop, and the job's result is discarded."""
     item = txn.work.require(cmd.work)
@@ -244,6 +249,7 @@ def _mark_cancelled(txn: Txn, item: Work, reason: str) -> Work:
     return cancelled_item
 
 
+@handles(RetryWork)
 def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
     item = txn.work.require(cmd.work)
     if item.status is WorkStatus.PENDING:

@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from statemachine.commands import (
-    FEATURE_LEVELS,
     CheckedCommand,
     Effect,
     Once,
@@ -45,7 +44,7 @@ def test_a_command_survives_its_wire_form():
 
 
 def test_a_command_needs_its_feature_level_in_whatever_it_is_wrapped(monkeypatch):
-    monkeypatch.setitem(FEATURE_LEVELS, type(item("w1")), 7)
+    monkeypatch.setattr(type(item("w1")), "required_level", 7)
     assert required_feature_level(Signed("ops", Once("r1", 10, item("w1")))) == required_feature_level(item("w1")) == 7
     assert required_feature_level(Once("r1", 10, claimed("c1"))) == 1
 

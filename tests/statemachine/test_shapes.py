@@ -70,6 +70,10 @@ class Colourful(types.Needs, frozen=True):
 
 
 class Tinted(CancelWork, frozen=True, tag="work.cancel"):
+    required_level = CancelWork.required_level
+    required_scope = CancelWork.required_scope
+    feature = CancelWork.feature
+
     colour: str = ""
 
 
@@ -90,7 +94,8 @@ class EagerRow(Totals, frozen=True):
 
 
 def holding(needs: type[Struct]) -> type[Struct]:
-    return msgspec.defstruct("AddWork", [("needs", needs)], tag_field="kind", tag="work.add")
+    namespace = {"required_level": 1}
+    return msgspec.defstruct("AddWork", [("needs", needs)], namespace=namespace, tag_field="kind", tag="work.add")
 
 
 @pytest.mark.many_cases

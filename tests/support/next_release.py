@@ -14,13 +14,18 @@ from statemachine.cluster import control as cluster_control
 from statemachine.commands.base import Base
 from statemachine.feature_levels import SinceLevel
 from statemachine.settings import codec as settings_codec
-from statemachine.types import Short
+from statemachine.transitions import handles
+from statemachine.types import Scope, Short
 
 LEVEL = cluster_control.SUPPORTED_FEATURE_LEVEL + 1
 
 
 class Salute(Base, frozen=True, tag="test.salute"):
     """A test command that records an event."""
+
+    required_level = LEVEL
+    required_scope = Scope.ADMIN
+    feature = None
 
     text: Short
 
@@ -40,13 +45,11 @@ def install() -> None:
     known.Effect = commands.Effect | Salute
     known.Command = known.Effect | commands.Once | commands.Signed
     known._decoder = msgspec.msgpack.Decoder(known.Command)
-    commands.FEATURE_LEVELS[Salute] = LEVEL
     changed: Any = cluster_control
     changed.SUPPORTED_FEATURE_LEVEL = LEVEL
     settings_codec.GROUPS["controller"] = Controller
-    from statemachine.machine import HANDLERS
-
-    HANDLERS[Salute] = salute
+    # Not a decorator, because tests import this module into processes that do not simulate the next release.
+    handles(Salute)(salute)
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ Shapes = dict[str, dict[str, dict[str, str]]]
 def shapes(level: int) -> Shapes:
     """Return all schemas of a feature level."""
     effects = {commands.command_wire_name(kind): kind for kind in get_args(commands.Effect)}
-    levels = {name: commands.FEATURE_LEVELS.get(kind, 1) for name, kind in effects.items()}
+    levels = {name: kind.required_level for name, kind in effects.items()}
     known = {
         "commands": (effects, levels),
         "rows": (schema.TABLES, schema.TABLE_LEVELS),

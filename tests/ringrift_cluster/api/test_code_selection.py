@@ -13,13 +13,13 @@ from executors.engines import heuristic_weights, version_players
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import JOB_DIRECTORIES, NODE_CODE
 from executors.process.shim_client import ShimOrder
-from ringrift_cluster.api.authorizer import REQUIRED_SCOPE, Caller
+from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.config.settings_profiles import builtin_job_templates
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands import Command, Once, Signed
+from statemachine.commands import COMMAND_TYPES, Command, Once, Signed
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob, StopJob
@@ -112,7 +112,7 @@ def test_every_command_of_the_submit_scope_is_classified():
     checked = {AddWork, AddWork2, RetryWork, ReproduceModel, StartGauntlet, StartPlan, StartPlan2}
     checked |= {StartSearch, StartSearch2}
     start_nothing = {CancelWork, StopJob, RecordMatch, RecordMeeting, ForfeitMatch, EndPlan, TellCandidate, EndSearch}
-    assert {kind for kind, scope in REQUIRED_SCOPE.items() if scope is Scope.SUBMIT} == checked | start_nothing
+    assert {kind for kind in COMMAND_TYPES if kind.required_scope is Scope.SUBMIT} == checked | start_nothing
 
 
 @pytest.mark.parametrize("name", SHIPPED)

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import hashlib
-from typing import get_args
 
 import httpx
 import msgspec
 import pytest
 
-from ringrift_cluster.api.authorizer import REQUIRED_SCOPE, Caller
+from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import settings
-from statemachine.commands import Command, Effect, Once, Signed
+from statemachine.commands import COMMAND_TYPES, Command, Effect, Once, Signed
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -55,7 +54,7 @@ from tests.ringrift_cluster.api.guarded import bearer, proposed
 from tests.support.memory_replica import MemoryReplica
 
 
-@pytest.mark.parametrize("kind", [kind for kind in get_args(Effect) if kind not in REQUIRED_SCOPE])
+@pytest.mark.parametrize("kind", [kind for kind in COMMAND_TYPES if kind.required_scope is Scope.ADMIN])
 def test_a_command_that_is_not_listed_is_for_administrators(kind: type[Effect], guarded: Services) -> None:
     command, authorizer = kind(**dict.fromkeys(kind.__struct_fields__)), guarded.authorizer
     assert authorizer is not None
@@ -108,7 +107,7 @@ async def test_node_can_act_only_on_its_own_behalf(
 
 def test_each_report_of_a_node_is_tried_for_another_one() -> None:
     tried = {type(command) for command in OTHERS}
-    assert {kind for kind, scope in REQUIRED_SCOPE.items() if scope is Scope.NODE} <= tried
+    assert {kind for kind in COMMAND_TYPES if kind.required_scope is Scope.NODE} <= tried
 
 
 async def test_a_node_sends_what_its_agent_sends(door: httpx.AsyncClient, replica: MemoryReplica) -> None:

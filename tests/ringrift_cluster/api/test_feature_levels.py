@@ -5,8 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from ringrift_cluster.api.feature_levels import FEATURE_NAMES
-from statemachine.commands import FEATURE_LEVELS
+from statemachine.commands import COMMAND_TYPES
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gangs import PlaceGang, ReportMemberReady
 from statemachine.commands.gauntlets import ResumeGauntlet
@@ -28,15 +27,15 @@ GAMES = {"game_id": "g1", "wins_a": 1, "wins_b": 1}
 CHAINED = {"work_id": "c", "work_type": "x", "inputs": [{"name": "games", "work": "sp-1"}]}
 ASKS = {
     "/work/add": (CHAINED, "sp-1"),
-    "/matches/void": ({"node_id": "gpu-1", "reason": "broken"}, FEATURE_NAMES[VoidNodeMatches]),
-    "/tournament/start": ({"config": CONFIG, "players": ["random", "heuristic"]}, FEATURE_NAMES[StartPlan]),
-    "/abtest/create": ({"config": CONFIG, "model_a": "random", "model_b": "heuristic"}, FEATURE_NAMES[StartPlan]),
-    "/cmaes/start": ({"space": {"x": {"low": 0, "high": 1}}}, FEATURE_NAMES[StartSearch]),
+    "/matches/void": ({"node_id": "gpu-1", "reason": "broken"}, VoidNodeMatches.feature),
+    "/tournament/start": ({"config": CONFIG, "players": ["random", "heuristic"]}, StartPlan.feature),
+    "/abtest/create": ({"config": CONFIG, "model_a": "random", "model_b": "heuristic"}, StartPlan.feature),
+    "/cmaes/start": ({"space": {"x": {"low": 0, "high": 1}}}, StartSearch.feature),
     "/cmaes/report": (
         {"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1},
-        FEATURE_NAMES[StartSearch],
+        StartSearch.feature,
     ),
-    "/cmaes/cancel": ({"search_id": "s"}, FEATURE_NAMES[StartSearch]),
+    "/cmaes/cancel": ({"search_id": "s"}, StartSearch.feature),
 }
 
 
@@ -85,4 +84,6 @@ def test_every_gated_command_has_a_description() -> None:
         PlaceGang,
     }
     of_agents = {ReportMemberReady, ReportOrphans, ReportOrphanedStates, ReportCheckpointProblem, JoinEphemeralPeer}
-    assert FEATURE_LEVELS.keys() == FEATURE_NAMES.keys() | of_the_leader | of_agents | {AddWork2}
+    gated = {kind for kind in COMMAND_TYPES if kind.required_level > 1}
+    described = {kind for kind in COMMAND_TYPES if kind.feature}
+    assert gated == described | of_the_leader | of_agents | {AddWork2}
