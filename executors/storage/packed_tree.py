@@ -20,8 +20,6 @@ from executors.storage.tar_extraction import (
     link_escapes_root,
 )
 
-__all__ = ["EXTRACTION_RULES", "TreeArchiveError", "add_archive_entry", "link_escapes_root", "pack", "unpack"]
-
 #: The modification time of every archived file. It is not 0, because zip tools reject manually extracted files that are
 #: dated before 1980.
 _FIXED_MTIME_S = 946_684_800

@@ -10,7 +10,7 @@ import pytest
 
 from executors.jobs.input_files import STATE_DIR, place_inputs
 from executors.storage import directory_archive
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 
 FILES = {"model.bin.gz": b"weights", "logs/übung 1.txt": b"", f"{'long' * 40}/x": b"\0" * 700}
 

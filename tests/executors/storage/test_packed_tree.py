@@ -13,7 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.storage.packed_tree import TreeArchiveError, pack, unpack
+from executors.storage.packed_tree import pack, unpack
+from executors.storage.tar_extraction import TreeArchiveError
 
 
 def files_below(folder: Path) -> list[str]:
