@@ -13,7 +13,7 @@ from pathlib import Path
 
 from executors.storage import directory_archive
 from executors.storage.file_copies import link_or_copy_input
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 
 #: The directory that `{state}` names, relative to the job directory. The job changes it in place.
 STATE_DIR = "inputs/state"

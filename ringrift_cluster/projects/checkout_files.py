@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 from msgspec import Struct
 
 from executors.process import tree_commit
-from executors.storage.packed_tree import link_escapes_root
+from executors.storage.tar_extraction import link_escapes_root
 from ringrift_cluster.projects import ignore_files, packing_rules
 from ringrift_cluster.projects.manifest import BadProject
 

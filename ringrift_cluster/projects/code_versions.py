@@ -15,7 +15,7 @@ from executors.jobs.project_build import BuildFailed, bind_template_to_build, ru
 from executors.jobs.templates import input_list_prefixes
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.projects import checkout_files, packing_rules, shell_commands
 from ringrift_cluster.projects.manifest import FILE, BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult

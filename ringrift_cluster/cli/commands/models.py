@@ -11,7 +11,7 @@ import msgspec
 
 from executors.game_records import formats
 from executors.storage import directory_archive
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.downloads import destination, is_stream
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.command import Group

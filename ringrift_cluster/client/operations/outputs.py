@@ -136,7 +136,7 @@ def _select_joinable(files: Sequence[OutputFile], path: Path) -> Sequence[Output
 
 def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]:
     from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
-    from executors.storage.packed_tree import TreeArchiveError
+    from executors.storage.tar_extraction import TreeArchiveError
 
     with draft_for(path) as draft:
         with draft.open("wb") as file:

@@ -11,7 +11,7 @@ import msgspec
 
 from executors.storage import directory_archive
 from executors.storage.durable_files import sha256_of
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
