@@ -30,7 +30,7 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input
 from statemachine.work import checkpoints, project_versions
-from statemachine.work.availability import is_artifact_unavailable, object_store_proxies, reachable_holders
+from statemachine.work.availability import find_object_store_proxy_nodes, is_artifact_unavailable, reachable_holders
 from statemachine.work.window import all_item_inputs
 
 if not TYPE_CHECKING:  # pragma: no branch
@@ -90,7 +90,9 @@ def node_job_assignments(state: State, peer: str) -> list[Assignment]:
 def resolve_input(state: State, name: str, digest: str) -> ResolvedInput:
     artifact = state.artifacts.get(digest)
     size = artifact.size_bytes if artifact else 0
-    return ResolvedInput(name, digest, size, reachable_holders(state, artifact), object_store_proxies(state, artifact))
+    return ResolvedInput(
+        name, digest, size, reachable_holders(state, artifact), find_object_store_proxy_nodes(state, artifact)
+    )
 
 
 def _resolve_inputs(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedInput]:
@@ -142,7 +144,7 @@ def cluster_overview(state: State) -> Overview:
         peers_by_status={str(k): v for k, v in state.index.peers_by_status.items()},
         work_by_status={str(k): v for k, v in state.index.work_by_status.items()},
         work_by_type=by_type,
-        live_jobs_by_type=state.index.live_by_type(),
+        live_jobs_by_type=state.index.count_live_jobs_by_type(),
         totals=dict(state.totals),
         champions=dict(state.index.champions),
         artifacts=len(state.artifacts),

@@ -24,7 +24,7 @@ from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
-from statemachine.schema.figures import Pace, Speed, Totals, Usage
+from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding
@@ -70,7 +70,7 @@ class SnapshotTableCopies:
             if len(rows) >= LARGE_TABLE_ROWS and name not in NOT_COPIED and name not in self.tables:
                 self.tables[name] = dict(rows)
 
-    def note(self, table: str, key: str, row: Row | None) -> None:
+    def queue_write(self, table: str, key: str, row: Row | None) -> None:
         """Queue a write to a copied table. `row` is None for a deletion."""
         self._delayed.append((table, key, row))
 
@@ -127,7 +127,7 @@ class State:
         self.requests = cast(dict[str, Request], self.tables["requests"])
         self.events = cast(dict[str, Event], self.tables["events"])
         self.tokens = cast(dict[str, Token], self.tables["tokens"])
-        self.paces = cast(dict[str, Pace], self.tables["paces"])
+        self.paces = cast(dict[str, ProgressGapHistory], self.tables["paces"])
         self.plans = cast(dict[str, Plan], self.tables["plans"])
         self.searches = cast(dict[str, Search], self.tables["searches"])
         self.speeds = cast(dict[str, Speed], self.tables["speeds"])
@@ -323,7 +323,7 @@ class State:
 class TransactionTable(Generic[R]):
     """A table within a transaction. It records every write, for rollback and for the digest."""
 
-    __slots__ = ("_noun", "_undoes", "_writes", "due", "get", "keep", "name", "rows")
+    __slots__ = ("_noun", "_undoes", "_writes", "due", "get", "name", "rows", "update_indexes")
 
     def __init__(self, txn: Txn, name: str, noun: str) -> None:
         state = txn.state
@@ -332,7 +332,7 @@ class TransactionTable(Generic[R]):
         #: Returns the row for a key, or None.
         self.get: Callable[[str], R | None] = self.rows.get
         #: Updates the table's indexes. None if the table has no indexes.
-        self.keep = state.index.updaters.get(name)
+        self.update_indexes = state.index.updaters.get(name)
         self.due = deadlines.DUE_TIMES.get(name)
         self._undoes = txn.undo.append
         self._writes = txn.written.append
@@ -402,17 +402,17 @@ class Txn:
         self.standings: TransactionTable[PairStanding] = TransactionTable(self, "standings", "standing")
         self.gauntlets: TransactionTable[Gauntlet] = TransactionTable(self, "gauntlets", "gauntlet")
         self.totals: TransactionTable[Totals] = TransactionTable(self, "totals", "totals")
-        self.paces: TransactionTable[Pace] = TransactionTable(self, "paces", "pace")
+        self.paces: TransactionTable[ProgressGapHistory] = TransactionTable(self, "paces", "pace")
         self.plans: TransactionTable[Plan] = TransactionTable(self, "plans", "plan")
         self.speeds: TransactionTable[Speed] = TransactionTable(self, "speeds", "speed")
         self.usage: TransactionTable[Usage] = TransactionTable(self, "usage", "usage")
         self.derivations: TransactionTable[Derivation] = TransactionTable(self, "derivations", "derivation")
         self.branches: TransactionTable[Branch] = TransactionTable(self, "branches", "branch")
-        self.branches.keep = self._refresh_branch_settings
+        self.branches.update_indexes = self._refresh_branch_settings
         self.populations: TransactionTable[Population] = TransactionTable(self, "populations", "population")
         self.prices: TransactionTable[PriceHistory] = TransactionTable(self, "prices", "price history")
         self.settings: TransactionTable[Setting] = TransactionTable(self, "settings", "setting")
-        self.settings.keep = self._apply_setting
+        self.settings.update_indexes = self._apply_setting
         self.requests: TransactionTable[Request] = TransactionTable(self, "requests", "request")
         self.tokens: TransactionTable[Token] = TransactionTable(self, "tokens", "token")
         self.searches: TransactionTable[Search] = TransactionTable(self, "searches", "search")
@@ -461,22 +461,22 @@ class Txn:
         """Keep the command's writes and update the indexes."""
         state = self.state
         for table, key, old, row in self.undo:
-            update_index, due = table.keep, table.due
+            update_index, due = table.update_indexes, table.due
             moved = update_index(key, old, row) if update_index is not None else old is None
             if moved and due is not None and row is not None:
                 due_ms = due(row, state.timing, state.retention)
                 if due_ms:
                     state.index.schedule(table.name, key, due_ms)
         if state.copies.tables:
-            self._note_writes_in_copies()
+            self._queue_writes_for_table_copies()
         self.undo.clear()
         self._mark = (self.cluster, self.fence, self.seq, self.event_seq, len(self.written))
 
-    def _note_writes_in_copies(self) -> None:
+    def _queue_writes_for_table_copies(self) -> None:
         copies = self.state.copies
         for table, key, _, row in self.undo:
             if table.name in copies.tables:
-                copies.note(table.name, key, row)
+                copies.queue_write(table.name, key, row)
 
     def _repeat_rollback_in_copies(self) -> None:
         """Apply the command's writes to the copies, and undo them there too.
@@ -484,11 +484,11 @@ class Txn:
         A row that is deleted and restored moves to the end of its table. A snapshot must list it there as well, or a
         replica that loads the snapshot has its rows in another order.
         """
-        self._note_writes_in_copies()
+        self._queue_writes_for_table_copies()
         copies = self.state.copies
         for table, key, old, _ in reversed(self.undo):
             if table.name in copies.tables:
-                copies.note(table.name, key, old)
+                copies.queue_write(table.name, key, old)
 
     def _apply_setting(self, key: str, old: Setting | None, row: Setting | None) -> bool:
         if row is None:

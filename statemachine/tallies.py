@@ -38,7 +38,7 @@ def wins_draws_losses(tally: Iterable[Tally]) -> tuple[int, int, int]:
     return won, drawn, lost
 
 
-def score_of_counts(counts: Mapping[str, int]) -> tuple[int, int, int]:
+def wins_draws_losses_from_counts(counts: Mapping[str, int]) -> tuple[int, int, int]:
     """Return the wins, draws and losses from a job's counts. Without a `losses` count, all other games are losses."""
     if "wins" not in counts or is_missing_loss_count(counts):
         return 0, 0, 0

@@ -42,7 +42,7 @@ from statemachine.errors import UNDECODABLE
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.settings.templates import Template
-from statemachine.tallies import is_missing_loss_count, score_of_counts
+from statemachine.tallies import is_missing_loss_count, wins_draws_losses_from_counts
 from statemachine.types import Count, Counts, Id, MatchResult, Short, Tally
 
 MAX_METRICS = 128
@@ -351,7 +351,7 @@ def _add_match_tally(value: ResultFile, players: int, seats_a: int | str | None)
     If player a played from both sides, the counts also do not show which side each result came from. Half of the wins,
     losses and draws are then assigned to each side, since ratings and statistical tests depend only on the totals.
     """
-    won, drawn, lost = score_of_counts(value.counts)
+    won, drawn, lost = wins_draws_losses_from_counts(value.counts)
     if not won + lost + drawn:
         return value
     if players == 2:

@@ -13,7 +13,7 @@ from msgspec import Struct
 from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, node_target_jobs
 from ringrift_cluster.scheduler.selfplay_limits import mean_games_per_job, selfplay_job_limit
 from statemachine import queries
-from statemachine.alarms.failing import failing_selfplay
+from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import target_reached_reason
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Autoscaling
@@ -162,7 +162,7 @@ def _selfplay_pause_reason(state: State, key: str, config: GameConfig, job_limit
     """Return the reason why a config cannot use more self-play, or an empty string."""
     if not queries.champion_digest(state, key):
         return f"{key} has no model yet"
-    if failing_selfplay(state, key) is not None:
+    if find_selfplay_failures(state, key) is not None:
         return f"self-play of {key} is failing"
     if target_reached_reason(state, key):
         return f"{key} has reached its target_elo"

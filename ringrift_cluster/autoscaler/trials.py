@@ -17,7 +17,13 @@ from ringrift_cluster.autoscaler.costs import join_timeout_ms
 from ringrift_cluster.autoscaler.demand import Program, WaitingDemand, can_run
 from ringrift_cluster.autoscaler.offers import MachineOffer, node_of_size, size_of
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
-from statemachine.nodes.rental_use import cost_cents, live_jobs, unused_ms, useful_jobs, wasted_jobs
+from statemachine.nodes.rental_use import (
+    list_live_jobs,
+    rental_cost_cents,
+    time_since_useful_job_ms,
+    useful_jobs,
+    wasted_jobs,
+)
 from statemachine.nodes.rentals import STEM
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import PREEMPTED, STOPPING, PeerStatus
@@ -106,8 +112,8 @@ class _Machine:
     ) -> None:
         self._state, self._name, self._rental, self._demands = state, name, rental, demands
         self._peer = state.peers.get(name)
-        self._live_jobs = live_jobs(state, name)
-        self._unused_ms = unused_ms(state, name, terms, rental)
+        self._live_jobs = list_live_jobs(state, name)
+        self._unused_ms = time_since_useful_job_ms(state, name, terms, rental)
         self._is_running = any(job.actual is Actual.RUNNING for job in self._live_jobs)
         self._has_wasted_job = name in state.index.wasted_jobs
         jobs_have_expired = state.now_ms - max(terms.since_ms, rental.started_ms) > state.retention.work_ms
@@ -196,7 +202,9 @@ class _Machine:
         return programs | {program_of_job(state, job) for job in jobs if state.work[job.work].status in OPEN_WORK}
 
     def _build_verdict(self, reason: str, programs: Collection[Program]) -> Verdict:
-        return Verdict(reason[:MAX_REASON_CHARS], tuple(sorted(programs)), cost_cents(self._rental, self._unused_ms))
+        return Verdict(
+            reason[:MAX_REASON_CHARS], tuple(sorted(programs)), rental_cost_cents(self._rental, self._unused_ms)
+        )
 
 
 def program_of_job(state: State, job: Job) -> Program:

@@ -12,7 +12,7 @@ from ringrift_cluster.controllers.training.validation import may_be_first
 from ringrift_cluster.controllers.work_items import again_at_ms, numbered_items
 from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
-from statemachine.alarms.failing import failing_selfplay
+from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import target_reached_reason
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
@@ -53,8 +53,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
     if name == "selfplay":
         if not queries.champion_digest(state, key):
             return "waiting for the first model"
-        if (failing := failing_selfplay(state, key)) is not None:
-            return failing.sentence(state.now_ms)
+        if (failing := find_selfplay_failures(state, key)) is not None:
+            return failing.describe_with_last_error(state.now_ms)
         if target_message := target_reached_reason(state, key):
             return target_message
         if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:

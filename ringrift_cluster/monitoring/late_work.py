@@ -49,7 +49,7 @@ def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
 
 def _find_stalled_work_alarms(state: State, reasons: SchedulingExplainer) -> list[Alarm]:
     """Return an alert for each work type that has an overdue runnable item but no active job, longest wait first."""
-    active_by_type = state.index.live_by_type()
+    active_by_type = state.index.count_live_jobs_by_type()
     counts: Counter[str] = Counter()
     oldest_by_type: dict[str, Work] = {}
     for work_type, _, group in state.index.groups():
@@ -70,7 +70,7 @@ def _find_stalled_work_alarms(state: State, reasons: SchedulingExplainer) -> lis
 
 def _find_starved_config_alarms(state: State, reasons: SchedulingExplainer) -> Iterator[Alarm]:
     """Yield an alert for game configs whose work has waited too long while other configs run work of that type."""
-    active_by_type = state.index.live_by_type()
+    active_by_type = state.index.count_live_jobs_by_type()
     groups = [group for kind, _, group in state.index.groups() if active_by_type.get(kind) and not group.live]
     items = [item for group in groups if (item := _first_runnable_item(state, group.queue)) is not None]
     overdue = [

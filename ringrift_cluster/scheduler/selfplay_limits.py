@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from statemachine.alarms.failing import failing_selfplay
+from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import target_reached_reason
 from statemachine.settings.game_configs import Selfplay
 from statemachine.state import State
@@ -27,7 +27,7 @@ def selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games_per_job
 
     The limit is at most 1 while all self-play jobs fail, and 0 once the config has reached its target rating.
     """
-    failing = failing_selfplay(state, key)
+    failing = find_selfplay_failures(state, key)
     if failing is not None:
         return int(state.now_ms >= failing.retry_at_ms)
     if target_reached_reason(state, key):

@@ -16,7 +16,7 @@ from statemachine.work.availability import REACHABLE
 
 def replication_alarms(state: State) -> Iterator[Alarm]:
     yield from _last_copy_alarms(state)
-    yield from _under_replicated_models(state)
+    yield from _under_replicated_model_alarms(state)
 
 
 def _last_copy_alarms(state: State) -> Iterator[Alarm]:
@@ -61,7 +61,7 @@ def _leaving_since_ms(state: State, peer: Peer) -> int | None:
     return peer.heard_at_ms if machine is not None and machine.rented is not None else None
 
 
-def _under_replicated_models(state: State) -> Iterator[Alarm]:
+def _under_replicated_model_alarms(state: State) -> Iterator[Alarm]:
     """Report models with too few copies: fewer than configured, although more storage nodes could hold one.
 
     New models and new storage nodes get `COPY_MS` to catch up. A model without any holder is lost, not
@@ -74,7 +74,7 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
     required_copies = min(replication.required_copies(state, "model"), possible)
     reachable = stores | {peer.peer for peer in storage if peer.status in REACHABLE}
     candidates = (
-        state.artifacts[digest] for digest in sorted(_models_lacking_copies(state, reachable, required_copies))
+        state.artifacts[digest] for digest in sorted(_find_models_lacking_copies(state, reachable, required_copies))
     )
     under_replicated = [model for model in candidates if model.holders and model.created_at_ms <= settled_ms]
     if under_replicated:
@@ -91,7 +91,7 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
         yield Alarm.of("under_replicated_models", len(under_replicated), headline, advice)
 
 
-def _models_lacking_copies(state: State, holders: set[str], wanted: int) -> set[str]:
+def _find_models_lacking_copies(state: State, holders: set[str], wanted: int) -> set[str]:
     """Return the model files with fewer than `wanted` good copies on `holders`, without a Python loop over them."""
     index = state.index
     # at_least[n] holds the models with n or more copies on the holders seen so far.

@@ -50,7 +50,7 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
     alerts += learning.learning_alarms(state)
     alerts += deviations.deviating_node_alarms(state)
     alerts += rented_machines.rented_machine_alarms(state)
-    missing_templates = list(_stages_without_template(state))
+    missing_templates = list(_find_stages_without_template(state))
     if missing_templates:
         config, template = missing_templates[0]
         subject = "stage has" if len(missing_templates) == 1 else "stages have"
@@ -99,7 +99,7 @@ def _failed_gating_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("failed_tests", len(undecided), text, cause + advice)
 
 
-def _stages_without_template(state: State) -> Iterator[tuple[str, str]]:
+def _find_stages_without_template(state: State) -> Iterator[tuple[str, str]]:
     """Yield (config, template) for each pipeline stage whose template does not exist."""
     for key, config in state.configs().items():
         if not config.enabled:

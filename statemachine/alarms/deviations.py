@@ -133,7 +133,7 @@ def _classify_p_value(corrected_p_value: float) -> str:
     return "odd" if corrected_p_value < ODD_P_VALUE else "fits"
 
 
-def repeated_evaluations(state: State) -> Iterator[Repeated]:
+def compare_repeated_evaluations(state: State) -> Iterator[Repeated]:
     """Yield the evaluations that another node repeated, newest first, except those that have been voided."""
     for name, repeat in islice(reversed(state.index.audits.items()), LATEST_AUDITS):
         first, second = state.matches.get(name), state.matches[repeat]
@@ -166,7 +166,7 @@ def deviating_node_alarms(state: State) -> Iterator[Alarm]:
             f"; to discard that node's matches, run `ringrift-node matches void --node {row.node_id} --reason TEXT`"
         )
         yield Alarm.of("deviating_nodes", len(nodes), text, advice)
-    differing = [audit for audit in repeated_evaluations(state) if audit.verdict == "different"]
+    differing = [audit for audit in compare_repeated_evaluations(state) if audit.verdict == "different"]
     if differing:
         audit = differing[0]
         text = (

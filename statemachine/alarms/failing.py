@@ -40,18 +40,18 @@ class SelfplayFailures(Struct, frozen=True):
         )
         return f"the last {self.count} self-play items failed, so the next item {next_step}"
 
-    def sentence(self, now_ms: int) -> str:
+    def describe_with_last_error(self, now_ms: int) -> str:
         """Return `describe_throttling` followed by the last item's error, which may quote the job's output."""
-        return f"{self.describe_throttling(now_ms)}{self.last}"
+        return f"{self.describe_throttling(now_ms)}{self.last_error_suffix}"
 
     @property
-    def last(self) -> str:
+    def last_error_suffix(self) -> str:
         return f"; {self.work}: {self.reason[:MAX_REASON]}"
 
 
-def failing_selfplay(state: State, config: str) -> SelfplayFailures | None:
+def find_selfplay_failures(state: State, config: str) -> SelfplayFailures | None:
     """Return the failures that throttle a config's self-play, or None if it is not throttled."""
-    since_ms = _changed_at_ms(state, config)
+    since_ms = _last_success_or_settings_change_ms(state, config)
     newest = islice(reversed(state.index.failed.get(("selfplay", config), ())), MAX_SCANNED_FAILURES)
     items = [state.work[name] for _, name in takewhile(lambda entry: entry[0] > since_ms, newest)]
     # Count only the items that the pipeline queued, not those that users submitted.
@@ -72,7 +72,7 @@ def next_retry_ms(failed: Sequence[Work]) -> int:
     return last + min(max(last - first, MIN_BACKOFF_MS), MAX_BACKOFF_MS)
 
 
-def _changed_at_ms(state: State, key: str) -> int:
+def _last_success_or_settings_change_ms(state: State, key: str) -> int:
     """Return when the config last produced self-play games or its settings last changed.
 
     A branch inherits the settings of its parent. Restarting a branch also counts as a change.
@@ -92,7 +92,7 @@ def _changed_at_ms(state: State, key: str) -> int:
 def failing_selfplay_alarms(state: State) -> Iterator[Alarm]:
     """Report configs whose self-play keeps failing, in O(configs). Failing branches are stopped, not reported."""
     enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
-    failing_configs = [(key, failing) for key in enabled if (failing := failing_selfplay(state, key))]
+    failing_configs = [(key, failing) for key in enabled if (failing := find_selfplay_failures(state, key))]
     if failing_configs:
         key, first = failing_configs[0]
         text = (
@@ -100,4 +100,4 @@ def failing_selfplay_alarms(state: State) -> Iterator[Alarm]:
             f"{'config' if len(failing_configs) == 1 else 'configs'}; "
             f"{key}: {first.describe_throttling(state.now_ms)}"
         )
-        yield Alarm.of("failing_selfplay", len(failing_configs), text, first.last, work_type="selfplay")
+        yield Alarm.of("failing_selfplay", len(failing_configs), text, first.last_error_suffix, work_type="selfplay")

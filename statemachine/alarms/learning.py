@@ -34,7 +34,7 @@ _DEAD = re.compile(r"([0-9]{1,9}) of ([0-9]{1,9})")
 
 def latest_training_metrics(state: State, config: str) -> dict[str, str]:
     """Return the metrics of the training run that produced the newest model."""
-    return next(_training_metrics(state, config), {})
+    return next(_iterate_training_metrics(state, config), {})
 
 
 def learning_alarms(state: State) -> Iterator[Alarm]:
@@ -43,7 +43,7 @@ def learning_alarms(state: State) -> Iterator[Alarm]:
     Branches raise no alert, because they are experiments whose purpose is to measure how well they learn.
     """
     enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
-    worse = [(key, losses) for key in enabled if (losses := _worse_than_guessing(state, key))]
+    worse = [(key, losses) for key in enabled if (losses := _find_losses_worse_than_guessing(state, key))]
     if worse:
         key, (loss, constant_loss) = worse[0]
         text = (
@@ -55,7 +55,7 @@ def learning_alarms(state: State) -> Iterator[Alarm]:
         )
         yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
     yield from _regression_alarms(state, enabled)
-    stuck = [(key, reasons) for key in enabled if (reasons := tuple(_stall_reasons(state, key)))]
+    stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
     if stuck:
         key, reasons = stuck[0]
         text = f"{_format_config_count(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
@@ -84,14 +84,14 @@ def _format_config_count(count: int, singular: str, plural: str) -> str:
     return f"1 config {singular}" if count == 1 else f"{count} configs {plural}"
 
 
-def _models_newest_first(state: State, config: str) -> Iterator[Model]:
+def _iterate_models_newest_first(state: State, config: str) -> Iterator[Model]:
     """Yield the models of a config, newest first."""
     return (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
 
 
-def _training_metrics(state: State, config: str) -> Iterator[dict[str, str]]:
+def _iterate_training_metrics(state: State, config: str) -> Iterator[dict[str, str]]:
     """Yield the metrics of a config's training runs, newest first, skipping runs whose work item has been deleted."""
-    items = (state.work.get(model.work) for model in _models_newest_first(state, config))
+    items = (state.work.get(model.work) for model in _iterate_models_newest_first(state, config))
     return (item.metrics for item in items if item is not None and item.spec.work_type == "training")
 
 
@@ -105,26 +105,26 @@ def _parse_loss(text: str) -> int | None:
     return int(whole) * 10_000 + int(decimals.ljust(4, "0")[:4])
 
 
-def _loss_and_baseline(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
+def _parse_validation_and_constant_loss(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
     """Return the validation loss of a network head and the loss of a constant prediction, or None if one is missing."""
     loss = _parse_loss(metrics.get(f"validation_{head}_loss", ""))
     constant_loss = _parse_loss(metrics.get(f"constant_{head}_loss", ""))
     return None if loss is None or constant_loss is None else (loss, constant_loss)
 
 
-def _worse_than_guessing(state: State, config: str) -> tuple[str, str] | None:
+def _find_losses_worse_than_guessing(state: State, config: str) -> tuple[str, str] | None:
     """Return the latest value loss and constant-prediction loss as strings, if all recent training runs were worse."""
-    recent_runs = list(islice(_training_metrics(state, config), WORSE_IN_A_ROW))
-    pairs = [_loss_and_baseline(metrics, "value") for metrics in recent_runs]
+    recent_runs = list(islice(_iterate_training_metrics(state, config), WORSE_IN_A_ROW))
+    pairs = [_parse_validation_and_constant_loss(metrics, "value") for metrics in recent_runs]
     if len(recent_runs) < WORSE_IN_A_ROW or not all(pair and pair[0] > pair[1] for pair in pairs):
         return None
     return recent_runs[0]["validation_value_loss"], recent_runs[0]["constant_value_loss"]
 
 
-def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
+def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
     """Yield the signs that a config is not improving, each with advice on what to check."""
     decided_models = (
-        model for model in _models_newest_first(state, config) if model.status is not ModelStatus.CANDIDATE
+        model for model in _iterate_models_newest_first(state, config) if model.status is not ModelStatus.CANDIDATE
     )
     rejections = [model.status is ModelStatus.REJECTED for model in islice(decided_models, REJECTED_IN_A_ROW)]
     if len(rejections) == REJECTED_IN_A_ROW and all(rejections):
@@ -133,7 +133,7 @@ def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
             f"`ringrift-node gauntlet list --config {config}`"
         )
         yield Reason("rejected", REJECTED_IN_A_ROW, text)
-    recent_runs = list(islice(_training_metrics(state, config), FLAT_IN_A_ROW))
+    recent_runs = list(islice(_iterate_training_metrics(state, config), FLAT_IN_A_ROW))
     if len(recent_runs) == FLAT_IN_A_ROW and all(_is_loss_flat(metrics) for metrics in recent_runs):
         text = (
             f"in the last {FLAT_IN_A_ROW} training runs, neither the policy nor the value loss on validation games "
@@ -147,7 +147,9 @@ def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
         if unit_count and 2 * dead_count > unit_count:
             text = f"{dead_units[0]} units of the score head are dead; lower `learning_rate`"
             yield Reason("dead_units", dead_count, text)
-    created_times_ms = [model.created_at_ms for model in islice(_models_newest_first(state, config), REJECTED_IN_A_ROW)]
+    created_times_ms = [
+        model.created_at_ms for model in islice(_iterate_models_newest_first(state, config), REJECTED_IN_A_ROW)
+    ]
     max_interval_ms = max((later - earlier for later, earlier in pairwise(created_times_ms)), default=0)
     idle_ms = state.now_ms - created_times_ms[0] if created_times_ms else 0
     expects_models = len(created_times_ms) > 2 and not state.cluster.paused and not target_reached_reason(state, config)
@@ -160,5 +162,5 @@ def _stall_reasons(state: State, config: str) -> Iterator[Reason]:
 
 
 def _is_loss_flat(metrics: dict[str, str]) -> bool:
-    pairs = [_loss_and_baseline(metrics, head) for head in ("policy", "value")]
+    pairs = [_parse_validation_and_constant_loss(metrics, head) for head in ("policy", "value")]
     return all(pair and FLAT_DIVISOR * pair[0] >= (FLAT_DIVISOR - 1) * pair[1] for pair in pairs)

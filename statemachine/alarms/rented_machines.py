@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
 from statemachine.artifacts import last_copies
-from statemachine.nodes.rental_use import HOUR_MS, cost_cents, unused_ms, wasted_jobs
+from statemachine.nodes.rental_use import HOUR_MS, rental_cost_cents, time_since_useful_job_ms, wasted_jobs
 from statemachine.nodes.rentals import (
     MAX_TRIAL_MACHINES,
     STEM,
@@ -139,14 +139,14 @@ def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
         machine = state.machines().get(name)
         if machine is None or machine.rented is None or rental.gone or not rental.cents or not name.startswith(STEM):
             continue
-        waited_ms = unused_ms(state, name, machine.rented, rental)
+        waited_ms = time_since_useful_job_ms(state, name, machine.rented, rental)
         if waited_ms >= UNUSED_TIMEOUT_MS and not _is_scaling_down(state, name, rental, waited_ms, last_seen_ms):
             idle.append((waited_ms, name, rental))
     if not idle:
         return
     waited_ms, name, _ = max(idle, key=lambda entry: entry[:2])
     subject = "machine has" if len(idle) == 1 else "machines have"
-    spent_cents = sum(cost_cents(rental, duration_ms) for duration_ms, _, rental in idle)
+    spent_cents = sum(rental_cost_cents(rental, duration_ms) for duration_ms, _, rental in idle)
     hourly_cents = sum(rental.cents for _, _, rental in idle)
     text = (
         f"{len(idle)} rented {subject} run no job for up to {waited_ms // 60_000} min, which has cost "

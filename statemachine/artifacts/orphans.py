@@ -124,14 +124,19 @@ def _add_model(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
     totals = usage.config_totals(txn, cmd.config)
     is_first = not txn.state.index.models.get(cmd.config)
     next_generation = totals.generations + 1
-    generation = next_generation if cmd.generation is None else max(cmd.generation, 0 if is_first else next_generation)
+    if cmd.generation is None:
+        generation = next_generation
+    else:
+        lowest_generation = 0 if is_first else next_generation
+        generation = max(cmd.generation, lowest_generation)
     champion = txn.models.get(txn.state.index.champions.get(cmd.config, ""))
     is_vacant = champion is None or champion.evidence == STAND_IN
     is_branch = "." in cmd.config
     stands_in = cmd.status is ModelStatus.FORMER and is_vacant and not is_branch
     status = ModelStatus.CANDIDATE if stands_in or cmd.status is ModelStatus.CHAMPION else cmd.status
     # Champions are ordered by promotion time, and the current one must stay the latest.
-    before_champion_ms = max(1, (champion.promoted_at_ms if champion is not None else txn.now_ms) - 1)
+    champion_since_ms = champion.promoted_at_ms if champion is not None else txn.now_ms
+    before_champion_ms = max(1, champion_since_ms - 1)
     txn.totals.put(cmd.config, replace(totals, generations=max(totals.generations, generation)))
     txn.models.put(
         cmd.digest,
@@ -155,6 +160,7 @@ def _add_model(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
             txn, KeepModel(cmd.digest, keep=True, reason="kept in its previous cluster")
         )
     is_replaceable = is_vacant or (champion is not None and model_registry.is_initial_champion(champion))
-    if stands_in or (cmd.status is ModelStatus.CHAMPION and is_replaceable and not is_branch):
+    replaces_champion = cmd.status is ModelStatus.CHAMPION and is_replaceable and not is_branch
+    if stands_in or replaces_champion:
         evidence = STAND_IN if stands_in else Evidence(kind="operator", note="champion of its previous cluster")
         model_registry.promote(txn, PromoteModel(cmd.config, cmd.digest, champion.digest if champion else "", evidence))

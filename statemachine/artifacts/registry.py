@@ -42,7 +42,8 @@ from statemachine.work import chains, checkpoints, project_versions
 
 def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     """Register an output of a completed job, with the job's node as its holder."""
-    model, kind = chains.training_item(txn.state, work).spec.model, _artifact_kind(txn, output, work)
+    model = chains.training_item(txn.state, work).spec.model
+    kind = _artifact_kind(txn, output, work)
     existing = txn.artifacts.get(output.digest)
     is_candidate = kind == "model" and (not work.reproduces or work.reproduces.candidate)
     if existing is not None and is_candidate and _is_intermediate_output(txn, existing):
@@ -201,10 +202,8 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     if not other_holders and not store_copies:
         raise Refused(Code.CONFLICT, f"cannot release {cmd.digest}: {cmd.peer} has the last valid copy on a live node")
     storage = replication.storage_nodes(state)
-    durable, required = (
-        store_copies + sum(p.peer in storage for p in other_holders),
-        replication.required_copies(state, artifact.kind),
-    )
+    durable = store_copies + sum(holder.peer in storage for holder in other_holders)
+    required = replication.required_copies(state, artifact.kind)
     if cmd.peer in storage and durable < required:
         raise Refused(
             Code.CONFLICT,
@@ -248,12 +247,12 @@ def delete_artifact_record(txn: Txn, cmd: ForgetArtifact) -> bool:
 def refuse_if_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
     """Refuse to delete a file that is still needed. `readers` is the number of unfinished work items that read it."""
     digest, model = row.digest, txn.models.get(row.digest)
-    if model is not None and all(
-        spare.digest != digest for spare in model_registry.deletable_models(txn.state, model.config)
-    ):
-        raise Refused(
-            Code.CONFLICT, f"cannot delete artifact {digest}: it is a retained model (status: {model.status})"
-        )
+    if model is not None:
+        deletable_models = model_registry.deletable_models(txn.state, model.config)
+        if not any(deletable.digest == digest for deletable in deletable_models):
+            raise Refused(
+                Code.CONFLICT, f"cannot delete artifact {digest}: it is a retained model (status: {model.status})"
+            )
     if readers:
         items = "work item" if readers == 1 else "work items"
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is an input of {readers} unfinished {items}")
@@ -292,22 +291,27 @@ def _record_verified_copy(txn: Txn, row: Artifact, peer: str) -> bool:
 
 
 def list_holder_manifests(state: State, after: str, limit: int) -> tuple[list[Manifest], str]:
-    """Return a page of holder manifests, sorted by name and including every node, and the next cursor (empty at the
-    end).
-    """
+    """Return a page of manifests, sorted by holder and including every node, and the next cursor ("" at the end)."""
     names = sorted(state.peers.keys() | state.index.held.keys())
     start = bisect_right(names, after) if after else 0
     page = names[start : start + limit]
-    return [holder_manifest(state, name) for name in page], page[-1] if start + limit < len(names) else ""
+    next_cursor = page[-1] if start + limit < len(names) else ""
+    return [holder_manifest(state, name) for name in page], next_cursor
 
 
 def holder_manifest(state: State, name: str) -> Manifest:
     peer = state.peers.get(name)
     held = state.index.held.get(name, {})
     shares = tuple(Share(kind, config, *counted) for (kind, config), counted in sorted(held.items()))
+    if peer is not None:
+        status = str(peer.status)
+    elif name.startswith(STORE):
+        status = "store"
+    else:
+        status = "unknown"
     return Manifest(
         node_id=name,
-        status=str(peer.status) if peer is not None else "store" if name.startswith(STORE) else "unknown",
+        status=status,
         files=sum(share.files for share in shares),
         size_bytes=sum(share.size_bytes for share in shares),
         quota_bytes=peer.facts.store_bytes if peer is not None else 0,
@@ -319,6 +323,7 @@ def holder_manifest(state: State, name: str) -> Manifest:
 def manifest_file(row: Artifact, holder: str) -> File:
     board, _, seats = row.config.partition(".")[0].rpartition("_")
     players = seats.removesuffix("p")
+    is_player_count = players.isascii() and players.isdigit() and len(players) < 4
     return File(
         path=row.name or row.digest,
         hash=row.digest,
@@ -326,7 +331,7 @@ def manifest_file(row: Artifact, holder: str) -> File:
         type=row.kind,
         config=row.config,
         board=board,
-        players=int(players) if players.isascii() and players.isdigit() and len(players) < 4 else 0,
+        players=int(players) if is_player_count else 0,
         game_count=row.counts.get("games", 0),
         created_at_ms=row.created_at_ms,
         doubted=holder in row.doubted,

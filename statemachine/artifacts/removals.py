@@ -63,7 +63,9 @@ def _trainings_that_read(state: State, digests: Set[str]) -> Iterator[Work]:
     """Yield the unfinished training and preprocessing items of each pipeline that reads one of the files."""
     for key in state.configs():
         training = state.work.get(state.index.unique.get(f"training/{key}", ""))
-        chain = training_with_preprocessing(state, training) if training is not None else []
+        if training is None:
+            continue
+        chain = training_with_preprocessing(state, training)
         if any(not digests.isdisjoint(item.reads) for item in chain):
             yield from (item for item in chain if item.status in OPEN_WORK)
 

@@ -14,7 +14,7 @@ from statemachine.feature_levels import CODE_VERSIONS, TRAINING_STATES
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
-from statemachine.work.availability import REACHABLE, nodes_with_store, object_store_proxies, reachable_holders
+from statemachine.work.availability import REACHABLE, find_object_store_proxy_nodes, nodes_with_store, reachable_holders
 from statemachine.work.project_versions import PROJECT
 
 #: Maximum number of artifacts examined per plan, so that planning does not block the thread that applies entries.
@@ -122,7 +122,7 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         endangered = evacuation.is_endangered(row)
         if missing <= 0 and not missing_stores and not endangered:
             continue
-        sources, store_nodes = reachable_holders(state, row), object_store_proxies(state, row)
+        sources, store_nodes = reachable_holders(state, row), find_object_store_proxy_nodes(state, row)
         if not sources and not store_nodes:
             lost.append(row.digest)
             continue

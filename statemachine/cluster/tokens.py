@@ -163,7 +163,7 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     row = Token(name, Scope.NODE, cmd.sha256, txn.now_ms, deadline_ms, cmd.peer, bought_with=cmd.join)
     if node_token is not None and reclaims:
         _release_ephemeral_id(txn, node_token)
-        # A node that never registered may be permanent, and then nobody may reclaim its ID once it runs.
+        # A node that never registered may be permanent, and then no other machine may reclaim its ID once it runs.
         ephemeral = join_token.ephemeral if node_token.ended == NODE_NOT_REGISTERED else True
         return _store_token(txn, replace(row, ephemeral=ephemeral))
     _refuse_foreign_id(txn, join_token, cmd.peer)
@@ -181,8 +181,8 @@ def _release_ephemeral_id(txn: Txn, node_token: Token) -> None:
     peer = txn.peers.get(node_token.peer)
     # A node is listed as alive only some time after it has received its token.
     is_starting = not node_token.ended and txn.now_ms < node_token.created_at_ms + txn.state.timing.dead_after_ms
-    has_run = _has_registered(txn, node_token)
-    if (peer is not None and peer.status is not PeerStatus.DEAD) or (is_starting and not has_run):
+    is_listed_as_running = peer is not None and peer.status is not PeerStatus.DEAD
+    if is_listed_as_running or (is_starting and not _has_registered(txn, node_token)):
         raise Refused(
             Code.INELIGIBLE,
             f"the ephemeral node {node_token.peer!r} may still be running; its ID is free once it has left or is dead",
@@ -200,7 +200,7 @@ def _has_registered(txn: Txn, node_token: Token) -> bool:
 def start_registration_deadlines(txn: Txn) -> None:
     """Give a deadline to the tokens of ephemeral nodes that never registered before `REGISTRATION_DEADLINES` applied.
 
-    Other tokens are left alone: a permanent node is no longer listed after a long outage, but may still return.
+    Other tokens are not changed: a permanent node is no longer listed after a long outage, but may still return.
     """
     for name, token in sorted(txn.state.tokens.items()):
         if token.bought_with and token.ephemeral and not token.ended and not _has_registered(txn, token):
@@ -224,7 +224,9 @@ def _refuse_foreign_id(txn: Txn, join_token: Token, node: str) -> None:
 def set_node_reclaimable(txn: Txn, peer: str, *, reclaimable: bool) -> None:
     """Record whether the join token that a node used may reclaim the node's ID."""
     token = txn.tokens.get(node_token_name(peer))
-    if token is not None and bool(token.ephemeral) != reclaimable and not (reclaimable and token.ended):
+    if token is None or (reclaimable and token.ended):
+        return
+    if bool(token.ephemeral) != reclaimable:
         txn.tokens.change(token.name, ephemeral=reclaimable)
 
 

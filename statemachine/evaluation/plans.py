@@ -26,7 +26,7 @@ from statemachine.evaluation import matches
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.feature_levels import EXACT_LLR
 from statemachine.schema.matches import InPlan
-from statemachine.schema.plans import Forfeit, Plan, PlanStatus
+from statemachine.schema.plans import ForfeitedMatch, Plan, PlanStatus
 from statemachine.state import Txn
 from statemachine.tallies import total_games
 from statemachine.transitions import handles
@@ -166,7 +166,7 @@ def record_forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
         raise Refused(
             Code.LIMIT, f"plan {cmd.plan!r} has reached the limit of {len(plan.forfeits)} forfeits; cancel the plan"
         )
-    txn.plans.change(cmd.plan, forfeits=(*plan.forfeits, Forfeit(cmd.meeting, cmd.player, cmd.reason)))
+    txn.plans.change(cmd.plan, forfeits=(*plan.forfeits, ForfeitedMatch(cmd.meeting, cmd.player, cmd.reason)))
     txn.emit("MatchForfeited", cmd.plan, meeting=cmd.meeting, player=cmd.player, reason=cmd.reason)
     return True
 

@@ -36,7 +36,7 @@ from statemachine.feature_levels import (
     LATE_TAKEOVER_UNDO,
 )
 from statemachine.models import registry as model_registry
-from statemachine.schema.branches import Branch, BranchStatus, TakenOver
+from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
 from statemachine.schema.figures import Spent, Totals
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
@@ -193,7 +193,7 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         )
     else:
         champion, model = previous_champion, None
-    takeover = TakenOver(txn.now_ms, previous_champion, champion, replaced, branch.status, model)
+    takeover = TakeoverUndoRecord(txn.now_ms, previous_champion, champion, replaced, branch.status, model)
     txn.branches.change(
         key,
         status=BranchStatus.TAKEN_OVER,
@@ -284,7 +284,7 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     return {"branch": branch.branch, "champion": champion, "previous": previous, "settings": sorted(takeover.settings)}
 
 
-def _have_states_expired(txn: Txn, parent: str, takeover: TakenOver) -> bool:
+def _have_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoRecord) -> bool:
     """Return whether a branch trains with state, and retention no longer keeps the states that it had."""
     state = txn.state
     if not txn.cluster.supports(LATE_TAKEOVER_UNDO) or txn.now_ms < takeover.at_ms + state.retention.work_ms:

@@ -31,7 +31,7 @@ from statemachine.commands.searches import (
 )
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
-from statemachine.schema.searches import Confirmation, Found, Search, SearchStatus
+from statemachine.schema.searches import BestSearchCandidate, Confirmation, Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.state import Txn
 from statemachine.transitions import handles
@@ -224,7 +224,7 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
         return {"search": cmd.search, "best": search.best.value if search.best else ""}
     best = search.best
     if best is None or is_better(search.spec, value, best.value):
-        best = Found(value, search.candidates[cmd.candidate], cmd.generation, cmd.source)
+        best = BestSearchCandidate(value, search.candidates[cmd.candidate], cmd.generation, cmd.source)
     txn.searches.change(cmd.search, values=values, evaluations=search.evaluations + 1, best=best)
     return {"search": cmd.search, "best": best.value}
 

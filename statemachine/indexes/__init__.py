@@ -39,16 +39,16 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
         #: whether the row's deadline may have moved earlier.
         self.updaters: dict[str, Callable[[str, Any, Any], bool]] = {
             "peers": self._index_peer,
-            "work": self._work,
+            "work": self._index_work_item,
             "jobs": self._update_job_indexes,
             "artifacts": self._index_artifact,
-            "models": self._model,
+            "models": self._index_model,
             "matches": self._index_match,
             "standings": self._index_standing,
             "gauntlets": self._index_gauntlet,
             "usage": partial(update_config_group, self.usage),
             "speeds": partial(update_config_group, self.speeds),
-            "branches": self._branch,
+            "branches": self._index_branch,
             "tokens": self._index_token,
         }
 

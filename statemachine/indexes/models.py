@@ -44,7 +44,7 @@ class ModelIndexes:
         """Return the parent of a branch, whose matches and machines it shares. Return any other config unchanged."""
         return self._parents.get(config, config)
 
-    def _model(self, key: str, old: Model | None, new: Model) -> bool:
+    def _index_model(self, key: str, old: Model | None, new: Model) -> bool:
         """Index a new or changed model. Models are never deleted."""
         self.rated.pop(self.root_config(new.config), None)
         if old is not None and old.config != new.config:
@@ -65,7 +65,7 @@ class ModelIndexes:
             self.champions[new.config] = key
         return False
 
-    def _branch(self, key: str, old: Branch | None, new: Branch) -> bool:
+    def _index_branch(self, key: str, old: Branch | None, new: Branch) -> bool:
         """Index a new or changed branch. Branches are never deleted."""
         self._parents[key] = new.spec.parent
         self.branches.setdefault(new.spec.parent, {})[key] = new

@@ -94,7 +94,7 @@ class WorkIndexes(DeadlineQueue):
         """The total number of live jobs."""
         return sum(group.live for _, _, group in self.groups())
 
-    def live_by_type(self) -> dict[str, int]:
+    def count_live_jobs_by_type(self) -> dict[str, int]:
         """Return the number of live jobs of each work type."""
         counts = {kind: sum(group.live for group in configs.values()) for kind, configs in self.classes.items()}
         return {kind: count for kind, count in counts.items() if count}
@@ -103,7 +103,7 @@ class WorkIndexes(DeadlineQueue):
         """Return the IDs of a node's live jobs, in the order in which they were assigned."""
         return list(self.live_jobs.get(peer, ()))
 
-    def _work(self, key: str, old: Work | None, new: Work | None) -> bool:
+    def _index_work_item(self, key: str, old: Work | None, new: Work | None) -> bool:
         item = new or old
         assert item is not None
         spec = item.spec

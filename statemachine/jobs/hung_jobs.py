@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from statistics import median_high
 
-from statemachine.schema.figures import Pace
+from statemachine.schema.figures import ProgressGapHistory
 from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
 
@@ -31,12 +31,12 @@ def record_progress_gap(txn: Txn, job: Job) -> None:
     key = progress_interval_key(job.work_type, job.config)
     pace = txn.paces.get(key)
     if pace is None:
-        txn.paces.put(key, Pace(job.work_type, job.config, (longest_gap_ms,)))
+        txn.paces.put(key, ProgressGapHistory(job.work_type, job.config, (longest_gap_ms,)))
     else:
         txn.paces.change(key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_GAP_SAMPLES:])
 
 
-def hang_timeout_ms(pace: Pace | None, floor_ms: int) -> int:
+def hang_timeout_ms(pace: ProgressGapHistory | None, floor_ms: int) -> int:
     """Return the time without progress after which a job is considered hung, or 0 if there are too few samples."""
     if pace is None or len(pace.silences_ms) < MIN_GAP_SAMPLES:
         return 0

@@ -121,7 +121,8 @@ def update_job_progress(txn: Txn, update: JobProgress, peer: str) -> bool:
         return False
     if job.gang and job.gang.rank:
         return True  # Every member may print the same progress, which must be counted once.
-    counts = {k: max(job.counts.get(k, 0), update.counts.get(k, 0)) for k in sorted({*job.counts, *update.counts})}
+    counter_names = sorted({*job.counts, *update.counts})
+    counts = {name: max(job.counts.get(name, 0), update.counts.get(name, 0)) for name in counter_names}
     if counts != job.counts or (update.total and update.total != job.total):
         now = txn.now_ms
         longest_gap_ms = max(job.silence_ms, now - job.progress_at_ms) if job.progress_at_ms else 0
@@ -409,7 +410,8 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
             start_failures.record_failed_start(txn, job, reason)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
         # valid.
-        if not txn.cluster.supports(STOP_BEFORE_REQUEUE) or not request_stop(txn, job, reason):
+        is_stopping = txn.cluster.supports(STOP_BEFORE_REQUEUE) and request_stop(txn, job, reason)
+        if not is_stopping:
             mark_lost(txn, job, reason)
 
 

@@ -39,8 +39,10 @@ def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     if spec.work_type == "selfplay" and not cmd.counts.get("games"):
         raise Refused(Code.INVALID, f"selfplay work item {work.work!r} reported no games; report a failure instead")
     needs_model = spec.work_type in ("training", "initial") or chains.training_item(txn.state, work) is not work
-    if needs_model and not chains.is_continued(txn.state, work) and not any(o.kind == "model" for o in cmd.outputs):
-        raise Refused(Code.INVALID, f"{spec.work_type} work item {work.work!r} reported no model")
+    if needs_model and not chains.is_continued(txn.state, work):
+        has_model = any(output.kind == "model" for output in cmd.outputs)
+        if not has_model:
+            raise Refused(Code.INVALID, f"{spec.work_type} work item {work.work!r} reported no model")
     if spec.work_type == "evaluation" and cmd.match is None:
         # A player may play against itself, which produces no match result.
         is_unrated = "participant_a" not in spec.params and txn.cluster.supports(UNRATED_EVALUATIONS)
@@ -65,7 +67,8 @@ def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
             reason = f"{AUDIT_OF}{spec.params[AUDITED]}"
             txn.matches.put(name, Match(name, spec.config, cmd.match, txn.now_ms, job.peer, voided=reason))
             return
-        gauntlet, in_plan = spec.gauntlet if in_gauntlet else "", plans.find_plan_match(txn, spec, cmd.match)
+        gauntlet = spec.gauntlet if in_gauntlet else ""
+        in_plan = plans.find_plan_match(txn, spec, cmd.match)
         matches.add_match(txn, name, spec.config, cmd.match, peer=job.peer, gauntlet=gauntlet, counted=in_plan)
     totals = config_totals(txn, spec.config)
     if spec.work_type == "selfplay":
@@ -95,12 +98,16 @@ def _count_duplicate_games(txn: Txn, config: str, cmd: CompleteJob) -> int:
     """Count the games in output files that the config already had, for example because a program ignores its seed."""
     if not txn.cluster.supports(GAME_DEDUPLICATION):
         return 0
-    # Records describe the same games as the job's training data.
-    outputs = (output for output in cmd.outputs if output.kind != RECORDS or not txn.cluster.supports(GAME_RECORDS))
-    files = ((txn.artifacts.require(output.digest), output.counts.get("games", 0)) for output in outputs)
     # An external worker uploads its files before reporting them, so those artifacts have no job ID.
     new_file_jobs = {"", cmd.job}
-    return sum(games for file, games in files if file.config == config and file.job not in new_file_jobs)
+    duplicate_games = 0
+    for output in cmd.outputs:
+        if output.kind == RECORDS and txn.cluster.supports(GAME_RECORDS):
+            continue  # Records describe the same games as the job's training data.
+        file = txn.artifacts.require(output.digest)
+        if file.config == config and file.job not in new_file_jobs:
+            duplicate_games += output.counts.get("games", 0)
+    return duplicate_games
 
 
 @handles(VoidMatch)

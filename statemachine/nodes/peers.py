@@ -127,9 +127,10 @@ def _refuse_other_machine(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
         return
     # Addresses do not identify machines: followers behind NAT all advertise loopback. The reboot of an SSH host is
     # observed by its gateway, so it needs no wait.
-    strict = txn.cluster.supports(CLONE_REJECTION) and not existing.role == cmd.role == SSH
-    fresh = txn.now_ms - existing.heard_at_ms <= 2 * txn.state.timing.heartbeat_ms
-    if strict or (fresh and existing.address != cmd.address):
+    is_ssh_host = existing.role == SSH and cmd.role == SSH
+    must_wait = txn.cluster.supports(CLONE_REJECTION) and not is_ssh_host
+    has_recent_heartbeat = txn.now_ms - existing.heard_at_ms <= 2 * txn.state.timing.heartbeat_ms
+    if must_wait or (has_recent_heartbeat and existing.address != cmd.address):
         raise Refused(
             Code.CONFLICT,
             f"node ID {cmd.peer!r} belongs to a live node at {existing.address}; give this node a different --node-id",
@@ -253,8 +254,11 @@ def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
             f"node {cmd.peer!r} already has {len(other_drains)} drained GPUs; undrain some, or drain the whole node",
         )
     until = txn.now_ms + cmd.for_ms if cmd.for_ms else 0
-    if existing_drain is not None and (not existing_drain.until_ms or 0 < until <= existing_drain.until_ms):
-        return True
+    if existing_drain is not None:
+        # An end time of 0 means that the drain is permanent.
+        lasts_longer = not existing_drain.until_ms or 0 < until <= existing_drain.until_ms
+        if lasts_longer:
+            return True
     txn.peers.change(cmd.peer, gpu_drains=(*other_drains, GpuDrain(cmd.gpu, cmd.reason, until)))
     txn.emit("GpuDrained", cmd.peer, gpu=cmd.gpu, reason=cmd.reason)
     return True
@@ -263,7 +267,8 @@ def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
 @handles(RemovePeer)
 def remove_node(txn: Txn, cmd: RemovePeer) -> bool:
     node = txn.peers.require(cmd.peer)
-    if node.status is PeerStatus.ALIVE or not (node.status is PeerStatus.DEAD or node.draining):
+    is_drained_and_silent = node.draining and node.status is not PeerStatus.ALIVE
+    if node.status is not PeerStatus.DEAD and not is_drained_and_silent:
         # A running node would rejoin with its next heartbeat, and would no longer be drained.
         raise Refused(
             Code.ILLEGAL_TRANSITION,

@@ -12,13 +12,13 @@ from statemachine.state import State
 HOUR_MS = 3_600_000
 
 
-def live_jobs(state: State, node: str) -> list[Job]:
+def list_live_jobs(state: State, node: str) -> list[Job]:
     return [state.jobs[name] for name in state.index.live_jobs_of(node)]
 
 
 def useful_jobs(state: State, node: str) -> Iterator[Job]:
     """Yield the jobs that show that a node works: those that have been running for long, then the latest to finish."""
-    for job in live_jobs(state, node):
+    for job in list_live_jobs(state, node):
         if job.actual is Actual.RUNNING and state.now_ms - job.started_at_ms >= MIN_USEFUL_RUN_MS:
             yield job
     for _, name in reversed(state.index.useful_jobs.get(node, ())):
@@ -31,7 +31,7 @@ def wasted_jobs(state: State, node: str) -> Iterator[Job]:
         yield state.jobs[name]
 
 
-def unused_ms(state: State, name: str, rented: Rented, rental: Rental) -> int:
+def time_since_useful_job_ms(state: State, name: str, rented: Rented, rental: Rental) -> int:
     """Return the time for which a machine has been billed since its last useful job."""
     job = next(useful_jobs(state, name), None)
     if rental.is_queued or (job is not None and job.actual is Actual.RUNNING):
@@ -41,6 +41,6 @@ def unused_ms(state: State, name: str, rented: Rented, rental: Rental) -> int:
     return min(state.now_ms - since_ms, state.retention.work_ms)
 
 
-def cost_cents(rental: Rental, duration_ms: int) -> int:
+def rental_cost_cents(rental: Rental, duration_ms: int) -> int:
     """Return the cost of a machine for a duration, rounded up."""
     return -(-rental.cents * duration_ms // HOUR_MS)

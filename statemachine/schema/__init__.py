@@ -11,7 +11,7 @@
     standings   config a b               PairStanding  sums of the matches that are not voided
     gauntlets   gauntlet id              Gauntlet      the gauntlet controller, completed evaluations
     totals      config                   Totals        completed jobs
-    paces       type config              Pace          completed jobs
+    paces       type config              ProgressGapHistory  completed jobs
     plans       plan id                  Plan          clients, the plan controller
     speeds      type jobs config device  Speed         completed jobs
     usage       type device config       Usage         finished jobs
@@ -52,7 +52,7 @@ from statemachine.feature_levels import (
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch
 from statemachine.schema.cluster import CLUSTER_KEY, VOTERS_KEY, Cluster, Event, Request, Setting, Voters
-from statemachine.schema.figures import Pace, Speed, Totals, Usage, speed_key, usage_key
+from statemachine.schema.figures import ProgressGapHistory, Speed, Totals, Usage, speed_key, usage_key
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.jobs import Job
 from statemachine.schema.matches import Match, PairStanding, pair_key
@@ -88,7 +88,7 @@ TABLES: dict[str, type[Struct]] = {
     "events": Event,
     "tokens": Token,
     "voters": Voters,
-    "paces": Pace,
+    "paces": ProgressGapHistory,
     "plans": Plan,
     "searches": Search,
     "speeds": Speed,

@@ -23,7 +23,7 @@ class BranchStatus(TextEnum):
     TAKEN_OVER = "taken over"
 
 
-class TakenOver(Struct, frozen=True, gc=False):
+class TakeoverUndoRecord(Struct, frozen=True, gc=False):
     """The values that were replaced when a parent adopted a branch, saved so that the takeover can be undone."""
 
     at_ms: int
@@ -54,7 +54,7 @@ class Branch(Struct, frozen=True, gc=False):
     since: int = 0
     finished_at_ms: int = 0
     reason: str = ""
-    taken_over: TakenOver | None = None
+    taken_over: TakeoverUndoRecord | None = None
 
     @property
     def branch(self) -> str:

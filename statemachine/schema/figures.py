@@ -56,7 +56,7 @@ class Totals(Struct, frozen=True, gc=False):
         return self.games + (self.games_before or 0)
 
 
-class Pace(Struct, frozen=True, gc=False):
+class ProgressGapHistory(Struct, frozen=True, gc=False):
     """The longest time without progress in each recent successful job of a work type and config, oldest first."""
 
     work_type: str

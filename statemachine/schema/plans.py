@@ -21,7 +21,7 @@ class PlanStatus(TextEnum):
     ABANDONED = "abandoned"
 
 
-class Forfeit(Struct, frozen=True, gc=False):
+class ForfeitedMatch(Struct, frozen=True, gc=False):
     """A match that could not be played. `player` is at fault and is withdrawn, or is empty if the fault is unknown."""
 
     meeting: str
@@ -36,7 +36,7 @@ class Plan(Struct, frozen=True, gc=False):
     status: PlanStatus
     seq: int
     started_at_ms: int
-    forfeits: tuple[Forfeit, ...] = ()
+    forfeits: tuple[ForfeitedMatch, ...] = ()
     finished_at_ms: int = 0
     reason: str = ""
     winner: str = ""

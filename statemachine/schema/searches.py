@@ -21,7 +21,7 @@ class SearchStatus(TextEnum):
     FAILED = "failed"
 
 
-class Found(Struct, frozen=True, gc=False):
+class BestSearchCandidate(Struct, frozen=True, gc=False):
     """The best candidate of a search so far, and the source of its objective value."""
 
     value: str
@@ -53,7 +53,7 @@ class Search(Struct, frozen=True, gc=False):
     optimizer: str = ""
     evaluations: int = 0
     failures: int = 0
-    best: Found | None = None
+    best: BestSearchCandidate | None = None
     finished_at_ms: int = 0
     #: Why the search finished, or the error of the last failed evaluation.
     reason: str = ""

@@ -18,7 +18,7 @@ from statemachine.state import State, Txn
 from statemachine.transitions import handles
 from statemachine.types import Needs
 from statemachine.work import project_versions
-from statemachine.work.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
+from statemachine.work.eligibility import EXCLUSIVE_TYPES, free_gpus, is_worker_eligible, item_obstacle, peer_obstacle
 from statemachine.work.queue import check_transition
 from statemachine.work.window import all_item_inputs
 
@@ -52,7 +52,7 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
             raise Refused(
                 Code.CONFLICT, f"claim ID {cmd.claim!r} is already used by {jobs[0].peer!r}; choose another ID"
             )
-        return [claim_response(txn.state, job, txn.work.require(job.work)) for job in jobs]
+        return [build_claim_response(txn.state, job, txn.work.require(job.work)) for job in jobs]
     if txn.cluster.paused:
         raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
     peer = txn.peers.get(cmd.peer)
@@ -62,21 +62,20 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
         raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is temporarily quarantined: {peer.held_reason}")
     response: list[dict[str, object]] = []
     exclusive: set[tuple[str, str]] = set()
-    for _, _, name in _claimable_entries(txn, cmd):
+    for _, _, name in _iterate_claimable_queue_entries(txn, cmd):
         item = txn.work.rows[name]
         if item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.live) is not None:
             continue
         spec = item.spec
-        if (spec.needs is not None or spec.template) and not allows_worker(
-            txn.state.resource_needs(spec), cmd.peer, peer
-        ):
+        has_requirements = spec.needs is not None or spec.template
+        if has_requirements and not is_worker_eligible(txn.state.resource_needs(spec), cmd.peer, peer):
             continue
         if spec.work_type in EXCLUSIVE_TYPES:
             if (spec.work_type, spec.config) in exclusive:
                 continue
             exclusive.add((spec.work_type, spec.config))
         job = create_fenced_job(txn, item, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
-        response.append(claim_response(txn.state, job, item))
+        response.append(build_claim_response(txn.state, job, item))
         if len(response) >= cmd.limit:
             break
     return response
@@ -85,30 +84,36 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
 def has_active_worker(state: State, work_type: str, config: str) -> bool:
     """Return whether an external worker that claims this work type and config is recently active or running a job."""
     since = state.now_ms - WORKER_ACTIVE_MS
-    return any(
-        work_type in (cmd.work_types or (work_type,))
-        and config in (cmd.configs or (config,))
-        and (at_ms >= since or bool(state.index.live_jobs.get(peer)))
-        for peer, (at_ms, cmd) in state.latest_claims.items()
-    )
+    for worker, (claimed_at_ms, claim) in state.latest_claims.items():
+        accepts_work_type = not claim.work_types or work_type in claim.work_types
+        accepts_config = not claim.configs or config in claim.configs
+        is_active = claimed_at_ms >= since or worker in state.index.live_jobs
+        if accepts_work_type and accepts_config and is_active:
+            return True
+    return False
 
 
-def _claimable_entries(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
+def _iterate_claimable_queue_entries(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
     """Return the queue entries that match a claim, most urgent first across all requested work types and configs."""
     classes = txn.state.index.classes
-    queues = [
-        islice(configs[config].queue, CLAIM_SCAN)
-        for work_type in dict.fromkeys(cmd.work_types) or classes
-        if (configs := classes.get(work_type)) is not None
-        for config in dict.fromkeys(cmd.configs) or configs
-        if config in configs
-    ]
+    queues: list[Iterator[tuple[int, int, str]]] = []
+    # A claim without work types or configs accepts all of them. Duplicates must not add a queue twice.
+    work_types = dict.fromkeys(cmd.work_types) or classes
+    for work_type in work_types:
+        groups = classes.get(work_type)
+        if groups is None:
+            continue
+        configs = dict.fromkeys(cmd.configs) or groups
+        queues += [islice(groups[config].queue, CLAIM_SCAN) for config in configs if config in groups]
     return queues[0] if len(queues) == 1 else merge(*queues)
 
 
-def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
+def build_claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
     """Build the job description that is returned to the external worker that claimed the job."""
     spec = item.spec
+    inputs = {}
+    if spec.inputs or item.window:
+        inputs = {file.name: file.digest for file in all_item_inputs(state.artifacts, item)}
     return {
         "job": job.job,
         "fence": job.fence,
@@ -116,9 +121,7 @@ def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
         "work_type": spec.work_type,
         "config": spec.config,
         "params": speeds.job_params(item, job),
-        "inputs": {i.name: i.digest for i in all_item_inputs(state.artifacts, item)}
-        if spec.inputs or item.window
-        else {},
+        "inputs": inputs,
         "attempt": item.attempts + 1,
         "lease_ms": job.lease_ms,
         "timeout_ms": job.timeout_ms,
@@ -129,7 +132,8 @@ def claim_response(state: State, job: Job, item: Work) -> dict[str, object]:
 def assign_item_to_node(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
     """Assign a pending work item to a node's agent, if the placement is still valid."""
     item = txn.work.require(cmd.work)
-    if (node_count := check_placement(txn, item, cmd).nodes) > 1:
+    node_count = check_placement(txn, item, cmd).nodes
+    if node_count > 1:
         raise Refused(Code.INVALID, f"work item {cmd.work!r} needs {node_count} nodes, but was given only {cmd.peer!r}")
     job = create_fenced_job(
         txn, item, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason
@@ -158,14 +162,10 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
     state = txn.state
     needs = state.resource_needs(item.spec)
     live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
-    obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.live) or peer_obstacle(
-        peer,
-        item.spec.work_type,
-        needs,
-        live_jobs,
-        state.limits,
-        project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config),
-    )
+    obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.live)
+    if obstacle is None:
+        missing_programs = project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config)
+        obstacle = peer_obstacle(peer, item.spec.work_type, needs, live_jobs, state.limits, missing_programs)
     if obstacle is not None:
         raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.detail}")
     gpu_count = needs.gpus
@@ -192,13 +192,13 @@ def create_fenced_job(
     games: int | UnsetType = UNSET
     if "games" in spec.params:
         games = speeds.choose_game_count(txn, spec, speeds.job_device(txn.state, peer, gpus, claim), sharers)
-    version: str | UnsetType = item.reproduces.version if item.reproduces else ""
-    if not version:
-        template = txn.state.template(spec.template)
-        version = (
-            project_versions.version_for_new_job(txn.state, template, spec.config) if template is not None else UNSET
-        )
-    needs, lease_ms = txn.state.resource_needs(spec), timing.lease_duration_ms(spec.work_type)
+    version: str | UnsetType = UNSET
+    if item.reproduces and item.reproduces.version:
+        version = item.reproduces.version
+    elif (template := txn.state.template(spec.template)) is not None:
+        version = project_versions.version_for_new_job(txn.state, template, spec.config)
+    needs = txn.state.resource_needs(spec)
+    lease_ms = timing.lease_duration_ms(spec.work_type)
     if needs.nodes > 1:
         # A gang is requeued only when every member has ended, so a lost member's lease delays the next attempt.
         lease_ms = min(lease_ms, max(timing.gang_lease_ms, MIN_LEASE_HEARTBEATS * timing.heartbeat_ms))

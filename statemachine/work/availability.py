@@ -18,10 +18,10 @@ def is_artifact_unavailable(state: State, digest: str) -> bool:
         peer = state.peers.get(holder)
         if peer is not None and peer.status in REACHABLE:
             return False
-    return not object_store_proxies(state, artifact)
+    return not find_object_store_proxy_nodes(state, artifact)
 
 
-def object_store_proxies(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
+def find_object_store_proxy_nodes(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
     """Return the (node ID, address) of each node that can fetch an artifact from an object store on request."""
     if artifact is None:
         return ()

@@ -115,7 +115,7 @@ def peer_obstacle(
         free = free_gpus(peer, work_type, needs, jobs, limits)
         if len(free) < needs.gpus:
             text = f"{peer.peer} has too few suitable GPUs ({len(free)} free, {needs.gpus} needed)"
-            return Obstacle("gpu", text + _out_of_service(peer))
+            return Obstacle("gpu", text + _describe_out_of_service_gpus(peer))
     return None
 
 
@@ -141,7 +141,7 @@ def placement_obstacle(
     return obstacle
 
 
-def allows_worker(needs: Needs, worker: str, peer: Peer | None) -> bool:
+def is_worker_eligible(needs: Needs, worker: str, peer: Peer | None) -> bool:
     """Return whether an external worker satisfies a work item's node and label constraints. It never joins a gang.
 
     `peer` is the node with the same name as the worker, or None. The worker checks all other requirements itself.
@@ -202,7 +202,7 @@ def _format_gib(count: int) -> str:
     return f"{whole}.{tenths}"
 
 
-def _out_of_service(peer: Peer) -> str:
+def _describe_out_of_service_gpus(peer: Peer) -> str:
     """Return a message suffix that explains why a node's GPUs are out of service, or "" if none are."""
     reasons = {drain.gpu: f"drained: {drain.reason or 'requested by an operator'}" for drain in peer.gpu_drains}
     reasons |= {gpu.uuid: gpu.fault for gpu in peer.facts.gpus if gpu.fault}

@@ -104,9 +104,8 @@ def _to_stored_spec(cmd: AddWork) -> AddWork:
 @handles(AddWork3)
 def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     """Queue an item that reads the current training window of its config."""
-    window = tuple(
-        file.digest for file in work_window.select_training_window(txn.state, cmd.config, cmd.window_games, there=True)
-    )
+    files = work_window.select_training_window(txn.state, cmd.config, cmd.window_games, there=True)
+    window = tuple(file.digest for file in files)
     if not window:
         raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
     return add(txn, _to_stored_spec(cmd), window=window)
@@ -115,10 +114,14 @@ def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
 @handles(AddWork2)
 def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     """Queue a work item that uses the outputs of its dependencies as inputs."""
-    names = {take.name for take in cmd.takes}
     level = txn.cluster.feature_level
-    collides = any(chains.is_taken_input(take, i.name, level) for take in cmd.takes for i in cmd.inputs)
-    if collides or len(names | {i.name for i in cmd.inputs}) < len(cmd.takes) + len(cmd.inputs):
+
+    def is_from_dependency(file: Input) -> bool:
+        return any(chains.is_taken_input(take, file.name, level) for take in cmd.takes)
+
+    names = {take.name for take in cmd.takes} | {file.name for file in cmd.inputs}
+    has_duplicate_names = len(names) < len(cmd.takes) + len(cmd.inputs)
+    if has_duplicate_names or any(map(is_from_dependency, cmd.inputs)):
         raise Refused(Code.INVALID, f"work item {cmd.work!r} has two inputs with the same name")
     if undeclared := {take.work for take in cmd.takes}.difference(cmd.depends_on):
         raise Refused(
@@ -128,12 +131,9 @@ def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     spec = _to_stored_spec(cmd)
     existing = txn.work.get(cmd.work)
     if existing is not None:
-        explicit_inputs = tuple(
-            i for i in existing.spec.inputs if not any(chains.is_taken_input(take, i.name, level) for take in cmd.takes)
-        )
-        if existing.takes == cmd.takes and replace(existing.spec, inputs=explicit_inputs, at_ms=0) == replace(
-            spec, at_ms=0
-        ):
+        explicit_inputs = tuple(file for file in existing.spec.inputs if not is_from_dependency(file))
+        original_spec = replace(existing.spec, inputs=explicit_inputs, at_ms=0)
+        if existing.takes == cmd.takes and original_spec == replace(spec, at_ms=0):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _content_conflict(cmd.work)
     response = add(txn, spec, cmd.takes)
@@ -183,20 +183,19 @@ def pending_dependents(txn: Txn, dependency: str) -> Iterator[Work]:
     if txn.cluster.supports(STRICT_DEPENDENCIES):
         # Sort for determinism: a retry moves an item to the end of the index, but snapshots do not preserve that order.
         names = sorted(names, key=lambda name: txn.work.require(name).seq)
-    return (item for name in names if (item := txn.work.require(name)).status is _PENDING)
+    dependents = map(txn.work.require, names)
+    return (item for item in dependents if item.status is _PENDING)
 
 
 def cancel_dependents(txn: Txn, item: Work) -> None:
     """Cancel all direct and indirect dependents of a work item that finished without a result."""
     if not txn.cluster.supports(STRICT_DEPENDENCIES):
         return
-    reason = stored_texts.DEPENDENCY_ENDED.render(txn, dependency=item.work, status=item.status, reason=item.reason)[
-        :1024
-    ]
+    reason = stored_texts.DEPENDENCY_ENDED.render(txn, dependency=item.work, status=item.status, reason=item.reason)
     names = [item.work]
     for name in names:
         for dependent in pending_dependents(txn, name):
-            _mark_cancelled(txn, dependent, reason)
+            _mark_cancelled(txn, dependent, reason[:1024])
             names.append(dependent.work)
 
 
@@ -260,7 +259,8 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
             f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
         )
     spec = item.spec
-    for last_job in _live_jobs(txn, item):
+    if stopping_jobs := _live_jobs(txn, item):
+        last_job = stopping_jobs[0]
         raise Refused(
             Code.CONFLICT, f"job {last_job.job!r} is still stopping on {last_job.peer!r}; retry after it has stopped"
         )

@@ -227,7 +227,7 @@ def check_indexes(state: State) -> None:
     assert {s: n for s, n in index.work_by_status.items() if n} == Counter(w.status for w in state.work.values())
     assert {s: n for s, n in index.peers_by_status.items() if n} == Counter(p.status for p in state.peers.values())
     live = [j for j in state.jobs.values() if j.actual in LIVE_JOB]
-    assert index.live_by_type() == Counter(j.work_type for j in live)
+    assert index.count_live_jobs_by_type() == Counter(j.work_type for j in live)
     assert index.total_live_jobs == len(live)
     assert Counter({(t, c): g.live for t, c, g in index.groups()}) == Counter((j.work_type, j.config) for j in live)
     open_work = [w for w in state.work.values() if w.status in OPEN_WORK]

@@ -10,7 +10,8 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.entries import decode_entry
 from statemachine.errors import Code, Refused
-from statemachine.machine import HANDLERS, SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import HANDLERS, StateMachine
 from statemachine.state import Txn
 from tests.support.histories import history
 from tests.support.snapshots import restore_from_snapshot

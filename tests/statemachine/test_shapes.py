@@ -13,10 +13,11 @@ from msgspec import UNSET, Struct, UnsetType
 from statemachine import commands, schema, types
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
-from statemachine.feature_levels import SinceLevel, struct_type_at_level
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import StateMachine
 from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
+from statemachine.versioned_structs import SinceLevel, struct_type_at_level
 from tests.support.histories import history
 from tests.support.shapes import GOLDEN, Shapes, differences, recorded, shapes
 

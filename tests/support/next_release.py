@@ -12,10 +12,10 @@ import msgspec
 from statemachine import commands, settings
 from statemachine.cluster import control as cluster_control
 from statemachine.commands.base import Base
-from statemachine.feature_levels import SinceLevel
 from statemachine.settings import codec as settings_codec
 from statemachine.transitions import handles
 from statemachine.types import Scope, Short
+from statemachine.versioned_structs import SinceLevel
 
 LEVEL = cluster_control.SUPPORTED_FEATURE_LEVEL + 1
 

@@ -9,7 +9,7 @@ from statemachine.commands.plans import StartPlan
 from statemachine.evaluation.meetings import MatchState, PlanState
 from statemachine.evaluation.progress import playable_matches, read
 from statemachine.schema.matches import PairStanding
-from statemachine.schema.plans import Forfeit, Plan, PlanStatus
+from statemachine.schema.plans import ForfeitedMatch, Plan, PlanStatus
 from statemachine.tallies import add_match_to_standing
 from statemachine.types import Format, MatchResult, Tally
 from tests.support.state_machine import CONFIG
@@ -21,7 +21,7 @@ def names(count: int) -> tuple[str, ...]:
     return tuple(f"p{n:03}" for n in range(count))
 
 
-def plan(form: Format, players: int | tuple[str, ...], *forfeits: Forfeit, games: int = 2, **more: int) -> Plan:
+def plan(form: Format, players: int | tuple[str, ...], *forfeits: ForfeitedMatch, games: int = 2, **more: int) -> Plan:
     """Build a running plan with the given players."""
     who = names(players) if isinstance(players, int) else players
     spec = StartPlan("cup", CONFIG, form, who, games, **more)

@@ -11,8 +11,8 @@ import msgspec
 from msgspec import Struct
 
 from statemachine import commands, schema
-from statemachine.feature_levels import struct_type_at_level
 from statemachine.settings import codec as settings_codec
+from statemachine.versioned_structs import struct_type_at_level
 
 GOLDEN = Path(__file__).parents[1] / "compat" / "golden"
 #: JSON Schema keys to omit: annotations that do not constrain a value, and nested fields that are listed separately.

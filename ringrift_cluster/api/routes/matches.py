@@ -60,7 +60,9 @@ async def compare_node_results(call: CurrentCall, query: Query[View]) -> NodeRes
     played most recently.
     """
     pairs, audits = await read_state(
-        call, lambda state: (deviations.recent_pair_results(state), list(deviations.repeated_evaluations(state))), query
+        call,
+        lambda state: (deviations.recent_pair_results(state), list(deviations.compare_repeated_evaluations(state))),
+        query,
     )
     return NodeResults(await asyncio.to_thread(deviations.node_score_deviations, pairs), audits)
 

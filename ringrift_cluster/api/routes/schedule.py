@@ -36,7 +36,7 @@ from ringrift_cluster.scheduler.fair_share import (
 from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, target_jobs_per_node
 from ringrift_cluster.scheduler.node_cache import node_cache_for
 from statemachine.accounting import speeds
-from statemachine.alarms.failing import failing_selfplay
+from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import target_reached_reason
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
@@ -137,8 +137,8 @@ def _build_config_shares(
             if progress_by_config[key].gpu_hours
             else None,
             error=round(progress_by_config[key].error, 2) if progress_by_config[key].gpu_hours else None,
-            held_back=failing.sentence(state.now_ms)
-            if (failing := failing_selfplay(state, key))
+            held_back=failing.describe_with_last_error(state.now_ms)
+            if (failing := find_selfplay_failures(state, key))
             else target_reached_reason(state, key),
         )
         for key, priority in priority_by_config.items()

@@ -20,7 +20,7 @@ from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
-from statemachine.tallies import score_of_counts, total_games
+from statemachine.tallies import total_games, wins_draws_losses_from_counts
 from statemachine.types import Tally
 
 #: Minimum number of calibration games before a gating match can conclude. A longer match needs as many calibration
@@ -66,7 +66,7 @@ def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None
     wins = draws = losses = 0
     for item in items:
         if item.status is WorkStatus.COMPLETED:
-            item_wins, item_draws, item_losses = score_of_counts(item.counts)
+            item_wins, item_draws, item_losses = wins_draws_losses_from_counts(item.counts)
             wins += item_wins
             draws += item_draws
             losses += item_losses
@@ -88,7 +88,7 @@ def _explain_missing_result(item: Work) -> str:
     """Explain why an evaluation produced no result. Return "" if it has a result or has not finished."""
     if item.status in (WorkStatus.FAILED, WorkStatus.CANCELLED):
         return f"{item.work} is {item.status}: {item.reason or 'no reason was given'}"
-    if item.status is not WorkStatus.COMPLETED or any(score_of_counts(item.counts)):
+    if item.status is not WorkStatus.COMPLETED or any(wins_draws_losses_from_counts(item.counts)):
         return ""
     reported_counts = ", ".join(f"{number} {name}" for name, number in item.counts.items()) or "nothing"
     return f"{item.work} reported {reported_counts}; expected the counts `wins` and `losses`, or `wins` and `games`"

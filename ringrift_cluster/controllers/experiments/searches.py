@@ -38,7 +38,7 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.state import State
-from statemachine.tallies import score_of_counts
+from statemachine.tallies import wins_draws_losses_from_counts
 
 #: The job template that runs the optimizer. It is created when the first search starts.
 TEMPLATE = "search-ask"
@@ -176,7 +176,7 @@ def measured_value(item: Work, measure: str) -> tuple[str, str]:
 
 def score_metric(counts: Mapping[str, int]) -> dict[str, float]:
     """Compute the `score` metric (the fraction of points won) from a program's win counts."""
-    won, drawn, lost = score_of_counts(counts)
+    won, drawn, lost = wins_draws_losses_from_counts(counts)
     games = won + drawn + lost
     return {SCORE: (won + drawn / 2) / games} if games else {}
 

@@ -12,9 +12,9 @@ from ringrift_cluster.scheduler.gpu_sharing import (
     target_jobs_per_node,
 )
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.feature_levels import as_known_at
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.types import Needs
+from statemachine.versioned_structs import as_known_at
 from tests.support.state_machine import StateMachineCluster, given, node, setting
 
 GIB = 1 << 30

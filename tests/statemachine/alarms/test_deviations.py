@@ -152,7 +152,7 @@ def repeated(first: MatchResult, second: MatchResult) -> StateMachineCluster:
 @pytest.mark.parametrize(("wins", "losses", "verdict"), [(60, 40, "equal"), (61, 39, "similar"), (20, 80, "different")])
 def test_a_repeated_evaluation_is_compared_and_counts_nowhere(wins, losses, verdict):
     cluster = repeated(pairs("heuristic", "random", 60, 40), pairs("heuristic", "random", wins, losses))
-    (found,) = deviations.repeated_evaluations(cluster.state)
+    (found,) = deviations.compare_repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", verdict)
     (standing,) = cluster.state.standings.values()
     assert (standing.matches, cluster.state.totals[CONFIG].evaluation_games) == (1, 200)
@@ -161,7 +161,7 @@ def test_a_repeated_evaluation_is_compared_and_counts_nowhere(wins, losses, verd
     assert all(found.repeated_by in words_in(text) for text in told)
     assert cluster.copy_via_snapshot().state.index.audits == cluster.state.index.audits
     cluster.apply_steps(VoidNodeMatches("a", "it is the wrong one"))
-    assert list(deviations.repeated_evaluations(cluster.state)) == []
+    assert list(deviations.compare_repeated_evaluations(cluster.state)) == []
 
 
 def test_the_sums_by_node_are_the_same_after_a_snapshot():

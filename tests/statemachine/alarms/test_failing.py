@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from statemachine.alarms.current import active_alarms
-from statemachine.alarms.failing import MAX_BACKOFF_MS, MIN_BACKOFF_MS, MIN_CONSECUTIVE_FAILURES, failing_selfplay
+from statemachine.alarms.failing import MAX_BACKOFF_MS, MIN_BACKOFF_MS, MIN_CONSECUTIVE_FAILURES, find_selfplay_failures
 from statemachine.commands.work import RetryWork
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.support.messages import integers_in, mentions
@@ -31,7 +31,7 @@ def fail(cluster: StateMachineCluster, *names: str) -> None:
 
 
 def pause_ms(cluster: StateMachineCluster) -> int:
-    found = failing_selfplay(cluster.state, CONFIG)
+    found = find_selfplay_failures(cluster.state, CONFIG)
     return found.retry_at_ms - cluster.state.now_ms if found else 0
 
 
@@ -45,7 +45,7 @@ def test_one_failure_or_two_change_nothing() -> None:
     cluster = given(template(), game_config()).advance_time(MINUTE)
     fail(cluster, *"ab")
     assert len("ab") < MIN_CONSECUTIVE_FAILURES
-    assert failing_selfplay(cluster.state, CONFIG) is None
+    assert find_selfplay_failures(cluster.state, CONFIG) is None
     assert "failing_selfplay" not in [alarm.kind for alarm in active_alarms(cluster.state)]
 
 
@@ -66,31 +66,31 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     (alarm,) = [alarm for alarm in active_alarms(cluster.state) if alarm.kind == "failing_selfplay"]
     assert mentions(alarm.sentence, 3, 10, f"selfplay-{CONFIG}-c", "no such flag")
     cluster.advance_time(MIN_BACKOFF_MS)
-    found = failing_selfplay(cluster.state, CONFIG)
+    found = find_selfplay_failures(cluster.state, CONFIG)
     assert found is not None
     assert found.retry_at_ms <= cluster.now_ms
-    assert mentions(found.sentence(cluster.now_ms), found.work, found.reason)
+    assert mentions(found.describe_with_last_error(cluster.now_ms), found.work, found.reason)
     assert integers_in(found.describe_throttling(cluster.now_ms)) == [3], "no waiting time is given"
 
 
 def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:
     cluster = hopeless().advance_time(MINUTE)
     cluster.apply_steps(item("good"), claimed("c"), completed("good", outputs=(games_file("g", 10),)))
-    assert failing_selfplay(cluster.state, CONFIG) is None
+    assert find_selfplay_failures(cluster.state, CONFIG) is None
     stage = Stage(template="run")
     more = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), weight=20)
     for change in (setting(f"config/{CONFIG}", more), template(nice=5)):
         cluster = hopeless().advance_time(MINUTE)
         cluster.apply_steps(change)
-        assert failing_selfplay(cluster.state, CONFIG) is None
+        assert find_selfplay_failures(cluster.state, CONFIG) is None
     cluster = hopeless()
     cluster.apply_steps(RetryWork(f"selfplay-{CONFIG}-a"))
-    assert failing_selfplay(cluster.state, CONFIG) is None
+    assert find_selfplay_failures(cluster.state, CONFIG) is None
 
 
 def test_failures_of_what_people_added_do_not_count() -> None:
     cluster = given(template(), game_config()).advance_time(MINUTE)
     for name in "abcd":
         cluster.apply_steps(item(name, max_attempts=1), claimed(f"claim-{name}"), failed(name))
-    assert failing_selfplay(cluster.state, CONFIG) is None
-    assert failing_selfplay(cluster.state, "nothing") is None
+    assert find_selfplay_failures(cluster.state, CONFIG) is None
+    assert find_selfplay_failures(cluster.state, "nothing") is None

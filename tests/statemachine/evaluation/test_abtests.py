@@ -12,7 +12,7 @@ from statemachine.evaluation.elo import expected_score
 from statemachine.evaluation.meetings import PlanScoreboard
 from statemachine.evaluation.progress import playable_matches, read
 from statemachine.evaluation.samples import ScoreSample, build_sample
-from statemachine.schema.plans import Forfeit
+from statemachine.schema.plans import ForfeitedMatch
 from statemachine.types import Format, MatchResult, Tally
 from tests.support.messages import mentions
 from tests.support.plans import count, plan, result
@@ -120,6 +120,6 @@ def test_equal_players_are_seldom_told_apart():
 
 
 def test_a_test_of_somebody_who_cannot_play_is_over_with_the_reason():
-    row = plan(Format.FIXED, 2, Forfeit("test", "p001", "its file is broken"), games=10)
+    row = plan(Format.FIXED, 2, ForfeitedMatch("test", "p001", "its file is broken"), games=10)
     reading = read(row, {})
     assert (reading.over, reading.winner, reading.meetings[0].note) == (True, "p000", "its file is broken")

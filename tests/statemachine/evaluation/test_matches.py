@@ -6,7 +6,7 @@ import pytest
 
 from statemachine.commands.matches import RecordMatch, VoidMatch
 from statemachine.errors import Code
-from statemachine.tallies import score_of_counts
+from statemachine.tallies import wins_draws_losses_from_counts
 from statemachine.types import MatchResult, Tally
 from tests.support.state_machine import (
     CONFIG,
@@ -46,7 +46,7 @@ def test_a_match_is_counted_once_by_its_id():
     ],
 )
 def test_a_score_is_read_from_what_a_program_counts(counts, score):
-    assert score_of_counts(counts) == score
+    assert wins_draws_losses_from_counts(counts) == score
 
 
 def test_the_same_id_with_other_results_is_refused():

@@ -13,7 +13,7 @@ from statemachine.evaluation import rounds
 from statemachine.evaluation.elo import UNANCHORED_ELO, expected_score, rankings
 from statemachine.evaluation.progress import playable_matches, read
 from statemachine.evaluation.rounds import round_robin, swiss_round_count
-from statemachine.schema.plans import Forfeit
+from statemachine.schema.plans import ForfeitedMatch
 from statemachine.tallies import ConfigResults
 from statemachine.types import Format
 from tests.support.plans import by_chance, by_strength, count, names, plan, play_out, result
@@ -213,7 +213,7 @@ def test_a_tie_adds_games_and_finally_advances_the_first_player():
 
 def test_a_player_who_cannot_play_loses_what_is_left_with_the_reason():
     for form in TOURNAMENTS:
-        row = plan(form, 5, Forfeit("1.1", "p000", "its file is broken"))
+        row = plan(form, 5, ForfeitedMatch("1.1", "p000", "its file is broken"))
         reading, sums = play_out(row, by_strength)
         assert reading.winner == "p001"
         assert not any("p000" in key for key in sums)
@@ -224,12 +224,12 @@ def test_a_player_who_cannot_play_loses_what_is_left_with_the_reason():
 def test_games_that_were_played_count_although_a_player_forfeits_later():
     row = plan(Format.ROUND_ROBIN, 3)
     _, sums = play_out(row, by_strength)
-    late = plan(Format.ROUND_ROBIN, 3, Forfeit("9", "p000", "gone"))
+    late = plan(Format.ROUND_ROBIN, 3, ForfeitedMatch("9", "p000", "gone"))
     assert read(late, sums).winner == "p000"
 
 
 def test_a_match_that_nobody_can_play_gives_no_points_and_a_bracket_goes_on():
-    lost = Forfeit("1.1", "", "")
+    lost = ForfeitedMatch("1.1", "", "")
     reading, _ = play_out(plan(Format.ROUND_ROBIN, 4, lost), by_strength)
     (meeting,) = [m for m in reading.meetings if m.note]
     assert (meeting.name, meeting.winner) == ("1.1", "")
@@ -239,8 +239,8 @@ def test_a_match_that_nobody_can_play_gives_no_points_and_a_bracket_goes_on():
 
 
 def test_two_who_cannot_play_both_lose():
-    row = plan(Format.DOUBLE_ELIMINATION, 4, Forfeit("a", "p000", "x"), Forfeit("b", "p003", "y"))
+    row = plan(Format.DOUBLE_ELIMINATION, 4, ForfeitedMatch("a", "p000", "x"), ForfeitedMatch("b", "p003", "y"))
     reading, _ = play_out(row, by_strength)
     assert (reading.winner, reading.over) == ("p001", True)
-    everybody = [Forfeit(player, player, "no program") for player in names(4)]
+    everybody = [ForfeitedMatch(player, player, "no program") for player in names(4)]
     assert all(read(plan(form, 4, *everybody), {}).over for form in TOURNAMENTS)

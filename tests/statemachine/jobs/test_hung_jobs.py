@@ -9,7 +9,7 @@ import pytest
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.jobs import hung_jobs
-from statemachine.schema.figures import Pace
+from statemachine.schema.figures import ProgressGapHistory
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
@@ -42,7 +42,7 @@ numbers = count()
     ],
 )
 def test_the_limit_is_three_times_the_median_and_at_least_the_floor(silences, floor, limit):
-    row = Pace("selfplay", CONFIG, silences) if silences is not None else None
+    row = ProgressGapHistory("selfplay", CONFIG, silences) if silences is not None else None
     assert hung_jobs.hang_timeout_ms(row, floor) == limit
 
 

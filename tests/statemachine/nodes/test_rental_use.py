@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.nodes.rental_use import HOUR_MS, unused_ms
+from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
 from statemachine.nodes.rentals import discard_evidence, earlier_name_prefixes
 from statemachine.query_results import Alarm
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented, Retention
@@ -63,7 +63,7 @@ def test_a_job_counts_as_use_unless_it_fails_early(minutes: int, ending: Any, is
     cluster.apply_steps(bound("x", NAME), started("x"))
     cluster.advance_time(minutes * MINUTE_MS, beating=[NAME])
     cluster.apply_steps(*filter(None, [ending]))
-    assert unused_ms(cluster.state, NAME, RENTED, RENTAL) == (0 if is_useful else cluster.state.now_ms)
+    assert time_since_useful_job_ms(cluster.state, NAME, RENTED, RENTAL) == (0 if is_useful else cluster.state.now_ms)
     check_indexes(cluster.state)
 
 
@@ -89,7 +89,10 @@ def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted
         setting("retention", Retention(work_ms=MINUTE_MS)), bound("x", NAME), started("x"), completed("x")
     )
     cluster.advance_time(3 * MINUTE_MS, beating=[NAME])
-    assert (cluster.state.index.useful_jobs, unused_ms(cluster.state, NAME, RENTED, RENTAL)) == ({}, MINUTE_MS)
+    assert (cluster.state.index.useful_jobs, time_since_useful_job_ms(cluster.state, NAME, RENTED, RENTAL)) == (
+        {},
+        MINUTE_MS,
+    )
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.audits import queue_audits
-from statemachine.alarms.deviations import repeated_evaluations
+from statemachine.alarms.deviations import compare_repeated_evaluations
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from tests.support.state_machine import (
@@ -44,7 +44,7 @@ def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
     cluster.apply_steps(again)
     assert queue_audits(cluster.state) == []
     cluster.apply_steps(bound(again.work, "b"), completed(again.work, match=pairs("heuristic", "random", 3, 1)))
-    (found,) = repeated_evaluations(cluster.state)
+    (found,) = compare_repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", "equal")
     assert queue_audits(cluster.state) == [], "a repetition is not repeated"
 

@@ -19,7 +19,7 @@ from ringrift_cluster.controllers.experiments.branch_results import (
     group_branches,
 )
 from statemachine.commands.branches import BranchSpec
-from statemachine.schema.branches import Branch, BranchStatus, TakenOver
+from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
 from statemachine.schema.figures import Spent
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
@@ -184,7 +184,7 @@ def test_a_taken_over_branch_is_compared_with_what_its_parent_had_before() -> No
     before = read(found)[0][0].comparison
     ours = digest_of("ours")
     moved = replace(found.table.models[ours], config=GAME, spent=spent(50, 500))
-    taken = TakenOver(9, digest_of("theirs"), ours, {}, BranchStatus.COMPLETED, found.table.models[ours])
+    taken = TakeoverUndoRecord(9, digest_of("theirs"), ours, {}, BranchStatus.COMPLETED, found.table.models[ours])
     row = replace(found.branches[0], status=BranchStatus.TAKEN_OVER, taken_over=taken)
     standings = {**found.standings, GAME: replace(found.standings[GAME], spent=spent(90, 900), champion=ours)}
     table = replace(found.table, models={**found.table.models, ours: moved})

@@ -13,7 +13,7 @@ from ringrift_cluster.controllers.work_items import next_item_name
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine import queries
 from statemachine.accounting import spending
-from statemachine.alarms.failing import failing_selfplay
+from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import CancelWork
@@ -136,10 +136,10 @@ def test_old_failures_are_ignored_after_a_restart_or_parent_change():
         for n in range(3):
             name = f"selfplay-{populations.WEAK}-{n}"
             cluster.apply_steps(item(name, "selfplay", populations.WEAK, max_attempts=1), claimed(name), failed(name))
-        assert failing_selfplay(cluster.state, populations.WEAK)
+        assert find_selfplay_failures(cluster.state, populations.WEAK)
         cluster.advance_time(5)
         cluster.apply_steps(*mends)
-        assert failing_selfplay(cluster.state, populations.WEAK) is None
+        assert find_selfplay_failures(cluster.state, populations.WEAK) is None
     config = cluster.state.config(populations.WEAK)
     assert changed_at_ms(cluster.state, populations.WEAK, config) == cluster.state.now_ms
 
