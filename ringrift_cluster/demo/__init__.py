@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.demo.session import DemoOptions, main
+from ringrift_cluster.demo.session import DemoOptions, run_demo
 
-__all__ = ["DemoOptions", "main"]
+__all__ = ["DemoOptions", "run_demo"]

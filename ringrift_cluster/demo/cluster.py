@@ -60,7 +60,7 @@ class DemoPlan:
     def node_http_port(self, name: str) -> int:
         return self.base_port + PORTS_PER_NODE * self.node_names.index(name)
 
-    def url(self, name: str) -> str:
+    def node_url(self, name: str) -> str:
         return f"http://127.0.0.1:{self.node_http_port(name)}"
 
     @property
@@ -111,18 +111,18 @@ class NodeProcesses:
             elif now >= node.next_start_s:
                 self._launch_node(node)
 
-    def pid(self, name: str) -> int | None:
+    def node_pid(self, name: str) -> int | None:
         process = self.nodes[name].process
         return process.pid if process else None
 
-    def log_tail(self, name: str) -> str:
+    def read_log_tail(self, name: str) -> str:
         """Return the last lines of a node's log, for use in an error message."""
-        path = self.log_file(name)
+        path = self.log_file_path(name)
         if not path.exists():
             return ""
         return "\n".join(path.read_text(errors="replace").splitlines()[-15:])
 
-    def log_file(self, name: str) -> Path:
+    def log_file_path(self, name: str) -> Path:
         return self.folder / name / "node.log"
 
     def stop(self, timeout_s: float = 25.0) -> list[str]:
@@ -194,7 +194,7 @@ class NodeProcesses:
             *("--cpu-slots", "0" if is_voter else str(self.cpu_slots)),
             *("--progress-every-s", "2", "--stop-jobs", "--exit-with-parent", str(os.getpid())),
         ]
-        with self.log_file(node.name).open("ab") as log:
+        with self.log_file_path(node.name).open("ab") as log:
             node.process = self._spawn_process(command, log)
         node.started_s = time.monotonic()
 

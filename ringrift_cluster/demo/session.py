@@ -21,7 +21,7 @@ from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.demo import view
 from ringrift_cluster.demo.cluster import MARKER, DemoError, DemoPlan, NodeProcesses, load_or_create_plan
-from ringrift_cluster.demo.view import ClusterObserver, GameRate, Snapshot, render_screen
+from ringrift_cluster.demo.view import ClusterObserver, ClusterSnapshot, GameRate, render_screen
 from statemachine.errors import Code, Rejected
 from statemachine.replica import ReplicaError
 
@@ -61,15 +61,15 @@ class _RunProgress:
     promotions_before: int | None = None
     promotion_times_s: list[float] = field(default_factory=list)
 
-    def record_promotions(self, snapshot: Snapshot) -> None:
+    def record_promotions(self, snapshot: ClusterSnapshot) -> None:
         if self.promotions_before is None:
-            self.promotions_before = snapshot.promotions
-        new_promotions = snapshot.promotions - self.promotions_before
+            self.promotions_before = snapshot.promotion_count
+        new_promotions = snapshot.promotion_count - self.promotions_before
         while len(self.promotion_times_s) < new_promotions:
             self.promotion_times_s.append(snapshot.at_s - self.started_s)
 
 
-def main(options: DemoOptions) -> int:
+def run_demo(options: DemoOptions) -> int:
     """Run the demo until the promotion goal, the time limit or Ctrl-C, and return the exit code."""
     console = Console()
     if importlib.util.find_spec("torch") is None:
@@ -103,7 +103,7 @@ class _DemoSession:
         self._stop = asyncio.Event()
         self._progress = _RunProgress()
         self._rate = GameRate()
-        self._snapshot = Snapshot()
+        self._snapshot = ClusterSnapshot()
 
     async def run(self) -> int:
         loop = asyncio.get_running_loop()
@@ -118,10 +118,10 @@ class _DemoSession:
         reason = ""
         try:
             async with httpx.AsyncClient(timeout=5.0, trust_env=False) as http:
-                self._observer = ClusterObserver([plan.url(name) for name in plan.node_names], http)
+                self._observer = ClusterObserver([plan.node_url(name) for name in plan.node_names], http)
                 await self._wait_for_leader()
-                await self._bootstrap(http)
-                api = plan.url(plan.node_names[0])
+                await self._apply_demo_settings(http)
+                api = plan.node_url(plan.node_names[0])
                 self._print(f"open the dashboard at {api} or run: ringrift-node status")
                 if other_cluster_note := why_elsewhere():
                     self._print(other_cluster_note)
@@ -169,13 +169,13 @@ class _DemoSession:
             if self._stop.is_set():
                 raise DemoError("interrupted before the cluster elected a leader")
         first_node = self._nodes.plan.node_names[0]
-        log_excerpt = f"last lines of {self._nodes.log_file(first_node)}:\n{self._nodes.log_tail(first_node)}"
+        log_excerpt = f"last lines of {self._nodes.log_file_path(first_node)}:\n{self._nodes.read_log_tail(first_node)}"
         raise DemoError(f"no leader was elected within {STARTUP_TIMEOUT_S:g} s; {log_excerpt}")
 
-    async def _bootstrap(self, http: httpx.AsyncClient) -> None:
+    async def _apply_demo_settings(self, http: httpx.AsyncClient) -> None:
         """Apply the demo's cluster settings, leaving existing settings unchanged."""
         loop, plan = asyncio.get_running_loop(), self._nodes.plan
-        voters = VoterConnection({name: plan.url(name) for name in plan.node_names[: plan.voters]}, http)
+        voters = VoterConnection({name: plan.node_url(name) for name in plan.node_names[: plan.voters]}, http)
         commands = settings_profiles.commands(settings_profiles.Profile.DEMO)
         last_error = "startup timed out or was interrupted before the first attempt"
         while loop.time() - self._progress.started_s < STARTUP_TIMEOUT_S and not self._stop.is_set():
@@ -208,7 +208,7 @@ class _DemoSession:
                 if snapshot is not None:
                     self._snapshot = snapshot
                     self._progress.record_promotions(snapshot)
-                    self._rate.add(snapshot)
+                    self._rate.add_sample(snapshot)
                 self._show_progress(live, elapsed, poll_count)
                 promotions = len(self._progress.promotion_times_s)
                 if options.until_promotions is not None and promotions >= options.until_promotions:
@@ -258,7 +258,7 @@ class _DemoSession:
     def _show_progress(self, live: Live | None, elapsed: float, poll_count: int) -> None:
         snapshot = self._snapshot
         if live is not None:
-            pids = {name: self._nodes.pid(name) for name in self._nodes.plan.node_names}
+            pids = {name: self._nodes.node_pid(name) for name in self._nodes.plan.node_names}
             live.update(
                 render_screen(snapshot, self._rate.per_second, elapsed, self._nodes.restart_messages, pids),
                 refresh=True,
@@ -269,6 +269,6 @@ class _DemoSession:
                 f"{elapsed:6.0f} s  leader {status.get('leader_id')}  term {status.get('term')}  "
                 f"games {snapshot.completed_game_count + snapshot.running_job_game_count:,} "
                 f"({self._rate.per_second:.1f}/s)  "
-                f"promotions {snapshot.promotions}  running "
+                f"promotions {snapshot.promotion_count}  running "
                 + (", ".join(f"{j['work_type']} {j['config']}" for j in snapshot.jobs) or "nothing")
             )

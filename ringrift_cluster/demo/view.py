@@ -20,7 +20,7 @@ Json = dict[str, Any]
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class ClusterSnapshot:
     """The state of the cluster at one point in time. The fields are empty if no node has responded."""
 
     status: Json = field(default_factory=dict)
@@ -34,7 +34,7 @@ class Snapshot:
     source: str = ""
 
     @property
-    def promotions(self) -> int:
+    def promotion_count(self) -> int:
         return sum(t["promotions"] for t in self.status.get("totals", {}).values())
 
     @property
@@ -55,7 +55,7 @@ class ClusterObserver:
         self._urls = list(urls)
         self._http = http
 
-    async def poll_snapshot(self, previous: Snapshot, *, full_refresh: bool) -> Snapshot | None:
+    async def poll_snapshot(self, previous: ClusterSnapshot, *, full_refresh: bool) -> ClusterSnapshot | None:
         """Return a new snapshot, or None if no node responds.
 
         Nodes, models and ratings change slowly, so they are refreshed only if `full_refresh` is true.
@@ -69,7 +69,7 @@ class ClusterObserver:
                 self._urls.append(self._urls.pop(0))
         return None
 
-    async def _fetch_snapshot(self, url: str, previous: Snapshot, full_refresh: bool) -> Snapshot:
+    async def _fetch_snapshot(self, url: str, previous: ClusterSnapshot, full_refresh: bool) -> ClusterSnapshot:
         status, jobs = await asyncio.gather(
             self._fetch_json(f"{url}/status"), self._fetch_json(f"{url}/jobs?limit=100")
         )
@@ -81,7 +81,9 @@ class ClusterObserver:
                 self._fetch_json(f"{url}/elo/rankings"),
             )
             peers, models, rankings = responses[0]["peers"], responses[1]["models"], responses[2]["configs"]
-        return Snapshot(status, peers, jobs["active_jobs"], models, rankings, asyncio.get_running_loop().time(), url)
+        return ClusterSnapshot(
+            status, peers, jobs["active_jobs"], models, rankings, asyncio.get_running_loop().time(), url
+        )
 
     async def _fetch_json(self, url: str) -> Json:
         response = await self._http.get(url)
@@ -93,7 +95,7 @@ class ClusterObserver:
 CHART_FILENAME = "elo.png"
 
 
-def untrained_and_champion_ratings(snapshot: Snapshot) -> dict[str, tuple[float, float]]:
+def untrained_and_champion_ratings(snapshot: ClusterSnapshot) -> dict[str, tuple[float, float]]:
     """Return the ratings of the untrained model and the champion for each game config in which both are rated."""
     ratings = {}
     for config, rankings in snapshot.rankings.items():
@@ -105,12 +107,15 @@ def untrained_and_champion_ratings(snapshot: Snapshot) -> dict[str, tuple[float,
 
 
 def format_run_summary(
-    snapshot: Snapshot, elapsed_s: float, promotion_times_s: Sequence[float], restart_messages: Sequence[str]
+    snapshot: ClusterSnapshot, elapsed_s: float, promotion_times_s: Sequence[float], restart_messages: Sequence[str]
 ) -> str:
     """Return a plain-text summary of the run."""
     status = snapshot.status
     lines = [
-        f"ran for {elapsed_s:.0f} s; total promotions: {snapshot.promotions}, games: {snapshot.completed_game_count:,}"
+        (
+            f"ran for {elapsed_s:.0f} s; total promotions: {snapshot.promotion_count}, "
+            f"games: {snapshot.completed_game_count:,}"
+        )
     ]
     if promotion_times_s:
         lines.append("promotions in this run occurred at " + ", ".join(f"{t:.0f} s" for t in promotion_times_s))
@@ -134,7 +139,7 @@ def format_run_summary(
     return "\n".join(lines)
 
 
-def plot_rating_chart(snapshot: Snapshot, folder: Path) -> Path | None:
+def plot_rating_chart(snapshot: ClusterSnapshot, folder: Path) -> Path | None:
     """Plot ratings by model generation, with 95 % confidence intervals, and return the path of the image.
 
     Returns None if there are no ratings or matplotlib is not installed.
@@ -203,7 +208,7 @@ class GameRate:
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
 
-    def add(self, snapshot: Snapshot) -> None:
+    def add_sample(self, snapshot: ClusterSnapshot) -> None:
         games = snapshot.completed_game_count + snapshot.running_job_game_count
         max_games = max((g for _, g in self._samples), default=0)
         self._samples.append((snapshot.at_s, max(games, max_games)))
@@ -219,7 +224,11 @@ class GameRate:
 
 
 def render_screen(
-    snapshot: Snapshot, rate: float, elapsed_s: float, restart_messages: Sequence[str], pids: dict[str, int | None]
+    snapshot: ClusterSnapshot,
+    rate: float,
+    elapsed_s: float,
+    restart_messages: Sequence[str],
+    pids: dict[str, int | None],
 ) -> Group:
     """Render the complete terminal view."""
     parts: list[RenderableType] = [
@@ -233,7 +242,7 @@ def render_screen(
     return Group(*parts)
 
 
-def _render_status_panel(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableType:
+def _render_status_panel(snapshot: ClusterSnapshot, rate: float, elapsed_s: float) -> RenderableType:
     status = snapshot.status
     if not status:
         return Panel(Text("waiting for a node to respond", style="yellow"), title="ringrift-cluster")
@@ -249,14 +258,14 @@ def _render_status_panel(snapshot: Snapshot, rate: float, elapsed_s: float) -> R
     lines.append(
         f"{snapshot.completed_game_count + snapshot.running_job_game_count:,}   {rate:.1f} per second   promotions "
     )
-    lines.append(str(snapshot.promotions), style="bold magenta")
+    lines.append(str(snapshot.promotion_count), style="bold magenta")
     lines.append(f"   up {int(elapsed_s) // 60}:{int(elapsed_s) % 60:02d}")
     if status.get("stalled"):
         lines.append(f"\nno jobs are running: {status['stalled']['sentence']}", style="yellow")
     return Panel(lines, title="ringrift-cluster", subtitle=f"from {snapshot.source}")
 
 
-def _render_nodes_panel(snapshot: Snapshot, pids: dict[str, int | None]) -> RenderableType:
+def _render_nodes_panel(snapshot: ClusterSnapshot, pids: dict[str, int | None]) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("node", "role", "state", "slots", "pid", "address"):
         table.add_column(name, style="cyan" if name == "node" else "")
@@ -273,7 +282,7 @@ def _render_nodes_panel(snapshot: Snapshot, pids: dict[str, int | None]) -> Rend
     return Panel(table, title="nodes")
 
 
-def _render_running_jobs_panel(snapshot: Snapshot) -> RenderableType:
+def _render_running_jobs_panel(snapshot: ClusterSnapshot) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("job", "node", "state", "progress", ""):
         table.add_column(name, no_wrap=True)
@@ -292,7 +301,7 @@ def _read_job_progress(job: Json) -> tuple[int, int, str]:
     return 0, 0, ""
 
 
-def _render_ratings_panel(snapshot: Snapshot) -> RenderableType:
+def _render_ratings_panel(snapshot: ClusterSnapshot) -> RenderableType:
     table = Table(expand=True, box=None, padding=(0, 1))
     for name in ("config", "participant", "Elo", "+-", "games", "status"):
         table.add_column(name, justify="right" if name in ("Elo", "+-", "games") else "left")
@@ -305,7 +314,7 @@ def _render_ratings_panel(snapshot: Snapshot) -> RenderableType:
     return Panel(table, title="Elo (the random player is fixed at 400)")
 
 
-def _render_footer(snapshot: Snapshot, restart_messages: Sequence[str]) -> RenderableType:
+def _render_footer(snapshot: ClusterSnapshot, restart_messages: Sequence[str]) -> RenderableType:
     text = Text(
         "To test recovery, kill -9 the leader, a follower or a job process.   Ctrl-C stops the demo.", style="dim"
     )

@@ -24,9 +24,9 @@ from ringrift_cluster.projects.stage_trials import (
 )
 from ringrift_cluster.projects.trial_files import (
     StageFile,
+    build_output_warnings,
     list_training_stages,
     list_trial_output_files,
-    output_warnings,
     select_paths_by_kind,
     select_stage_input_files,
 )
@@ -90,7 +90,7 @@ class CapabilityTrials:
         self._observer = observer
         self._runs = 0
 
-    def find(self, baselines: Sequence[str]) -> ProjectCapabilities:
+    def detect_capabilities(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Run the trials, including a match against each of the given baselines, and return the findings."""
         with ThreadPoolExecutor(2 if usable_cores() > 1 else 1) as pool:
             selfplay_future, match_future = (
@@ -104,7 +104,7 @@ class CapabilityTrials:
             speeds=selfplay_findings.speeds | match_findings.speeds,
             fixed_games=selfplay_findings.fixed_games,
             notes=(
-                *output_warnings(self._project, self._first_outputs),
+                *build_output_warnings(self._project, self._first_outputs),
                 *selfplay_findings.notes,
                 *match_findings.notes,
             ),

@@ -35,16 +35,16 @@ class CheckoutFiles(Struct, frozen=True):
     #: Whether the files are identical to the commit.
     clean: bool = True
     #: Submodules that are not checked out.
-    empty: tuple[str, ...] = ()
+    empty_submodules: tuple[str, ...] = ()
     #: Symbolic links to targets outside `root`, which other machines do not have.
-    outward: tuple[str, ...] = ()
+    external_links: tuple[str, ...] = ()
     #: The entries of `paths` that Git does not track; empty outside a Git repository.
     untracked: tuple[str, ...] = ()
     #: Notices about files that the user may expect to be packed but are not, and the reverse.
     notices: tuple[str, ...] = ()
 
 
-def find(root: Path) -> CheckoutFiles:
+def list_files_to_pack(root: Path) -> CheckoutFiles:
     """List the files to pack.
 
     Raises BadProject if Git fails, a merge is unresolved, Git tracks secrets, or the files are too large. May also
@@ -56,18 +56,18 @@ def find(root: Path) -> CheckoutFiles:
     if uses_git := bool(listed):
         commit = run_git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
         tracked = set(_list_git_files(root, untracked=False))
-        empty = tuple(path for path in listed if path.endswith("/"))
+        empty_submodules = tuple(path for path in listed if path.endswith("/"))
         # Untracked files count only if they are packed, which is determined below.
         status = run_git(root, "status", "--porcelain", "--untracked-files=no", "--ignore-submodules=untracked", ".")
         hidden = tree_commit.hidden_changes(lambda *arguments: run_git(root, *arguments), root)
-        clean = not (status or hidden or empty)
+        clean = not (status or hidden or empty_submodules)
         if missing := [path for path in hidden if not os.path.lexists(root / path)]:
             notices.append(
                 f"not packed, because a sparse checkout omits them: {packing_rules.abbreviate_list(missing)}"
             )
     else:  # This includes a directory that is ignored by an enclosing repository.
-        listed = list(ignore_files.walk(root, (*ALWAYS_EXCLUDED, ".git")))
-        commit, clean, tracked, empty = "", True, set(), ()
+        listed = list(ignore_files.walk_unignored_files(root, (*ALWAYS_EXCLUDED, ".git")))
+        commit, clean, tracked, empty_submodules = "", True, set(), ()
         if directories := [path for path in listed if path.endswith("/")]:
             notices.append(
                 f"empty directories are not packed: {packing_rules.abbreviate_list(directories)} "
@@ -76,8 +76,10 @@ def find(root: Path) -> CheckoutFiles:
     rules = packing_rules.read_ignore_rules(root)
     paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
     paths, environments = packing_rules.exclude_ignored_paths(root, paths, tracked, rules)
-    outward = tuple(path for path in paths if (root / path).is_symlink() and link_escapes_root(root, root / path))
-    paths = [path for path in paths if path not in outward]
+    external_links = tuple(
+        path for path in paths if (root / path).is_symlink() and link_escapes_root(root, root / path)
+    )
+    paths = [path for path in paths if path not in external_links]
     _check_total_size(root, {path: (root / path).lstat().st_size for path in paths})
     paths, secrets = packing_rules.exclude_secret_files(root, paths, tracked, rules)
     untracked = tuple(path for path in paths if path not in tracked) if uses_git else ()
@@ -88,7 +90,14 @@ def find(root: Path) -> CheckoutFiles:
         )
     clean = clean and not untracked and not (uses_git and pointers)
     return CheckoutFiles(
-        root, tuple(paths), commit, clean, empty, outward, untracked, (*notices, *environments, *secrets)
+        root,
+        tuple(paths),
+        commit,
+        clean,
+        empty_submodules,
+        external_links,
+        untracked,
+        (*notices, *environments, *secrets),
     )
 
 

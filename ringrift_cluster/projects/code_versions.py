@@ -37,11 +37,11 @@ class PackedVersion(Struct, frozen=True):
     notes: tuple[str, ...]
 
 
-def pack(project: Project, place: Path) -> PackedVersion:
+def pack_project(project: Project, place: Path) -> PackedVersion:
     """Pack a project's files into an archive in the directory `place`. Raises BadProject."""
     archive = place / "project.tar.gz"
     try:
-        files = checkout_files.find(project.checkout)
+        files = checkout_files.list_files_to_pack(project.checkout)
         with archive.open("wb") as file:
             packed_tree.pack(project.checkout, files.paths, file)
     except TreeArchiveError as error:
@@ -54,25 +54,28 @@ def pack(project: Project, place: Path) -> PackedVersion:
         commit=files.commit,
         clean=files.clean,
         packed_at_ms=time.time_ns() // 1_000_000,
-        build=shell_commands.build_commands(project.build),
-        python=shell_commands.built_interpreter_path(project.build),
+        build=shell_commands.prepare_build_commands(project.build),
+        python=shell_commands.find_built_interpreter_path(project.build),
         stages=sha256_of(manifest_file)[:16] if manifest_file.is_file() else "",
     )
-    notes = [f"submodule {path} is empty; run `git submodule update --init` to fetch its files" for path in files.empty]
-    notes += [f"{path} is not packed because it links to a path outside the project" for path in files.outward]
+    notes = [
+        f"submodule {path} is empty; run `git submodule update --init` to fetch its files"
+        for path in files.empty_submodules
+    ]
+    notes += [f"{path} is not packed because it links to a path outside the project" for path in files.external_links]
     notes += files.notices
     if files.untracked:
         notes.append(f"packed files that git does not track: {packing_rules.abbreviate_list(files.untracked)}")
     return PackedVersion(version, archive, tuple(notes))
 
 
-def unpack(project: Project, packed: PackedVersion, place: Path) -> Project:
+def unpack_project(project: Project, packed: PackedVersion, place: Path) -> Project:
     """Unpack and build a code version in `place`, and return the project as a node sees it. Raises BadProject."""
     folder, version = place / project.checkout.name, packed.version
     try:
         unpack_and_build(packed.file, version, folder)
     except BadProject as error:
-        raise BadProject(f"{unpacked_file_hint(str(error), project.checkout, folder)}{error}") from error
+        raise BadProject(f"{build_excluded_file_hint(str(error), project.checkout, folder)}{error}") from error
     stages = tuple(
         replace(stage, program=bind_template_to_build(stage.program, version, folder)) for stage in project.stages
     )
@@ -113,7 +116,7 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
             for prefix in prefixes
             if _MISREAD_INPUT.search(stage.problem)
         ]
-        return "".join([unpacked_file_hint(stage.problem, project.checkout, copy), stage.problem, *hints])
+        return "".join([build_excluded_file_hint(stage.problem, project.checkout, copy), stage.problem, *hints])
 
     return [replace(stage, problem=problem_with_hints(stage)) if stage.problem else stage for stage in stages]
 
@@ -122,12 +125,12 @@ def bind_template_to_code_version(program: Template, project: Project) -> Templa
     """Return the job template, changed to run in the selected code version if the project's code is distributed."""
     if not project.cluster_project_name:
         return program
-    built_python = shell_commands.built_interpreter_path(project.build)
+    built_python = shell_commands.find_built_interpreter_path(project.build)
     defaults = {name: value for name, value in program.defaults.items() if name != "python" or not built_python}
     return replace(program, tree="", project=project.cluster_project_name, defaults=defaults)
 
 
-def unpacked_file_hint(error_text: str, checkout: Path, copy: Path) -> str:
+def build_excluded_file_hint(error_text: str, checkout: Path, copy: Path) -> str:
     """Return a hint if an error mentions a project file that was not packed, or an empty string.
 
     The error may refer to a file by its path on the machine that ran the command, or to a module by its name.

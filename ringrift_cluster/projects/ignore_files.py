@@ -48,7 +48,7 @@ def _parse_rules(base: str, lines: Sequence[str]) -> Iterator[_Rule]:
             yield _Rule(base, pattern.regex, bool(pattern.include), text.endswith("/"))
 
 
-def walk(root: Path, always_ignored: Sequence[str]) -> Iterator[str]:
+def walk_unignored_files(root: Path, always_ignored: Sequence[str]) -> Iterator[str]:
     """Yield the relative paths of the files and links that are not ignored, and of empty directories.
 
     A directory has a trailing slash. Raises BadProject and OSError.

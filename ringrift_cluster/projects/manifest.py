@@ -132,7 +132,7 @@ class Project(Struct, frozen=True):
 
 def load_project(checkout: Path, python: str, gpus: bool = False) -> Project:
     """Load a project from its `ringrift.toml`, or from the built-in one for a RingRift checkout. Raises BadProject."""
-    return read(*_locate_manifest(checkout), python, gpus)
+    return parse_project_file(*_locate_manifest(checkout), python, gpus)
 
 
 def find_enclosing_project(directory: Path) -> Path:
@@ -163,7 +163,7 @@ def _locate_manifest(checkout: Path) -> tuple[Path, Path]:
     )
 
 
-def builtin_template(name: str) -> Template:
+def load_builtin_template(name: str) -> Template:
     """Load a built-in job template. Raises BadProject."""
     path = TEMPLATES / f"{name}.json"
     if not path.is_file():
@@ -172,13 +172,13 @@ def builtin_template(name: str) -> Template:
     return msgspec.json.decode(path.read_bytes(), type=Template)
 
 
-def template_for_checkout(template: Template, checkout: Path, python: str) -> Template:
+def bind_template_to_checkout(template: Template, checkout: Path, python: str) -> Template:
     """Return the template, changed to run in copies of the given checkout with the given interpreter."""
     defaults = {**template.defaults, "python": python} if python else template.defaults
     return replace(template, tree=str(checkout), defaults=defaults)
 
 
-def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
+def parse_project_file(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
     """Parse and validate a project's `ringrift.toml`. Raises BadProject."""
     tables = _read_toml(file)
     top_level_fields = ProjectFile.__struct_fields__
@@ -203,8 +203,8 @@ def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
         names = [name for name in names if name in programs]
         programs = {name: stage_layout.expand_stage_shorthand(name, programs[name], later) for name in names}
         project_file = convert_table(tables, ProjectFile, "")
-        shell_commands.build_commands(project_file.build)
-        built_python = shell_commands.built_interpreter_path(project_file.build)
+        shell_commands.prepare_build_commands(project_file.build)
+        built_python = shell_commands.find_built_interpreter_path(project_file.build)
         stages = [_build_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
@@ -226,8 +226,8 @@ def read_build_commands(checkout: Path) -> BuildCommands:
     """Return the [build] table of a checkout's `ringrift.toml`, whatever its stages are. Raises BadProject."""
     try:
         build = convert_table(_read_toml(checkout / FILE).get("build", {}), BuildCommands, "build")
-        shell_commands.build_commands(build)
-        shell_commands.built_interpreter_path(build)
+        shell_commands.prepare_build_commands(build)
+        shell_commands.find_built_interpreter_path(build)
     except ValueError as error:
         raise BadProject(f"{FILE}: {error}") from error
     return build
@@ -322,7 +322,7 @@ def hash_checkout_path(checkout: Path) -> str:
     return hashlib.sha256(str(checkout).encode()).hexdigest()[:4]
 
 
-def with_unique_template_names(project: Project, others: Collection[str], first: Path) -> Project:
+def make_template_names_unique(project: Project, others: Collection[str], first: Path) -> Project:
     """Return the project with its templates renamed to avoid the names in `others`, which other checkouts use.
 
     Names can collide because two directories may have the same name, and because the RingRift templates have the same
@@ -352,10 +352,10 @@ def _read_toml(file: Path) -> dict[str, Any]:
 def _build_template(name: str, table: Mapping[str, Any], fields: StageFields, builtin: str) -> Template:
     """Build a stage's job template from its command, or from the built-in template `builtin`. Raises ValueError."""
     if builtin:
-        base = msgspec.to_builtins(builtin_template(builtin), str_keys=True)
+        base = msgspec.to_builtins(load_builtin_template(builtin), str_keys=True)
     else:
         try:
-            argv = shell_commands.stage_argv(fields.run, shell=fields.shell)
+            argv = shell_commands.build_stage_argv(fields.run, shell=fields.shell)
         except ValueError as error:
             raise ValueError(f"[{name}] has an invalid `run`: {error}") from error
         base = {"cwd": "{tree}", "env": {}, "defaults": {}, **REQUIRED_OUTPUTS.get(name, {}), "argv": argv}
@@ -409,7 +409,9 @@ def _build_stage(name: str, table: Mapping[str, Any], checkout: Path, python: st
     params = stage_fields.params if gpus else stage_fields.params | stage_fields.cpu
     if stage_fields.template:
         _reject_misspelled_params(name, program, (*params, *stage_fields.trial))
-    program = stage_layout.enable_training_state_if_used(name, template_for_checkout(program, checkout, python), params)
+    program = stage_layout.enable_training_state_if_used(
+        name, bind_template_to_checkout(program, checkout, python), params
+    )
     if problems := templates.validate(program):
         raise ValueError(f"[{name}]: {'; '.join(problems)}")
     return ProjectStage(

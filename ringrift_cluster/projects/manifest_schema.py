@@ -27,7 +27,7 @@ _DESCRIBED_FIELD = re.compile(r"((?:^ +#: .*\n)+) +(\w+):", re.MULTILINE)
 _LOOP_TABLES = ("selfplay", "training", "gate")
 
 
-def project_file_schema() -> Schema:
+def build_project_file_schema() -> Schema:
     """Return the JSON Schema of `ringrift.toml`. Every key has a description.
 
     The keys of a stage are in `definitions.stage`, to which each stage's table refers. There are no other references.

@@ -35,7 +35,7 @@ class PassedTrials:
         self._scope = hashlib.sha256(f"{checkout} {key}".encode(errors="replace")).hexdigest()[:16]
         self._files = dict(_read_project_files(project.checkout))
 
-    def record_name(self, stage: ProjectStage, params: Mapping[str, str], inputs: Mapping[str, Path]) -> str:
+    def build_record_file_name(self, stage: ProjectStage, params: Mapping[str, str], inputs: Mapping[str, Path]) -> str:
         """Return the name of a trial's record. An input is identified by its path, which names the run that made it."""
         unrelated = self._find_scripts_of_other_stages(stage)
         files = {

@@ -42,7 +42,7 @@ def find_selected_version(settings: Settings, project: str) -> ProjectVersion | 
     return versions.find(versions.selected) if versions else None
 
 
-def project_name(settings: Settings, checkout: Path) -> str:
+def choose_project_name(settings: Settings, checkout: Path) -> str:
     """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
     registered = read_distributed_projects(settings)
     directories = {name: Path(versions.checkout) for name, versions in registered.items() if versions.checkout}
@@ -149,7 +149,7 @@ def is_user_modified(name: str, settings: Settings, wanted: Mapping[str, Raw]) -
     return not name.startswith("config/") or bool(old["initial"]["template"] == new["initial"]["template"])
 
 
-def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, SettingView]:
+def add_new_stages_to_configs(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, SettingView]:
     """Return the user-modified configs, extended with the stages that the project has added since.
 
     A stage is new if the cluster does not have its template yet, so no user can have removed it on purpose.

@@ -49,13 +49,13 @@ class ShellSyntaxError(ValueError):
 def needs_shell(run: str) -> bool:
     """Return whether a command line is valid only with `shell = true`."""
     try:
-        stage_argv(run, shell=False)
+        build_stage_argv(run, shell=False)
     except ValueError as error:
         return isinstance(error, ShellSyntaxError)
     return False
 
 
-def stage_argv(run: str | tuple[str, ...], *, shell: bool) -> list[str]:
+def build_stage_argv(run: str | tuple[str, ...], *, shell: bool) -> list[str]:
     """Return the argument list of a stage's `run`. Raises ValueError."""
     if shell:
         if not isinstance(run, str):
@@ -212,7 +212,7 @@ def _list_build_commands(build: BuildCommands) -> tuple[str, ...]:
     return (build.run,) if isinstance(build.run, str) else build.run
 
 
-def build_commands(build: BuildCommands) -> tuple[str, ...]:
+def prepare_build_commands(build: BuildCommands) -> tuple[str, ...]:
     """Return the commands of [build], each of which a node runs in a new `/bin/sh`. Raises ValueError."""
     commands = [command.strip() for command in _list_build_commands(build)]
     if lone_cd := next((command for command in commands[:-1] if re.fullmatch(r"cd +[^;&|\n]+", command)), ""):
@@ -231,7 +231,7 @@ def build_commands(build: BuildCommands) -> tuple[str, ...]:
     return tuple(f"set -e\n{command}" if re.search(r"[\n;]", command) else command for command in commands)
 
 
-def built_interpreter_path(build: BuildCommands) -> str:
+def find_built_interpreter_path(build: BuildCommands) -> str:
     """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
     script = "\n".join(_list_build_commands(build)).replace("\\\n", " ")
     script = re.sub(r"(?m)(?:^|(?<=\s))#.*$", "", script)

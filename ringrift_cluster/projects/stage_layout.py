@@ -91,7 +91,7 @@ def find_stage_input_placeholders(name: str, programs: Mapping[str, Template]) -
     return stage_inputs.DATA, own | {*stage_inputs.output_kinds(programs[previous])}
 
 
-def level_4_feature(programs: Mapping[str, Template], gate: Mapping[str, Any]) -> str:
+def find_feature_requiring_level_4(programs: Mapping[str, Template], gate: Mapping[str, Any]) -> str:
     """Name the first feature of a project without which it cannot run, and that needs feature level 4, or return ""."""
     names = [*programs]
     if names == ["evaluation"]:
@@ -116,7 +116,7 @@ def level_4_feature(programs: Mapping[str, Template], gate: Mapping[str, Any]) -
     return "`promote` in [loop.gate]" if gate.get("promote") == "always" else ""
 
 
-def placeholder_notes(name: str, program: Template, params: Collection[str], level: int) -> Iterator[str]:
+def warn_about_newer_placeholders(name: str, program: Template, params: Collection[str], level: int) -> Iterator[str]:
     """Yield a warning if a stage relies on placeholders that the nodes of an older release do not fill in."""
     if later := templates.later_placeholders(program, params, level):
         placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)
@@ -126,7 +126,9 @@ def placeholder_notes(name: str, program: Template, params: Collection[str], lev
         )
 
 
-def feature_level_notes(programs: Mapping[str, Template], level: int, evaluation_kinds: Iterable[str]) -> Iterator[str]:
+def build_feature_level_notes(
+    programs: Mapping[str, Template], level: int, evaluation_kinds: Iterable[str]
+) -> Iterator[str]:
     """Yield a note for each stage whose files are handled differently below and from feature level 4.
 
     `evaluation_kinds` are the kinds of the evaluation's trial outputs, which its template may not declare.

@@ -112,7 +112,7 @@ def try_stages(
         params, inputs = build_trial_params(stage, selfplay_counts), select_stage_input_files(stage, project, outputs)
         if project.evaluation_only:
             params = {"a": "current", "b": "current", **params}  # There is no model to play.
-        record = passed.record_name(stage, params, inputs) if passed and run else ""
+        record = passed.build_record_file_name(stage, params, inputs) if passed and run else ""
         if passed and record and (earlier := _decode_earlier_result(passed.read_record(record))):
             return earlier
         try:
@@ -125,7 +125,9 @@ def try_stages(
                 is_builtin = not (project.checkout / FILE).exists()
                 command = trial.rendered
                 problem = (
-                    rejected_options_error(command.argv, python, Path(command.cwd), command.env) if is_builtin else ""
+                    check_options_against_help(command.argv, python, Path(command.cwd), command.env)
+                    if is_builtin
+                    else ""
                 )
                 return StageResult(stage.name, stage.template, problem, folder=folder, outputs=files)
             observer.on_trial_started(stage.name, folder)
@@ -251,7 +253,7 @@ def _create_empty_file(path: Path) -> Path:
     return path
 
 
-def rejected_options_error(argv: Sequence[str], python: str, cwd: Path, env: Mapping[str, str]) -> str:
+def check_options_against_help(argv: Sequence[str], python: str, cwd: Path, env: Mapping[str, str]) -> str:
     """Return an error if a command's argument parser rejects its options, or an empty string.
 
     The check runs the command with `--help`, which starts no work. A parser validates choices before it reaches

@@ -79,7 +79,7 @@ def select_stage_input_files(stage: ProjectStage, project: Project, outputs: Out
     return inputs
 
 
-def output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
+def build_output_warnings(project: Project, outputs: Outputs) -> Iterator[str]:
     """Yield a warning for each stage whose outputs the pipeline does not use as their author would expect."""
     chain = list_training_stages(project)
     readers = dict(zip(("selfplay", *(stage.name for stage in chain)), chain, strict=False))

@@ -27,7 +27,7 @@ def test_only_a_repeated_table_gets_the_hint_about_headers(tmp_path: Path, text:
     file = tmp_path / manifest.FILE
     file.write_text(text)
     with pytest.raises(manifest.BadProject) as caught:
-        manifest.read(file, tmp_path, "python", gpus=False)
+        manifest.parse_project_file(file, tmp_path, "python", gpus=False)
     assert ("single header" in str(caught.value)) == has_hint
 
 

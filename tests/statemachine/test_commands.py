@@ -61,7 +61,7 @@ def test_an_entry_is_spliced_from_encoded_commands_without_touching_them():
 
 
 def test_a_name_with_a_trailing_newline_is_invalid():
-    given(item("w0")).refuses(item("w1\n"), Code.INVALID)
+    given(item("w0")).assert_refused(item("w1\n"), Code.INVALID)
     refused_at_the_door(node("a\n"), "$.peer")
     refused_at_the_door(CompleteJob("j", 1, outputs=(Output("f", digest_of("x") + "\n", 1, "games"),)), "digest")
 
@@ -70,7 +70,7 @@ def test_a_name_with_a_trailing_newline_is_invalid():
 def test_names_are_plain(name: str):
     refused_at_the_door(node(name), "$.peer")
     for bad in (item(name), item("w1", name)):
-        given(item("w0")).refuses(bad, Code.INVALID, repr(name))
+        given(item("w0")).assert_refused(bad, Code.INVALID, repr(name))
 
 
 @pytest.mark.parametrize("name", ["", "x" * 129])
@@ -91,9 +91,9 @@ def test_the_jobs_and_matches_of_the_longest_work_id_can_still_be_named():
     refused_at_the_door(item(longest + "w"), "$.work")
     cluster = given(item(longest, "evaluation"), claimed("c1"))
     job = cluster.job(longest)
-    assert cluster.do(ReportJob(job.job, job.fence, "running")) == "run"
+    assert cluster.apply_steps(ReportJob(job.job, job.fence, "running")) == "run"
     played = MatchResult("m", "n", (Tally(1, 1, 2, 0, 0),))
-    assert cluster.do(CompleteJob(job.job, job.fence, match=played)) == {"published": True}
+    assert cluster.apply_steps(CompleteJob(job.job, job.fence, match=played)) == {"published": True}
     (match,) = cluster.state.matches
     assert len(match) <= 128
 
@@ -129,9 +129,9 @@ def test_counts_are_small_enough_that_their_sums_stay_integers_of_the_wire():
     refused_at_the_door(CompleteJob("j", 1, counts={"games": 2**40 + 1}), "$.counts")
     cluster = Cluster()
     for n in range(3):
-        cluster.do(item(f"w{n}"), claimed(f"c{n}"))
+        cluster.apply_steps(item(f"w{n}"), claimed(f"c{n}"))
         job = cluster.job(f"w{n}")
-        cluster.do(CompleteJob(job.job, job.fence, counts={"games": 2**40, "positions": 2**40}))
+        cluster.apply_steps(CompleteJob(job.job, job.fence, counts={"games": 2**40, "positions": 2**40}))
     assert cluster.state.totals["square8_2p"].games == 3 * 2**40
 
 

@@ -115,10 +115,10 @@ WITH_A_LATER_FIELD: list[Any] = [
 def test_a_field_above_the_clusters_level_is_refused_in_the_words_of_the_release_without_it(value):
     with older():
         before = given()
-        said = before.refuses(changed(value), Code.INVALID, NAME)
+        said = before.assert_refused(changed(value), Code.INVALID, NAME)
     with release():
         after = given()
-        assert after.refuses(changed(value), Code.INVALID) == said
+        assert after.assert_refused(changed(value), Code.INVALID) == said
     assert before.machine.chain == after.machine.chain
 
 
@@ -160,18 +160,18 @@ def test_two_releases_agree_on_every_change_at_the_older_level(commands):
 def test_a_field_is_taken_once_the_level_is_raised():
     with release():
         cluster = given(RaiseFeatureLevel(LATER))
-        cluster.do(changed({"part": {"colour": "blue"}, "limit": 7}))
-        cluster.refuses(changed({"part": {}, "limit": 10}), Code.INVALID, "limit")
-        held: Any = cluster.restored().state.controller("x")
+        cluster.apply_steps(changed({"part": {"colour": "blue"}, "limit": 7}))
+        cluster.assert_refused(changed({"part": {}, "limit": 10}), Code.INVALID, "limit")
+        held: Any = cluster.copy_via_snapshot().state.controller("x")
         assert (held.part.colour, held.limit) == ("blue", 7)
 
 
 def test_a_group_above_the_clusters_level_is_no_setting_and_is_not_named():
     with release(extra=Part):
         cluster = given()
-        assert "extra" not in cluster.refuses(changed("{}", "extra/x"), Code.INVALID).replace("'extra/x'", "")
+        assert "extra" not in cluster.assert_refused(changed("{}", "extra/x"), Code.INVALID).replace("'extra/x'", "")
         assert settings_codec.required_feature_level("extra/x", Part()) == LATER
-        assert cluster.do(RaiseFeatureLevel(LATER), changed("{}", "extra/x")) == {"version": 1}
+        assert cluster.apply_steps(RaiseFeatureLevel(LATER), changed("{}", "extra/x")) == {"version": 1}
 
 
 @pytest.mark.parametrize(
@@ -180,7 +180,7 @@ def test_a_group_above_the_clusters_level_is_no_setting_and_is_not_named():
 def test_a_release_below_the_clusters_level_stops_at_a_setting_that_it_does_not_know(wrap):
     with release():
         cluster = given(RaiseFeatureLevel(LATER), changed({"part": {}}))
-        cluster.do(Once("r0", 60_000, changed({"part": {"size": 1}}, "controller/y")))
+        cluster.apply_steps(Once("r0", 60_000, changed({"part": {"size": 1}}, "controller/y")))
         cluster.when(wrap(changed({"part": {}, "limit": 7})))
     with older():
         behind = StateMachine()
@@ -196,14 +196,14 @@ def test_a_snapshot_with_a_setting_that_a_release_does_not_know_says_so():
     with release():
         cluster = given(RaiseFeatureLevel(LATER), changed({"part": {}, "limit": 7}))
     with older(), pytest.raises(SnapshotDamaged, match=r"controller/x.*`limit`"):
-        cluster.restored()
+        cluster.copy_via_snapshot()
 
 
 def test_an_encoded_setting_needs_only_the_level_of_its_values():
     usual = Now(Part(3), named={"a": Part(1)}, many=(Part(),), needs=Resources(gpus=1))
     assert minimum_feature_level(usual) == 1
     with older():
-        assert given().do(changed(settings_codec.encode(usual)))
+        assert given().apply_steps(changed(settings_codec.encode(usual)))
     for later in (
         Now(Part(), limit=6),
         Now(Part(colour="blue")),
@@ -214,7 +214,7 @@ def test_an_encoded_setting_needs_only_the_level_of_its_values():
         assert minimum_feature_level(later) == LATER
         assert msgspec.json.decode(settings_codec.encode(later), type=Now) == later
         with older():
-            given().refuses(changed(settings_codec.encode(later)), Code.INVALID, "unknown field")
+            given().assert_refused(changed(settings_codec.encode(later)), Code.INVALID, "unknown field")
 
 
 def test_a_shape_without_later_fields_is_the_same_at_every_level():

@@ -178,9 +178,6 @@ class StateMachineCluster:
         twin.log, twin.results = [], []
         return twin
 
-    do, refuses, restored = apply_steps, assert_refused, copy_via_snapshot
-    after = advance_time
-
 
 Cluster = StateMachineCluster
 

@@ -14,7 +14,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Printable
-from ringrift_cluster.projects.manifest_schema import project_file_schema
+from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 
 STARTER = Path(__file__).parents[2] / "deploy" / "starter"
 SCHEMA_FILE = "ringrift.schema.json"
@@ -65,4 +65,4 @@ def schema() -> None:
 
 
 def _encode_schema() -> bytes:
-    return json.dumps(project_file_schema(), indent=2).encode() + b"\n"
+    return json.dumps(build_project_file_schema(), indent=2).encode() + b"\n"

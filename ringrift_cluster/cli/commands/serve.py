@@ -103,7 +103,7 @@ def demo(
     Exit codes: 0 if the demo was stopped or reached --until-promotions; 1 if it did not reach them in time; 2 if it
     could not start.
     """
-    from ringrift_cluster.demo import DemoOptions, main
+    from ringrift_cluster.demo import DemoOptions, run_demo
 
     options = DemoOptions(
         data_dir=data_dir,
@@ -115,4 +115,4 @@ def demo(
         base_port=base_port,
         headless=headless,
     )
-    raise Exit(main(options))
+    raise Exit(run_demo(options))

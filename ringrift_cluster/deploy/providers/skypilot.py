@@ -76,7 +76,7 @@ done
 """
 
 
-def machines() -> list[dict[str, str]]:
+def list_machines() -> list[dict[str, str]]:
     # Refreshing removes machines that the cloud provider has reclaimed. A refresh queries the cloud for each matching
     # spot cluster, so the name pattern excludes unrelated clusters. List the clusters of all users, because another
     # voter may be logged in as a different user.
@@ -116,12 +116,12 @@ def run_provider_command(verb: str) -> object:
     if verb == "types":
         return [{"type": name, **{k: v for k, v in spec.items() if k != "resources"}} for name, spec in TYPES.items()]
     if verb == "list":
-        return machines()
+        return list_machines()
     if verb == "create":
         return create_machine(json.load(sys.stdin))
     if verb == "destroy":
         name = json.load(sys.stdin)["name"]
-        if name in {machine["name"] for machine in machines()}:
+        if name in {machine["name"] for machine in list_machines()}:
             sky.get(sky.down(name))
         return None
     raise SystemExit(f"unknown command {verb!r}; expected types, list, create or destroy")

@@ -130,7 +130,7 @@ def count_gpus(specification: str) -> int:
     return sum(int(count) if count.isdecimal() else 1 for count in counts)
 
 
-def describe_type(name: str, pilot: PilotType) -> dict[str, Any]:
+def describe_machine_type(name: str, pilot: PilotType) -> dict[str, Any]:
     """Validate a type and return its entry for `types`. Resources default to what the `sbatch` options request."""
     parser = _SbatchOptionParser(add_help=False, allow_abbrev=False)
     for flags in RESERVED_OPTIONS:
@@ -179,7 +179,7 @@ def load_config(path: Path) -> tuple[dict[str, PilotType], Path]:
         for name, table in config.types.items():
             place = f"{path}, [types.{name}]"
             types[name] = msgspec.convert(table, PilotType)
-            describe_type(name, types[name])
+            describe_machine_type(name, types[name])
     except OSError as error:
         raise SlurmError(f"cannot read {path}: {error.strerror}") from error
     except (files.InvalidTextError, msgspec.ValidationError, SlurmError) as error:
@@ -226,7 +226,7 @@ def list_pilots() -> list[dict[str, str]]:
     ]
 
 
-def batch_script(pilot: PilotType, request: dict[str, Any], ca_file: Path | None = None) -> str:
+def build_batch_script(pilot: PilotType, request: dict[str, Any], ca_file: Path | None = None) -> str:
     """Return a pilot's batch script. The node replaces the shell, so that it receives Slurm's signals."""
     command = [sys.executable, "-m", "ringrift_cluster", "serve", "--ephemeral", "--port", "0"]
     command += ["--node-id", request["name"], "--cluster", ",".join(request["cluster"])]
@@ -270,7 +270,7 @@ def store_certificate(directory: Path, certificate: str) -> Path:
     return path
 
 
-def create(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
+def submit_pilot(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
     """Submit a pilot. The script is passed on standard input, because it contains the join token."""
     types, log_dir = load_config(config_path)
     name, pilot = request["name"], types.get(request["type"])
@@ -285,7 +285,7 @@ def create(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
     command += [f"--job-name={name}", f"--output={str(log_dir).replace('%', '%%')}/{name}.log"]
     command += [f"--time={math.ceil(parse_seconds('time', pilot.time) / 60)}", *split_option_words(pilot.sbatch)]
     try:
-        output = run_slurm_command(*command, script=batch_script(pilot, request, ca_file))
+        output = run_slurm_command(*command, script=build_batch_script(pilot, request, ca_file))
     except SlurmError as error:
         # Only an explicit refusal proves that no job exists. After a timeout, the job may have been accepted.
         if re.search(r"accounting/QOS policy|Invalid (partition|account|qos|generic)|not available", str(error)):
@@ -297,7 +297,7 @@ def create(config_path: Path, request: dict[str, Any]) -> dict[str, str]:
     return {"name": name, "id": job_ids[-1], "state": "queued"}
 
 
-def destroy(machine: dict[str, str]) -> None:
+def cancel_pilot(machine: dict[str, str]) -> None:
     """Cancel a pilot. The job's owner and name must match too, because Slurm reuses job IDs."""
     for pilot in list_pilots():
         if pilot["name"] == machine["name"] and machine.get("id", "") in ("", pilot["id"]):
@@ -309,14 +309,14 @@ def main(arguments: list[str]) -> None:
     try:
         match arguments:
             case [path, "types"]:
-                response = [describe_type(*entry) for entry in load_config(Path(path).expanduser())[0].items()]
+                response = [describe_machine_type(*entry) for entry in load_config(Path(path).expanduser())[0].items()]
             case [path, "create"]:
-                response = create(Path(path).expanduser(), json.load(sys.stdin))
+                response = submit_pilot(Path(path).expanduser(), json.load(sys.stdin))
             # These operations do not read the configuration, so that an error in it cannot keep pilots running.
             case [_, "list"]:
                 response = list_pilots()
             case [_, "destroy"]:
-                destroy(json.load(sys.stdin))
+                cancel_pilot(json.load(sys.stdin))
             case _:
                 sys.exit(USAGE)
     except SlurmError as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringrift_cluster.projects.manifest_schema import project_file_schema
+from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 from tests.docs.reference.markdown import Row, code, paragraph, table
 from tests.docs.reference.schemas import Schema, literal, type_name, unit
 
@@ -24,7 +24,7 @@ def _rows(schema: Schema, prefix: str = "") -> Iterator[Row]:
 
 
 def page() -> Iterator[str]:
-    schema = project_file_schema()
+    schema = build_project_file_schema()
     stages = {name: key for name, key in schema["properties"].items() if "allOf" in key}
     others = {name: key for name, key in schema["properties"].items() if name not in stages}
     loops = {name: {"type": "object", "description": others[name]["description"]} for name in ("loop", "loop_on_cpu")}

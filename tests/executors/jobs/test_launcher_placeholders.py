@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from executors.jobs.templates import SINGLE_NODE_PORTS, missing_placeholders, render
-from ringrift_cluster.projects.manifest import builtin_template
+from ringrift_cluster.projects.manifest import load_builtin_template
 from statemachine.settings.templates import Template
 from tests.executors.jobs.test_templates import PATHS, WORK, job
 
@@ -28,6 +28,6 @@ def test_parameters_and_defaults_with_the_same_names_keep_their_values() -> None
 
 
 def test_the_distributed_ringrift_template_differs_only_in_its_launcher() -> None:
-    single, several = builtin_template("train"), builtin_template("train-distributed")
+    single, several = load_builtin_template("train"), load_builtin_template("train-distributed")
     assert several.argv[several.argv.index("--distributed") + 1 :] == single.argv[2:]
     assert replace(several, argv=single.argv, needs=single.needs, restart=single.restart) == single

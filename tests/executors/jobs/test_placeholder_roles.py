@@ -7,7 +7,7 @@ import shlex
 import pytest
 
 from executors.jobs.placeholder_roles import Role, placeholder_roles
-from ringrift_cluster.projects.shell_commands import stage_argv
+from ringrift_cluster.projects.shell_commands import build_stage_argv
 from statemachine.settings.templates import Template
 
 COMMANDS = {
@@ -82,7 +82,7 @@ def test_the_role_in_a_command(command: str, role: Role):
 
 @pytest.mark.parametrize(("script", "role"), [(text, role) for role, texts in SCRIPTS.items() for text in texts])
 def test_the_role_in_the_script_of_a_project(script: str, role: Role):
-    assert placeholder_roles(Template(argv=tuple(stage_argv(script, shell=True))))["x"] is role
+    assert placeholder_roles(Template(argv=tuple(build_stage_argv(script, shell=True))))["x"] is role
 
 
 def test_the_most_powerful_use_decides():
@@ -90,7 +90,9 @@ def test_the_most_powerful_use_decides():
     assert (roles["x"], roles["y"]) == (Role.SETUP, Role.PROGRAM)
 
 
-@pytest.mark.parametrize("argv", [("sh", "{each:x}"), ("sh", "{inputs:x}"), stage_argv("sh {each:x}", shell=True)])
+@pytest.mark.parametrize(
+    "argv", [("sh", "{each:x}"), ("sh", "{inputs:x}"), build_stage_argv("sh {each:x}", shell=True)]
+)
 def test_a_list_of_inputs_has_a_role(argv: tuple[str, ...]):
     assert placeholder_roles(Template(argv=tuple(argv)))["x*"] is Role.PROGRAM
 

@@ -60,8 +60,8 @@ def main() -> int:
             failures += 1
             continue
         template = replace(
-            manifest.template_for_checkout(
-                manifest.builtin_template(name), found.checkout, str(chosen.python.absolute())
+            manifest.bind_template_to_checkout(
+                manifest.load_builtin_template(name), found.checkout, str(chosen.python.absolute())
             ),
             nice=19,
         )

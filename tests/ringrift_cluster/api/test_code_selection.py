@@ -59,7 +59,7 @@ def shipped_templates() -> dict[str, Template]:
     return {
         **builtin_job_templates(0),
         version_players.TEMPLATE: version_players.version_match_template(),
-        **{file.stem: manifest.builtin_template(file.stem) for file in sorted(manifest.TEMPLATES.glob("*.json"))},
+        **{file.stem: manifest.load_builtin_template(file.stem) for file in sorted(manifest.TEMPLATES.glob("*.json"))},
         **{
             stage.template: stage.program
             for directory in projects

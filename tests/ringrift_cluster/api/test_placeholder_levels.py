@@ -7,7 +7,7 @@ import pytest
 from executors.jobs import templates
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.admission.work import template_error
-from ringrift_cluster.projects.stage_layout import placeholder_notes
+from ringrift_cluster.projects.stage_layout import warn_about_newer_placeholders
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
@@ -25,8 +25,11 @@ def test_a_new_placeholder_needs_a_value_or_level_4(name: str) -> None:
     assert name in template_error(cluster.state, item("w"))
     assert not template_error(cluster.state, item("w", params={name: "1"}))
     assert not template_error(cluster.state, item("w", template="other"))
-    assert name in "".join(placeholder_notes("training", program, (), 3))
-    assert not [*placeholder_notes("training", program, (name,), 3), *placeholder_notes("training", program, (), 4)]
+    assert name in "".join(warn_about_newer_placeholders("training", program, (), 3))
+    assert not [
+        *warn_about_newer_placeholders("training", program, (name,), 3),
+        *warn_about_newer_placeholders("training", program, (), 4),
+    ]
     cluster.apply_steps(RaiseFeatureLevel(4))
     assert not template_error(cluster.state, item("w"))
 

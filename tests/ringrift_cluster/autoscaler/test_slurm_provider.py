@@ -47,7 +47,7 @@ def config(folder: Path, **fields: Any) -> Path:
     ],
 )
 def test_resources_follow_from_the_sbatch_options(sbatch, resources):
-    described = slurm.describe_type("t", slurm.PilotType("1h", tuple(sbatch)))
+    described = slurm.describe_machine_type("t", slurm.PilotType("1h", tuple(sbatch)))
     assert (described["cpu_slots"], described["ram_gb"], described["gpus"]) == resources
 
 
@@ -74,7 +74,7 @@ def test_durations(text, seconds):
 )
 def test_an_invalid_configuration_names_its_type_and_field_and_submits_nothing(commands, fields, named):
     with pytest.raises(slurm.SlurmError, match=rf"types\.t.*{named}"):
-        slurm.create(config(commands, **fields), REQUEST)
+        slurm.submit_pilot(config(commands, **fields), REQUEST)
     assert not (commands / "sbatch.calls").exists()
 
 
@@ -88,7 +88,7 @@ def test_the_example_configuration_is_valid(capsys):
 
 def test_secrets_reach_neither_the_arguments_nor_the_environment_of_sbatch(commands, monkeypatch):
     monkeypatch.setenv("RINGRIFT_AUTH_TOKEN", "root-s3cret")
-    assert slurm.create(config(commands), REQUEST)["id"] == "7"
+    assert slurm.submit_pilot(config(commands), REQUEST)["id"] == "7"
     assert "s3cret" not in (commands / "sbatch.calls").read_text() + (commands / "sbatch.env").read_text()
 
 
@@ -100,7 +100,7 @@ def test_the_script_passes_on_the_grant_even_if_the_setup_changes_it(commands, m
     monkeypatch.setattr(sys, "executable", str(node))
     pilot = slurm.PilotType("1h", setup=("export CUDA_VISIBLE_DEVICES=0,1,2", "set -x"), scratch="~/a b")
     variables = {"HOME": str(commands), "SLURM_JOB_END_TIME": "99"} | ({"CUDA_VISIBLE_DEVICES": grant} if grant else {})
-    script = slurm.batch_script(pilot, REQUEST)
+    script = slurm.build_batch_script(pilot, REQUEST)
     result = subprocess.run(["bash", "-c", script], env=variables, capture_output=True, text=True, check=True)
     environment, arguments = result.stdout.splitlines()[-2:]
     assert environment == f"[{grant or ''}] s3cret {commands}/a b"
@@ -110,10 +110,10 @@ def test_the_script_passes_on_the_grant_even_if_the_setup_changes_it(commands, m
 
 def test_only_an_explicit_refusal_is_reported_as_sold_out(commands):
     (commands / "sbatch.error").write_text("QOSMaxSubmitJobPerUserLimit\nJob violates accounting/QOS policy")
-    assert "QOSMaxSubmitJobPerUserLimit" in slurm.create(config(commands), REQUEST)["sold_out"]
+    assert "QOSMaxSubmitJobPerUserLimit" in slurm.submit_pilot(config(commands), REQUEST)["sold_out"]
     (commands / "sbatch.error").write_text("Socket timed out on send/recv operation")
     with pytest.raises(slurm.SlurmError):
-        slurm.create(config(commands), REQUEST)
+        slurm.submit_pilot(config(commands), REQUEST)
 
 
 def test_the_listing_has_the_unfinished_pilots_of_this_user(commands, monkeypatch):
@@ -147,5 +147,5 @@ def test_a_failed_squeue_is_not_an_empty_listing(commands):
 def test_destroy_cancels_only_an_unfinished_pilot_with_that_name_and_id(commands, name, job_id, cancelled):
     (commands / "squeue.out").write_text("1|RUNNING||rented-c-1\n2|RUNNING||thesis\n3|COMPLETED||rented-c-3\n")
     (commands / "scancel.calls").touch()
-    slurm.destroy({"name": name, "id": job_id})
+    slurm.cancel_pilot({"name": name, "id": job_id})
     assert [line.split()[-1] for line in (commands / "scancel.calls").read_text().splitlines()] == cancelled

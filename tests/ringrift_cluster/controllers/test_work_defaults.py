@@ -43,7 +43,7 @@ def adopted(request, tmp_path_factory):
     found = manifest.load_project(checkout, "python", request.param)
     made = Fleet()
     for path in sorted(manifest.TEMPLATES.glob("*.json")):
-        setting = manifest.template_for_checkout(manifest.builtin_template(path.stem), checkout, "python")
+        setting = manifest.bind_template_to_checkout(manifest.load_builtin_template(path.stem), checkout, "python")
         made.apply(ChangeSetting(f"template/{path.stem}", settings_codec.encode(setting)))
     made.apply(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(manifest.build_game_config(found, CONFIG))))
     return made, request.param

@@ -17,13 +17,13 @@ import pytest
 from rich.console import Console
 
 from executors.machine.cgroups import usable_cores
-from ringrift_cluster.demo import DemoOptions, main
+from ringrift_cluster.demo import DemoOptions, run_demo
 from ringrift_cluster.demo.cluster import PORTS_PER_NODE, DemoError, DemoPlan, NodeProcesses, load_or_create_plan
 from ringrift_cluster.demo.session import _DemoSession
 from ringrift_cluster.demo.view import (
+    ClusterSnapshot,
     GameRate,
     Json,
-    Snapshot,
     format_run_summary,
     plot_rating_chart,
     render_screen,
@@ -51,7 +51,7 @@ def ranking(generation: int, elo: float, status: str) -> Json:
     }
 
 
-def snapshot(games: int = 0, in_play: int = 0, at_s: float = 0.0) -> Snapshot:
+def snapshot(games: int = 0, in_play: int = 0, at_s: float = 0.0) -> ClusterSnapshot:
     totals = {"connect4_2p": {"games": games, "promotions": 1, "training_jobs": 2, "evaluation_games": 300}}
     status = {
         "leader_id": "voter-1",
@@ -74,7 +74,7 @@ def snapshot(games: int = 0, in_play: int = 0, at_s: float = 0.0) -> Snapshot:
     rankings = {
         "connect4_2p": [ranking(3, 900.0, "champion"), ranking(0, 410.0, "former"), ranking(-1, 400.0, "baseline")]
     }
-    return Snapshot(status, peers, [job], [], rankings, at_s, "http://x")
+    return ClusterSnapshot(status, peers, [job], [], rankings, at_s, "http://x")
 
 
 def test_a_second_start_in_the_same_directory_keeps_the_ports(tmp_path: Path) -> None:
@@ -152,8 +152,8 @@ def test_demo_ignores_credentials_of_another_cluster(tmp_path: Path, monkeypatch
     nodes = NodeProcesses(plan(voters=1, followers=0), tmp_path / "demo", 0)
     nodes.start()
     try:
-        url = nodes.plan.url("voter-1")
-        wait_until(lambda: httpx.get(f"{url}/status", timeout=5).raise_for_status(), nodes.log_tail("voter-1"))
+        url = nodes.plan.node_url("voter-1")
+        wait_until(lambda: httpx.get(f"{url}/status", timeout=5).raise_for_status(), nodes.read_log_tail("voter-1"))
     finally:
         nodes.stop()
 
@@ -162,7 +162,7 @@ def test_without_torch_the_demo_names_the_extra_and_starts_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    assert main(DemoOptions(data_dir=tmp_path / "demo")) == 2
+    assert run_demo(DemoOptions(data_dir=tmp_path / "demo")) == 2
     assert "pip install 'ringrift-cluster[demo]'" in capsys.readouterr().err
     assert not (tmp_path / "demo").exists()
 
@@ -189,7 +189,7 @@ def test_a_demo_that_differs_from_its_flags_says_so(
     monkeypatch.setattr("ringrift_cluster.demo.session._DemoSession", Ended)
     monkeypatch.setattr("ringrift_cluster.demo.session.load_or_create_plan", lambda *_: made)
     options = DemoOptions(data_dir=tmp_path / "demo", voters=1, followers=0, base_port=wanted.base_port)
-    assert main(options) == 0
+    assert run_demo(options) == 0
     said = capsys.readouterr().out
     assert said.count("\n") == 1
     assert mentions(said, made.voters, made.base_port, wanted.base_port)
@@ -217,7 +217,7 @@ def test_fresh_empties_what_an_earlier_start_made(tmp_path: Path) -> None:
 def test_the_rate_never_falls_below_zero_when_a_job_is_lost() -> None:
     rate = GameRate()
     for n, (games, in_play) in enumerate([(100, 20), (100, 40), (100, 0), (164, 10)]):
-        rate.add(snapshot(games, in_play, at_s=10.0 * n))
+        rate.add_sample(snapshot(games, in_play, at_s=10.0 * n))
     assert rate.per_second == pytest.approx((174 - 120) / 30)
 
 
@@ -240,7 +240,7 @@ def test_the_chart_is_a_picture(tmp_path: Path) -> None:
     path = plot_rating_chart(snapshot(), tmp_path)
     assert path is not None
     assert path.read_bytes().startswith(b"\x89PNG")
-    assert plot_rating_chart(Snapshot(), tmp_path) is None
+    assert plot_rating_chart(ClusterSnapshot(), tmp_path) is None
 
 
 async def test_settings_are_proposed_again_when_the_new_cluster_has_no_feature_level_yet(tmp_path: Path) -> None:
@@ -255,5 +255,5 @@ async def test_settings_are_proposed_again_when_the_new_cluster_has_no_feature_l
     session = _DemoSession(DemoOptions(), NodeProcesses(DemoPlan(50_000, 1, 0), tmp_path, 1), Console())
     session._progress.started_s = asyncio.get_running_loop().time()
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
-        await session._bootstrap(http)
+        await session._apply_demo_settings(http)
     assert answers == []

@@ -29,7 +29,7 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 def test_only_rented_machines_are_listed(provider: dict[str, Any]) -> None:
-    assert [machine["name"] for machine in provider["machines"]()] == ["rented-5c0e1f7a-1"]
+    assert [machine["name"] for machine in provider["list_machines"]()] == ["rented-5c0e1f7a-1"]
 
 
 @pytest.mark.parametrize("cloud", ["AWS", "GCP", "Azure", "Lambda"])

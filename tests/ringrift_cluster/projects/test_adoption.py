@@ -18,7 +18,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.projects import manifest, setting_changes, wizard
 from ringrift_cluster.projects.manifest import BadProject
-from ringrift_cluster.projects.stage_trials import rejected_options_error, try_stages
+from ringrift_cluster.projects.stage_trials import check_options_against_help, try_stages
 from ringrift_cluster.protocol.settings import SettingView
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings import codec as settings_codec
@@ -252,15 +252,15 @@ def test_a_parser_is_asked_for_choices_and_unknown_options(tmp_path: Path) -> No
     )
 
     def asked(*arguments: str) -> str:
-        return rejected_options_error(
+        return check_options_against_help(
             ("sh", "-c", "x", sys.executable, str(script), *arguments), sys.executable, tmp_path, {}
         )
 
-    assert rejected_options_error((sys.executable, "p.py", "--board=hex8"), sys.executable, tmp_path, {}) == ""
+    assert check_options_against_help((sys.executable, "p.py", "--board=hex8"), sys.executable, tmp_path, {}) == ""
     assert mentions(
-        rejected_options_error((sys.executable, "p.py", "--size", "3"), sys.executable, tmp_path, {}), "--size"
+        check_options_against_help((sys.executable, "p.py", "--size", "3"), sys.executable, tmp_path, {}), "--size"
     )
-    assert "invalid choice: 'hex'" in rejected_options_error(
+    assert "invalid choice: 'hex'" in check_options_against_help(
         (sys.executable, "p.py", "--board", "hex"), sys.executable, tmp_path, {}
     )
     assert asked("--size", "3") == "", "a shell has the command in its script"
@@ -283,14 +283,14 @@ STAND_INS = Path(__file__).parents[2] / "executors" / "stand_ins"
 def test_an_adapter_is_asked_for_its_options_and_those_of_its_script(adapter: str, arguments: list[str]) -> None:
     argv = (sys.executable, str(ADAPTERS / f"{adapter}.py"), *arguments)
     env = {"PYTHONPATH": str(STAND_INS)}
-    assert rejected_options_error(argv, sys.executable, STAND_INS, env) == ""
-    assert mentions(rejected_options_error((*argv, "--bord=hex8"), sys.executable, STAND_INS, env), "--bord")
+    assert check_options_against_help(argv, sys.executable, STAND_INS, env) == ""
+    assert mentions(check_options_against_help((*argv, "--bord=hex8"), sys.executable, STAND_INS, env), "--bord")
 
 
 def test_every_shipped_template_can_be_placed() -> None:
     for path in manifest.TEMPLATES.glob("*.json"):
-        template = manifest.template_for_checkout(
-            manifest.builtin_template(path.stem), Path("/opt/x"), "/venv/bin/python"
+        template = manifest.bind_template_to_checkout(
+            manifest.load_builtin_template(path.stem), Path("/opt/x"), "/venv/bin/python"
         )
         assert replace(template, tree="").tree == ""
 
@@ -434,7 +434,9 @@ def test_a_new_step_leaves_the_others_as_somebody_has_set_them() -> None:
         for name, value, by in [("config/c", old, "cli")]
         + [(f"template/{one}", Template(("run",)), "adopt") for one in ("export", "own", "there")]
     }
-    (grown,) = setting_changes.with_new_stages(there, {"config/c": Raw(settings_codec.encode(new).encode())}).values()
+    (grown,) = setting_changes.add_new_stages_to_configs(
+        there, {"config/c": Raw(settings_codec.encode(new).encode())}
+    ).values()
     assert msgspec.json.decode(grown.value, type=GameConfig).steps == (export, again, own)
 
 

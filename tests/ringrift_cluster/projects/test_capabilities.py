@@ -71,7 +71,7 @@ def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Pr
     stages = list(try_stages(found, "race_2p", sys.executable, place, run=True))
     assert not any(stage.problem for stage in stages), stages
     trials = CapabilityTrials(found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver())
-    return found, trials.find(["random"])
+    return found, trials.detect_capabilities(["random"])
 
 
 def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_path: Path) -> None:

@@ -36,13 +36,13 @@ def repository(tmp_path: Path) -> Path:
 
 
 def test_ignored_and_machine_generated_files_are_not_uploaded(repository: Path) -> None:
-    found = checkout_files.find(repository)
+    found = checkout_files.list_files_to_pack(repository)
     assert sorted(found.paths) == [".gitignore", "größe.py", "play.py", "removed.py", "venv/tracked"]
     assert (found.commit, found.clean) == (git(repository, "rev-parse", "HEAD"), True)
     (repository / "removed.py").unlink()
     write(repository, "data/games.db", "new/step.py", ".venv/bin/python", "new/__pycache__/step.pyc", ".env")
     (repository / "latest").symlink_to("new")
-    found = checkout_files.find(repository)
+    found = checkout_files.list_files_to_pack(repository)
     assert sorted(found.paths) == [".gitignore", "größe.py", "latest", "new/step.py", "play.py", "venv/tracked"]
     assert not found.clean
 
@@ -52,7 +52,7 @@ def test_submodules_are_uploaded_and_empty_ones_are_reported(repository: Path, t
     git(repository, "submodule", "add", "-q", str(tmp_path / "engine"), "lib/engine")
     git(repository, "commit", "-qm", "2")
     write(repository, "lib/engine/patch.py", "lib/engine/data/left-here")
-    found = checkout_files.find(repository)
+    found = checkout_files.list_files_to_pack(repository)
     assert {"lib/engine/play.py", "lib/engine/patch.py", ".gitmodules"} < set(found.paths)
     assert "lib/engine/data/left-here" not in found.paths
     assert not found.clean
@@ -60,9 +60,9 @@ def test_submodules_are_uploaded_and_empty_ones_are_reported(repository: Path, t
     with monkeypatch.context() as hook:
         hook.setenv("GIT_DIR", str(repository / ".git"))
         hook.setenv("GIT_INDEX_FILE", str(repository / ".git/index"))
-        assert checkout_files.find(repository) == found
-    fresh = checkout_files.find(tmp_path / "fresh")
-    assert fresh.empty == ("lib/engine/",)
+        assert checkout_files.list_files_to_pack(repository) == found
+    fresh = checkout_files.list_files_to_pack(tmp_path / "fresh")
+    assert fresh.empty_submodules == ("lib/engine/",)
     assert not fresh.clean
 
 
@@ -75,10 +75,10 @@ def test_links_outside_the_checkout_are_skipped_and_reported(repository: Path, t
     ):
         (repository / name).symlink_to(end)
     git(repository, "add", "-A")
-    found = checkout_files.find(repository)
-    assert {*found.outward} == {"far", "gone.py"}
+    found = checkout_files.list_files_to_pack(repository)
+    assert {*found.external_links} == {"far", "gone.py"}
     assert "in" in found.paths
-    assert not {*found.outward} & {*found.paths}
+    assert not {*found.external_links} & {*found.paths}
 
 
 def test_subdirectory_is_uploaded_without_the_rest_of_the_repository(repository: Path) -> None:
@@ -86,7 +86,7 @@ def test_subdirectory_is_uploaded_without_the_rest_of_the_repository(repository:
     git(repository, "add", "-A")
     git(repository, "commit", "-qm", "2")
     write(repository, "engines/b/new.py")
-    found = checkout_files.find(repository / "engines/a")
+    found = checkout_files.list_files_to_pack(repository / "engines/a")
     assert found.paths == ("play.py",)
     assert found.clean
 
@@ -96,14 +96,14 @@ def test_directory_without_git_respects_its_gitignore(tmp_path: Path) -> None:
     write(tmp_path, ".gitignore", text="# made\n\n*.log\n/data/\nsub/out\nlogs\n!kept\n")
     (tmp_path / "link").symlink_to("sub")
     os.mkfifo(tmp_path / "pipe")
-    found = checkout_files.find(tmp_path)
+    found = checkout_files.list_files_to_pack(tmp_path)
     assert sorted(found.paths) == [".gitignore", "link", "play.py", "sub/a.py"]
     assert (found.commit, found.clean) == ("", True)
 
 
 def test_ignored_directory_is_uploaded_like_one_without_git(repository: Path) -> None:
     write(repository, "data/project/play.py")
-    assert checkout_files.find(repository / "data/project").paths == ("play.py",)
+    assert checkout_files.list_files_to_pack(repository / "data/project").paths == ("play.py",)
 
 
 def test_too_large_a_version_is_refused_with_what_makes_it_so(repository: Path) -> None:
@@ -111,18 +111,18 @@ def test_too_large_a_version_is_refused_with_what_makes_it_so(repository: Path) 
     for name in "ab":
         os.truncate(repository / f"models/old/{name}.pt", checkout_files.MAX_BYTES * 6 // 10)
     with raises_with(BadProject, "600 500 models/old"):
-        checkout_files.find(repository)
+        checkout_files.list_files_to_pack(repository)
     for name in "cde":
         write(repository, name)
         os.truncate(repository / name, checkout_files.MAX_BYTES)
     with raises_with(BadProject, "models 600"):
-        checkout_files.find(repository)
+        checkout_files.list_files_to_pack(repository)
 
 
 def test_what_git_says_is_passed_on_when_it_lists_nothing(repository: Path, monkeypatch) -> None:
     (repository / ".git/config").write_text("[broken")
     with pytest.raises(BadProject, match="fatal: bad config"):
-        checkout_files.find(repository)
+        checkout_files.list_files_to_pack(repository)
     monkeypatch.setenv("PATH", "")
     with raises_with(BadProject, "git"):
-        checkout_files.find(repository)
+        checkout_files.list_files_to_pack(repository)

@@ -10,7 +10,7 @@ import pytest
 from ringrift_cluster.projects import code_versions, manifest
 from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.projects.manifest_tables import BuildCommands
-from ringrift_cluster.projects.shell_commands import built_interpreter_path
+from ringrift_cluster.projects.shell_commands import find_built_interpreter_path
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
@@ -37,7 +37,7 @@ def tried(checkout: Path, place: Path) -> dict[str, str]:
     """Run the stages in the packed version and return their problems."""
     found = manifest.load_project(checkout, "")
     place.mkdir()
-    there = code_versions.unpack(found, code_versions.pack(found, place), place)
+    there = code_versions.unpack_project(found, code_versions.pack_project(found, place), place)
     stages = try_stages(there, "hex8_2p", sys.executable, place / "runs", run=True, cores=1)
     return {stage.stage: stage.problem for stage in stages if stage.problem}
 
@@ -61,9 +61,11 @@ def test_what_git_ignores_is_missed_by_a_trial_and_named(checkout: Path, tmp_pat
     write(checkout, "tables.py", text="")
     write(checkout, "play.py", text=line)
     problem = tried(checkout, tmp_path / "a")["selfplay"]
-    told = code_versions.unpacked_file_hint(problem, checkout, tmp_path / "a/othello")
+    told = code_versions.build_excluded_file_hint(problem, checkout, tmp_path / "a/othello")
     assert mentions(told, lost, checkout)
-    assert code_versions.unpacked_file_hint("SyntaxError in play.py, line 3", checkout, tmp_path / "a/othello") == ""
+    assert (
+        code_versions.build_excluded_file_hint("SyntaxError in play.py, line 3", checkout, tmp_path / "a/othello") == ""
+    )
 
 
 def test_a_failed_program_that_reads_a_list_of_files_is_told_of_the_files_themselves(checkout: Path) -> None:
@@ -87,7 +89,7 @@ def test_a_build_that_fails_or_makes_no_python_is_refused(checkout: Path, tmp_pa
         tried(checkout, tmp_path / "c")
     write(checkout, manifest.FILE, text=FILE)
     (checkout / "out").symlink_to("/tmp")
-    packed = code_versions.pack(manifest.load_project(checkout, ""), tmp_path)
+    packed = code_versions.pack_project(manifest.load_project(checkout, ""), tmp_path)
     assert any(mentions(note, "out") for note in packed.notes)
 
 
@@ -112,16 +114,16 @@ def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_pat
     ],
 )
 def test_the_python_of_an_environment_that_the_build_makes_is_found(run, python) -> None:
-    assert built_interpreter_path(BuildCommands(run)) == python
+    assert find_built_interpreter_path(BuildCommands(run)) == python
 
 
 def test_a_version_names_its_commit_and_whether_files_differ_from_it(checkout: Path, tmp_path: Path) -> None:
     git(checkout, "add", "-A")
     git(checkout, "commit", "-qm", "1")
     found = manifest.load_project(checkout, "")
-    made = code_versions.pack(found, tmp_path)
+    made = code_versions.pack_project(found, tmp_path)
     assert (made.version.commit, made.version.clean) == (git(checkout, "rev-parse", "HEAD"), True)
     write(checkout, "new.py")
-    changed = code_versions.pack(found, tmp_path).version
+    changed = code_versions.pack_project(found, tmp_path).version
     assert not changed.clean
     assert changed.digest != made.version.digest

@@ -13,7 +13,7 @@ import pytest
 from ringrift_cluster.cli.commands.init import STARTER
 from ringrift_cluster.projects import manifest, setting_changes
 from ringrift_cluster.projects.manifest import BadProject, Project
-from ringrift_cluster.projects.manifest_schema import project_file_schema
+from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 from ringrift_cluster.projects.manifest_tables import STAGE_KEYS
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.settings import codec as settings_codec
@@ -22,7 +22,7 @@ from tests.support.messages import raises_with
 
 FILE = (STARTER / manifest.FILE).read_text()
 PARAMS = "params = { epochs = 3 }"
-SCHEMA = project_file_schema()
+SCHEMA = build_project_file_schema()
 
 
 def load(checkout: Path, text: str = FILE) -> Project:
@@ -106,9 +106,9 @@ def test_every_key_has_a_description() -> None:
 )
 def test_any_directory_name_gives_valid_setting_names(directory: str, name: str, tmp_path: Path) -> None:
     project = load(tmp_path / directory)
-    assert setting_changes.project_name({}, project.checkout) == name
+    assert setting_changes.choose_project_name({}, project.checkout) == name
     taken = {stage.template for stage in project.stages}
-    renamed = manifest.with_unique_template_names(project, taken, project.checkout)
+    renamed = manifest.make_template_names_unique(project, taken, project.checkout)
     stages = (*project.stages, *renamed.stages)
     assert len({stage.template for stage in stages}) == len(stages)
     for stage in stages:

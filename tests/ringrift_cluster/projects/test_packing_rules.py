@@ -51,7 +51,7 @@ def checkout(tmp_path: Path) -> Path:
 
 def pack(root: Path) -> tuple[set[str], str]:
     """Return the packed paths other than the project's code, and the notes."""
-    packed = code_versions.pack(manifest.load_project(root, ""), root.parent)
+    packed = code_versions.pack_project(manifest.load_project(root, ""), root.parent)
     with tarfile.open(packed.file) as tar:
         names = set(tar.getnames())
     assert names >= CODE
@@ -136,7 +136,8 @@ def test_non_ascii_patterns_match_in_any_locale_and_normal_form(tmp_path: Path, 
     (tmp_path / packing_rules.FILE).write_text(".*\ngröße/\n!größe/forced", "utf-8")
     program = (
         "import sys, pathlib; from ringrift_cluster.projects import checkout_files\n"
-        "print(*(path.rpartition('/')[2] for path in checkout_files.find(pathlib.Path(sys.argv[1])).paths))"
+        "files = checkout_files.list_files_to_pack(pathlib.Path(sys.argv[1]))\n"
+        "print(*(path.rpartition('/')[2] for path in files.paths))"
     )
     env = {**os.environ, "LC_ALL": locale, "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
     packed = subprocess.check_output([sys.executable, "-c", program, tmp_path], env=env, text=True)
@@ -148,9 +149,9 @@ def test_a_forced_file_that_git_ignores_makes_the_version_differ_from_its_commit
     write(checkout, packing_rules.FILE, text="!book")
     git(checkout, "add", "-A")
     git(checkout, "commit", "-qm", "1")
-    assert checkout_files.find(checkout).clean
+    assert checkout_files.list_files_to_pack(checkout).clean
     write(checkout, "book")
-    assert not checkout_files.find(checkout).clean
+    assert not checkout_files.list_files_to_pack(checkout).clean
 
 
 @pytest.mark.parametrize("line", ["!../key", "!", "/", "!a**"])

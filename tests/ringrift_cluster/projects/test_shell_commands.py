@@ -15,7 +15,11 @@ import pytest
 from executors.agent.interactive.trial import Trial
 from executors.jobs.project_build import BuildFailed, run_build_commands
 from ringrift_cluster.projects.manifest_tables import BuildCommands
-from ringrift_cluster.projects.shell_commands import build_commands, built_interpreter_path, stage_argv
+from ringrift_cluster.projects.shell_commands import (
+    build_stage_argv,
+    find_built_interpreter_path,
+    prepare_build_commands,
+)
 from statemachine.settings.templates import Template
 from tests.support.messages import raises_with
 
@@ -47,7 +51,7 @@ AWKWARD = "a  b; echo $HOME `id` * 'c\" \\ {x}"
 )
 def test_shell_syntax_without_a_shell_is_refused(run: str | tuple[str, ...]) -> None:
     with pytest.raises(ValueError, match="shell = true"):
-        stage_argv(run, shell=False)
+        build_stage_argv(run, shell=False)
 
 
 @pytest.mark.parametrize(
@@ -61,21 +65,21 @@ def test_shell_syntax_without_a_shell_is_refused(run: str | tuple[str, ...]) -> 
     ],
 )
 def test_a_plain_command_is_split_into_arguments(run: str | tuple[str, ...], argv: list[str]) -> None:
-    assert stage_argv(run, shell=False) == argv
+    assert build_stage_argv(run, shell=False) == argv
 
 
 def test_any_quoted_arguments_are_passed_unchanged() -> None:
     rng = random.Random(1)
     for _ in range(300):
         words = ["./a", *("".join(rng.choices("ab '\"$&|<>;~#*{}", k=rng.randrange(6))) for _ in range(3))]
-        assert stage_argv(shlex.join(words), shell=False) == words
+        assert build_stage_argv(shlex.join(words), shell=False) == words
 
 
 def rendered(script: str, place: Path) -> tuple[str, ...]:
     inputs = {name: place / name for name in ("games-0", "games-1")}
     for path in inputs.values():
         path.touch()
-    template = Template(tuple(stage_argv(script, shell=True)))
+    template = Template(tuple(build_stage_argv(script, shell=True)))
     return Trial(place / "a job", template, {"text": AWKWARD}, inputs).rendered.argv
 
 
@@ -114,11 +118,11 @@ def test_a_stopped_script_waits_for_its_program_and_starts_no_other(tmp_path: Pa
 
 def test_a_script_cannot_repeat_two_different_arguments() -> None:
     with raises_with(ValueError, "{each:a} {each:b}"):
-        stage_argv("cat {each:a} {each:b}", shell=True)
+        build_stage_argv("cat {each:a} {each:b}", shell=True)
 
 
 def build(run: str | tuple[str, ...], folder: Path) -> None:
-    run_build_commands(folder, build_commands(BuildCommands(run)), folder / "log", os.environ)
+    run_build_commands(folder, prepare_build_commands(BuildCommands(run)), folder / "log", os.environ)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +146,7 @@ def test_build_commands_share_variables_but_start_in_the_project(activate: str, 
 
 def test_a_build_command_that_only_changes_the_directory_is_refused() -> None:
     with raises_with(ValueError, "cd src"):
-        build_commands(BuildCommands(("cd src", "make")))
+        prepare_build_commands(BuildCommands(("cd src", "make")))
 
 
 @pytest.mark.parametrize(
@@ -157,12 +161,12 @@ def test_a_build_command_that_only_changes_the_directory_is_refused() -> None:
     ],
 )
 def test_the_directory_of_a_new_environment_is_found(run: str, environment: str) -> None:
-    assert built_interpreter_path(BuildCommands(run)) == f"{environment}/bin/python"
+    assert find_built_interpreter_path(BuildCommands(run)) == f"{environment}/bin/python"
 
 
 @pytest.mark.parametrize("shell", [False, True])
 @pytest.mark.parametrize("argument", ["x={Skill Level}", "'x={Skill Level}'", '"x={Skill Level}"'])
 def test_a_placeholder_may_contain_spaces(tmp_path: Path, argument: str, shell: bool) -> None:
-    template = Template(argv=tuple(stage_argv(f"printf '[%s]' {argument} y", shell=shell)))
+    template = Template(argv=tuple(build_stage_argv(f"printf '[%s]' {argument} y", shell=shell)))
     command = Trial(tmp_path, template, {"Skill Level": AWKWARD}, {}).rendered
     assert subprocess.check_output(command.argv, text=True) == f"[x={AWKWARD}][y]"

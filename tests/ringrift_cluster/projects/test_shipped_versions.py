@@ -39,7 +39,7 @@ def test_without_git_the_same_files_are_listed_as_with_git(tmp_path: Path) -> No
         for folder in ("", "a/"):
             lines = [rng.choice(("", "!")) + pattern for pattern in rng.sample(patterns.split(), 4)]
             write(tmp_path / str(case), f"{folder}.gitignore", text="\n".join(lines))
-    listed = sorted(ignore_files.walk(tmp_path, ()))
+    listed = sorted(ignore_files.walk_unignored_files(tmp_path, ()))
     git(tmp_path, "init", "-q")
     assert listed == sorted(git(tmp_path, "ls-files", "--others", "--exclude-per-directory=.gitignore").split())
 
@@ -52,14 +52,14 @@ def test_an_unresolved_merge_is_refused(repository: Path) -> None:
     with pytest.raises(subprocess.CalledProcessError):
         git(repository, "merge", "ours")
     with raises_with(BadProject, "play.py"):
-        checkout_files.find(repository)
+        checkout_files.list_files_to_pack(repository)
 
 
 def labels(repository: Path) -> tuple[bool, bool]:
     """Return whether a packed version and a directory on a node are labelled as the clean commit."""
-    return checkout_files.find(repository).clean, not tree_commit.read_commit(str(repository), repository).endswith(
-        tree_commit.DIRTY
-    )
+    return checkout_files.list_files_to_pack(repository).clean, not tree_commit.read_commit(
+        str(repository), repository
+    ).endswith(tree_commit.DIRTY)
 
 
 @pytest.mark.parametrize("flag", ["--assume-unchanged", "--skip-worktree"])
@@ -71,7 +71,7 @@ def test_changes_that_git_status_hides_are_found(repository: Path, flag: str) ->
     assert labels(repository) == (False, False)
     (repository / "book/a.txt").unlink()
     assert labels(repository) == (False, False)
-    assert mentions(" ".join(checkout_files.find(repository).notices), "book/a.txt")
+    assert mentions(" ".join(checkout_files.list_files_to_pack(repository).notices), "book/a.txt")
 
 
 def test_a_new_file_is_a_change_even_if_git_status_omits_it(repository: Path) -> None:
@@ -84,14 +84,14 @@ def test_a_version_with_an_empty_submodule_is_not_the_clean_commit(repository: P
     git(repository, "update-index", "--add", "--cacheinfo", f"160000,{'1' * 40},rules")
     (repository / "rules").mkdir()
     git(repository, "commit", "-qm", "2")
-    files = checkout_files.find(repository)
-    assert (files.clean, files.empty) == (False, ("rules/",))
+    files = checkout_files.list_files_to_pack(repository)
+    assert (files.clean, files.empty_submodules) == (False, ("rules/",))
 
 
 def test_a_git_lfs_pointer_is_reported(repository: Path) -> None:
     write(repository, "book/a.txt", text="version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 9\n")
     git(repository, "commit", "-qam", "2")
-    files = checkout_files.find(repository)
+    files = checkout_files.list_files_to_pack(repository)
     assert not files.clean
     assert mentions(" ".join(files.notices), "LFS book/a.txt")
 
@@ -100,7 +100,9 @@ def test_a_tracked_directory_may_be_replaced_by_a_link(repository: Path, tmp_pat
     (repository / "book").rename(repository / "books")
     (repository / "book").symlink_to("books")
     project = manifest.load_project(repository, "")
-    copy = code_versions.unpack(project, code_versions.pack(project, tmp_path), tmp_path / "node").checkout
+    copy = code_versions.unpack_project(
+        project, code_versions.pack_project(project, tmp_path), tmp_path / "node"
+    ).checkout
     assert (copy / "book").is_symlink()
     assert (copy / "book/a.txt").read_text() == "x"
 
@@ -113,7 +115,7 @@ def test_a_failure_names_what_is_not_packed(error: str, hint: str, tmp_path: Pat
     write(tmp_path / "othello", manifest.FILE, text=FILE.replace("{each:games}", "{inputs:games}"))
     (tmp_path / "othello/logs").mkdir()
     project = manifest.load_project(tmp_path / "othello", "")
-    assert mentions(" ".join(code_versions.pack(project, tmp_path).notes), "logs/")
+    assert mentions(" ".join(code_versions.pack_project(project, tmp_path).notes), "logs/")
     (result,) = code_versions.add_failure_hints([StageResult("export", "t", error)], project, tmp_path / "copy")
     assert hint in result.problem
     assert "{each:games}" not in result.problem
@@ -126,7 +128,7 @@ def test_jobs_run_as_if_the_built_environment_were_activated(repository: Path, t
     build = f'[build]\nrun = ["{sys.executable} -m venv --without-pip .venv", "echo \'print(1)\' > {site}/mine.py"]'
     write(repository, manifest.FILE, text=FILE.replace("python init.py", "sh init.sh") + build)
     project = manifest.load_project(repository, "")
-    built = code_versions.unpack(project, code_versions.pack(project, tmp_path), tmp_path / "node")
+    built = code_versions.unpack_project(project, code_versions.pack_project(project, tmp_path), tmp_path / "node")
     command = Trial(tmp_path / "job", built.stages[0].program, {}, {}).rendered
     output = subprocess.check_output(command.argv, cwd=command.cwd, env=command.env, text=True)
     assert output.split() == [str(built.checkout / ".venv"), "1", "1", "1"]

@@ -12,11 +12,11 @@ import pytest
 from ringrift_cluster.projects import manifest, stage_layout
 from ringrift_cluster.projects.capabilities import ProjectCapabilities, adapt_project_pipeline
 from ringrift_cluster.projects.manifest import BadProject, Project
-from ringrift_cluster.projects.manifest_schema import project_file_schema
+from ringrift_cluster.projects.manifest_schema import build_project_file_schema
 from ringrift_cluster.projects.passed_trials import PREFIX, PassedTrials
 from ringrift_cluster.projects.sizing import ProgramSpeed
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
-from ringrift_cluster.projects.trial_files import StageFile, output_warnings
+from ringrift_cluster.projects.trial_files import StageFile, build_output_warnings
 from statemachine.settings.templates import OutputRule, Template
 from tests.support.messages import mentions, raises_with
 
@@ -77,8 +77,8 @@ def test_the_stages_are_ordered_and_the_last_one_must_produce_the_model(tmp_path
     programs = {stage.name: stage.program for stage in project.stages}
     assert [name for name, program in programs.items() if "model" in program.require_outputs] == ["initial", "quantize"]
     assert [name for name, program in programs.items() if program.state] == ["training"]
-    assert stage_layout.level_4_feature(programs, {})
-    jsonschema_rs.validator_for(project_file_schema()).validate(tomllib.loads(FILE))
+    assert stage_layout.find_feature_requiring_level_4(programs, {})
+    jsonschema_rs.validator_for(build_project_file_schema()).validate(tomllib.loads(FILE))
 
 
 def test_a_parameter_named_state_keeps_its_meaning(tmp_path: Path) -> None:
@@ -115,11 +115,13 @@ def test_a_second_attempt_repeats_only_the_trials_that_a_fix_can_affect(tmp_path
 
     assert [name for name, result in second.items() if result.problem or not result.reused] == ["export"]
     assert Path(second["export"].file, "model.bin").read_text() == "1 of 1\n2 of 1\n10 of 1\n"
-    assert not list(output_warnings(project, {name: result.outputs for name, result in second.items()}))
+    assert not list(build_output_warnings(project, {name: result.outputs for name, result in second.items()}))
 
     def record(**scripts: str) -> str:
         changed = load(tmp_path, **scripts)
-        return PassedTrials(changed, changed.checkout, "go_2p", tmp_path).record_name(changed.stages[0], {}, {})
+        return PassedTrials(changed, changed.checkout, "go_2p", tmp_path).build_record_file_name(
+            changed.stages[0], {}, {}
+        )
 
     assert record() == record(train="changed") != record(init="changed")
     assert record(init=". train.sh") != record(init=". train.sh", train="changed")
@@ -140,7 +142,7 @@ def test_unread_files_and_several_models_cause_warnings(tmp_path: Path) -> None:
         "export": {"epoch_9": "model", "epoch_10": "model"},
     }
     outputs = {stage: [StageFile(f"/{stage}/{name}", kind) for name, kind in names[stage].items()] for stage in names}
-    log, data, models = output_warnings(project, outputs)
+    log, data, models = build_output_warnings(project, outputs)
     assert mentions(log, "play.log [selfplay]")
     assert mentions(data, "data2.npz [shuffle] {each:data}")
     assert mentions(models, "[export] epoch_10")
@@ -170,7 +172,7 @@ def test_stages_that_differ_below_level_4_cause_a_warning(data: str, kind: str, 
     programs = dict.fromkeys(("initial", "selfplay", "shuffle"), Template(("program",)))
     programs["training"] = Template(("train", data))
     programs["evaluation"] = Template(("match",), outputs=(OutputRule("*", kind),))
-    warnings = "".join(stage_layout.feature_level_notes(programs, 3, ()))
+    warnings = "".join(stage_layout.build_feature_level_notes(programs, 3, ()))
     assert [name for name in programs if f"[{name}]" in warnings] == stages
 
 
@@ -179,6 +181,9 @@ def test_evaluation_games_get_one_note_that_fits_the_feature_level(tmp_path: Pat
     project = load(tmp_path, FILE)
     programs = {stage.name: stage.program for stage in project.stages}
     outputs = {name: [StageFile("/games.pgn", "games")] if name == "evaluation" else [] for name in programs}
-    notes = [*output_warnings(project, outputs), *stage_layout.feature_level_notes(programs, level, ["games"])]
+    notes = [
+        *build_output_warnings(project, outputs),
+        *stage_layout.build_feature_level_notes(programs, level, ["games"]),
+    ]
     (note,) = [note for note in notes if "[evaluation]" in note]
     assert note.startswith("warning") == (level < 4)

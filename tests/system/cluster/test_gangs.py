@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import builtin_job_templates
-from ringrift_cluster.projects.manifest import builtin_template
+from ringrift_cluster.projects.manifest import load_builtin_template
 from statemachine.commands.work import AddWork
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
@@ -150,7 +150,7 @@ def test_the_built_in_template_starts_torchrun_for_an_item_with_two_nodes(cluste
 
 
 def test_the_ringrift_template_starts_its_trainer_on_both_nodes(cluster: TestCluster, folder: Path) -> None:
-    template = replace(builtin_template("train-distributed"), tree=str(STAND_INS))
+    template = replace(load_builtin_template("train-distributed"), tree=str(STAND_INS))
     cluster.leader().propose(setting("template/train-distributed", template))
     options = ("--config", "hex8_2p", "--force", "--template", "train-distributed", "--needs", "nodes=2")
     data = f"data={folder / 'games/out/games-00000.npz'}"

@@ -137,13 +137,13 @@ class _AdoptionRun:
         project = manifest.load_project(checkout, python, self.gpus)
         programs = {stage.name: stage.program for stage in project.stages}
         if self._level < EXTENDED_PROJECTS:
-            feature = stage_layout.level_4_feature(programs, project.loop.get("gate", {}))
+            feature = stage_layout.find_feature_requiring_level_4(programs, project.loop.get("gate", {}))
             if feature:
                 advice = "raise the level with `ringrift-node feature-level`"
                 raise BadProject(f"{feature} requires feature level {EXTENDED_PROJECTS}; {advice}")
         self.keys = tuple(configs or project.configs)
         self._current_settings = {row.name: row for row in client.settings().settings if row.version}
-        self._name = name or setting_changes.project_name(self._current_settings, project.checkout)
+        self._name = name or setting_changes.choose_project_name(self._current_settings, project.checkout)
         identity = str(project.checkout), self._name
         self._foreign_templates = setting_changes.find_templates_of_other_projects(
             self._current_settings, identity, self.keys
@@ -151,7 +151,7 @@ class _AdoptionRun:
         first_checkout = setting_changes.find_original_checkout_path(
             self._current_settings, self._name, project.checkout
         )
-        self.found = manifest.with_unique_template_names(project, self._foreign_templates, first_checkout)
+        self.found = manifest.make_template_names_unique(project, self._foreign_templates, first_checkout)
         self.configs = {key: manifest.build_game_config(self.found, key) for key in self.keys}
         for key, value in self.configs.items():
             _refuse_other_models(client, self._current_settings.get(f"config/{key}"), key, value)
@@ -170,8 +170,8 @@ class _AdoptionRun:
             observer.on_extra_trial_started("version", "the packed project files")
             if dry_run:
                 return self.found
-            self._packed = code_versions.pack(self.found, place)
-            return code_versions.unpack(self.found, self._packed, place)
+            self._packed = code_versions.pack_project(self.found, place)
+            return code_versions.unpack_project(self.found, self._packed, place)
 
     def fit(self, trials: list[TrialGroup], jobs: int, *, reset: bool) -> list[str]:
         """Size the pipeline for the programs' capabilities, and return notes on the capabilities and the sizes."""
@@ -199,9 +199,9 @@ class _AdoptionRun:
         programs = {stage.name: stage.program for stage in self.found.stages}
         evaluations = (stage for trial_group in trials for stage in trial_group.stages if stage.stage == "evaluation")
         evaluation_kinds = {file.kind for stage in evaluations for file in stage.outputs}
-        notes += stage_layout.feature_level_notes(programs, self._level, evaluation_kinds)
+        notes += stage_layout.build_feature_level_notes(programs, self._level, evaluation_kinds)
         for stage in self.found.stages:
-            notes += stage_layout.placeholder_notes(stage.name, stage.program, stage.params, self._level)
+            notes += stage_layout.warn_about_newer_placeholders(stage.name, stage.program, stage.params, self._level)
         return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
 
     def write(
@@ -220,7 +220,7 @@ class _AdoptionRun:
             if name.removeprefix("template/") not in self._foreign_templates
         }
         # When new stages are added to a setting, keep its other manual changes and its author.
-        extended_settings = {} if reset else setting_changes.with_new_stages(current_settings, new_settings)
+        extended_settings = {} if reset else setting_changes.add_new_stages_to_configs(current_settings, new_settings)
         current_settings = current_settings | extended_settings
         changes = setting_changes.find_changed_settings(current_settings, new_settings)
         preserved_names = (
@@ -285,7 +285,7 @@ def _build_project_settings(
     if not (project.checkout / manifest.FILE).is_file():
         shipped_names = sorted(path.stem for path in manifest.TEMPLATES.glob("*.json"))
         templates = {
-            name: manifest.template_for_checkout(manifest.builtin_template(name), project.checkout, python)
+            name: manifest.bind_template_to_checkout(manifest.load_builtin_template(name), project.checkout, python)
             for name in shipped_names
         } | templates
     values = {f"template/{name}": value for name, value in templates.items()}

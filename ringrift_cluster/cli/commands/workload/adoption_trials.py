@@ -74,7 +74,7 @@ def run_trials(
                 capability_trials = CapabilityTrials(
                     project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer
                 )
-                capabilities = capability_trials.find(configs[keys[0]].gate.baselines)
+                capabilities = capability_trials.detect_capabilities(configs[keys[0]].gate.baselines)
                 stages += capabilities.failed
         yield TrialGroup(keys, trial_dir, stages, capabilities)
         if any(stage.problem for stage in stages):

@@ -50,7 +50,7 @@ def update(
                 local_project = project.load_project(checkout, project.find_python(checkout, None))
             except ProjectNotFound as error:
                 raise BadProject(f"{error}. Registered projects: {project_list}") from error
-            name = of_project or setting_changes.project_name(current_settings, local_project.checkout)
+            name = of_project or setting_changes.choose_project_name(current_settings, local_project.checkout)
             if name not in projects:
                 problem = (
                     f"no project was registered from {local_project.checkout} "
@@ -63,14 +63,14 @@ def update(
                     )
                 raise BadProject(f"{problem}; run `ringrift-node workload adopt {checkout}` to upload a first version")
             local_project = replace(local_project, cluster_project_name=name)
-            packed = code_versions.pack(local_project, Path(temp_dir))
+            packed = code_versions.pack_project(local_project, Path(temp_dir))
             selected_version = setting_changes.find_selected_version(current_settings, name)
             changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
                 known = projects[name].find(packed.version.digest)
                 if packed.version.build and trial is None and (known is None or known.build != packed.version.build):
                     # Test the build locally, because a version that no node can build would block all new work.
-                    code_versions.unpack(local_project, packed, Path(temp_dir))
+                    code_versions.unpack_project(local_project, packed, Path(temp_dir))
                 is_new = publish_code_version(client, local_project, packed, current_settings)
                 result = WorkloadUpdateResult(
                     name, packed.version, is_new, code_versions.build_version_notes(local_project, packed)
