@@ -1,4 +1,5 @@
-"""Manages the machines of a cluster over SSH: inventory, installation and rolling updates.
+"""Manages the machines of a cluster over SSH: inventory, credentials, installation and rolling updates.
 
-Decisions are made by pure functions. The `ssh` module sends the `on_machine` program to a machine and runs it there.
+`workflows` has the steps of the `fleet` commands, which reach the machines through `runner`. The `ssh` module sends the
+`on_machine` program to a machine and runs it there.
 """

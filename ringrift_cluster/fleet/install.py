@@ -7,10 +7,17 @@ import hashlib
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 from ringrift_cluster.config.members import parse_member
-from ringrift_cluster.fleet.ssh import PROGRESS_INTERVAL_S, MachineFailed, PythonNotFound, Shell, SshAccessOptions
+from ringrift_cluster.fleet.ssh import (
+    PROGRESS_INTERVAL_S,
+    MachineConnection,
+    MachineFailed,
+    PythonNotFound,
+    Shell,
+    SshAccessOptions,
+)
 from ringrift_cluster.fleet.wheel import Wheel
 from statemachine.settings import Machine
 
@@ -20,14 +27,6 @@ POLL_INTERVAL_S = 0.25
 #: A node has failed if it starts more than `MAX_STARTS` times, or has no process in more than `MAX_EMPTY_POLLS`
 #: consecutive polls.
 MAX_STARTS, MAX_EMPTY_POLLS = 3, 10
-
-
-class MachineConnection(Protocol):
-    """A connection that sends requests to a machine. See `ssh.Shell`."""
-
-    async def ask(self, op: str, files: Mapping[str, bytes] = ..., **fields: Any) -> Any: ...
-
-    async def close(self) -> None: ...
 
 
 @dataclass(frozen=True)
@@ -65,6 +64,7 @@ class InstallResult:
 
 
 async def install(
+    shell: Shell,
     name: str,
     machine: Machine,
     order: InstallSpec,
@@ -77,46 +77,42 @@ async def install(
     """Install a node and wait until it is ready. A repeated call does only the missing steps. Raises MachineFailed.
 
     `join_token` is called with a follower's own token, if it has one, and returns a join token if the follower needs
-    one, or else an empty string. `tell` receives progress messages (see `Shell.open`). If `start` is false, the node is
+    one, or else an empty string. `tell` receives progress messages. If `start` is false, the node is
     prepared but not started or restarted.
     """
     started_at = time.monotonic()
     member = next((voter for voter in map(parse_member, order.cluster) if voter.id == name), None)
-    shell = await Shell.open(name, machine, access, tell)
+    host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
     try:
-        host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
-        try:
-            host_info = await shell.ask("look", host=host, ports=ports)
-        except PythonNotFound:
-            if access.python:
-                raise
-            await shell.install_private_python()
-            host_info = await shell.ask("look", host=host, ports=ports)
-        files = dict(order.files)
-        if conflict := install_obstacle(host_info, order):
-            raise MachineFailed(conflict)
-        listen_settings = {"bind": host_info["bind"], "port": member.port} if member else {}
-        settings = {"node_id": name, "cluster": list(order.cluster), **listen_settings, **order.settings}
-        if "auth_token_file" in files or (host_info["has_root_token"] and settings.get("auth_token_file", True)):
-            settings["join_token_file"] = None  # A node that is listed as a voter does not start with a join token.
-        elif not member and (token := await join_token(host_info["node_token"])):
-            files["join_token_file"] = token.encode()
-        kept_release = host_info["next_release"] if order.keeps_release else ""
-        release, filename = (kept_release, "") if kept_release else (order.wheel.release, order.wheel.filename)
-        if filename:
-            files[filename] = order.wheel.data
-        prepared = await shell.ask(
-            "prepare", files, wheel=filename, release=release, extras=order.extras, settings=settings
-        )
-        is_other_release = not kept_release and host_info["release"] != release
-        if start and (prepared["changed"] or is_other_release or not host_info["pid"]):
-            await shell.ask("switch", release=release, restart=True)
-        elif start:
-            release = host_info["release"]
-        if start:
-            await wait_ready(shell, order.ready_s, tell)
-    finally:
-        await shell.close()
+        host_info = await shell.ask("look", host=host, ports=ports)
+    except PythonNotFound:
+        if access.python:
+            raise
+        await shell.install_private_python()
+        host_info = await shell.ask("look", host=host, ports=ports)
+    files = dict(order.files)
+    if conflict := install_obstacle(host_info, order):
+        raise MachineFailed(conflict)
+    listen_settings = {"bind": host_info["bind"], "port": member.port} if member else {}
+    settings = {"node_id": name, "cluster": list(order.cluster), **listen_settings, **order.settings}
+    if "auth_token_file" in files or (host_info["has_root_token"] and settings.get("auth_token_file", True)):
+        settings["join_token_file"] = None  # A node that is listed as a voter does not start with a join token.
+    elif not member and (token := await join_token(host_info["node_token"])):
+        files["join_token_file"] = token.encode()
+    kept_release = host_info["next_release"] if order.keeps_release else ""
+    release, filename = (kept_release, "") if kept_release else (order.wheel.release, order.wheel.filename)
+    if filename:
+        files[filename] = order.wheel.data
+    prepared = await shell.ask(
+        "prepare", files, wheel=filename, release=release, extras=order.extras, settings=settings
+    )
+    is_other_release = not kept_release and host_info["release"] != release
+    if start and (prepared["changed"] or is_other_release or not host_info["pid"]):
+        await shell.ask("switch", release=release, restart=True)
+    elif start:
+        release = host_info["release"]
+    if start:
+        await wait_ready(shell, order.ready_s, tell)
     seconds = time.monotonic() - started_at
     return InstallResult(
         name, release, host_info["service"], host_info["folder"], round(seconds, 1), shell.user, machine.host_key

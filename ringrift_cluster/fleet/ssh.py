@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from executors.drivers.ssh.login import (
     HostUnreachable,
@@ -120,6 +120,14 @@ async def new_host_key(machine: Machine, access: SshAccessOptions) -> str:
             host_key = await fetch_host_key(target)
             return "" if can_verify_host_key(target) else host_key
     return ""
+
+
+class MachineConnection(Protocol):
+    """A connection that sends requests to a machine. See `Shell`."""
+
+    async def ask(self, op: str, files: Mapping[str, bytes] = ..., **fields: Any) -> Any: ...
+
+    async def close(self) -> None: ...
 
 
 class Shell:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Any, Protocol, TypeVar
 
-from ringrift_cluster.fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, MachineConnection, wait_ready
-from ringrift_cluster.fleet.ssh import MachineFailed
+from ringrift_cluster.fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, wait_ready
+from ringrift_cluster.fleet.runner import run_on_machines
+from ringrift_cluster.fleet.ssh import MachineConnection, MachineFailed
 from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE, RolloutOrder, restart_obstacle
 from ringrift_cluster.fleet.wheel import Wheel
 
@@ -91,90 +92,71 @@ class RollingUpdater:
     max_parallel: int = 10
     ready_s: float = READY_TIMEOUT_S
     #: Called with each machine's result as soon as it is known.
-    tell: Callable[[MachineUpdateResult], None] = lambda update: None
+    on_result: Callable[[MachineUpdateResult], None] = lambda result: None
 
     async def run(self, order: RolloutOrder) -> list[MachineUpdateResult]:
         """Install the release everywhere, restart the followers in parallel, then restart the voters one by one."""
-        slots = asyncio.Semaphore(self.max_parallel)
-
-        async def in_turn(step: Callable[[str], Awaitable[T]], name: str) -> T:
-            async with slots:
-                return await step(name)
-
-        results = [
-            self._report_result(MachineUpdateResult(name, UpdateOutcome.SKIPPED, reason))
-            for name, reason in order.skipped.items()
-        ]
-        names = (*order.followers, *order.voters)
-        install_results = dict(
-            zip(names, await asyncio.gather(*(in_turn(self._install_release, name) for name in names)), strict=True)
-        )
-        results += [update for update in install_results.values() if isinstance(update, MachineUpdateResult)]
+        results = [self._report_result(name, UpdateOutcome.SKIPPED, reason) for name, reason in order.skipped.items()]
+        install_results = await self._run_step(self._install_release, (*order.followers, *order.voters))
+        results += [result for result in install_results.values() if isinstance(result, MachineUpdateResult)]
+        stopped_voters = [name for name in order.voters if install_results[name] is RestartState.DOWN]
+        followers = [name for name in order.followers if isinstance(install_results[name], RestartState)]
+        running_voters = [name for name in order.voters if install_results[name] is RestartState.RUNS]
         # Start the stopped voters first: doing so cannot cost the majority, without which no node becomes ready.
-        for batch in (
-            [name for name in order.voters if install_results[name] is RestartState.DOWN],
-            [name for name in order.followers if isinstance(install_results[name], RestartState)],
-        ):
-            results += await asyncio.gather(*(in_turn(self._restart, name) for name in batch))
-        for voter in (name for name in order.voters if install_results[name] is RestartState.RUNS):
-            failure = next((update for update in results if update.outcome in BAD_RELEASE_OUTCOMES), None)
+        results += await self._restart_nodes(stopped_voters)
+        results += await self._restart_nodes(followers)
+        for voter in running_voters:
+            failure = next((result for result in results if result.outcome in BAD_RELEASE_OUTCOMES), None)
             if failure is not None:
-                results.append(
-                    self._report_result(
-                        MachineUpdateResult(voter, UpdateOutcome.SKIPPED, f"the release failed on {failure.name}")
-                    )
-                )
+                detail = f"the release failed on {failure.name}"
+                results.append(self._report_result(voter, UpdateOutcome.SKIPPED, detail))
             elif reason := await self._wait_for_majority(voter):
-                results.append(
-                    self._report_result(
-                        MachineUpdateResult(voter, UpdateOutcome.FAILED, f"the voter was not restarted: {reason}")
-                    )
-                )
+                detail = f"the voter was not restarted: {reason}"
+                results.append(self._report_result(voter, UpdateOutcome.FAILED, detail))
             else:
-                results.append(await self._restart(voter))
+                results += await self._restart_nodes([voter])
         return results
 
-    def _report_result(self, update: MachineUpdateResult) -> MachineUpdateResult:
-        self.tell(update)
-        return update
+    async def _run_step(
+        self, step: Callable[[str, MachineConnection], Awaitable[T]], names: Sequence[str]
+    ) -> dict[str, T | MachineUpdateResult]:
+        """Run a step on machines in parallel. A machine on which it raises MachineFailed has the outcome FAILED."""
 
-    async def _install_release(self, name: str) -> MachineUpdateResult | RestartState:
-        """Install the release next to the current one.
+        def report_failure(name: str, error: MachineFailed) -> MachineUpdateResult:
+            return self._report_result(name, UpdateOutcome.FAILED, str(error))
+
+        return await run_on_machines(names, self.connect, step, report_failure, self.max_parallel)
+
+    async def _restart_nodes(self, names: Sequence[str]) -> list[MachineUpdateResult]:
+        results = await self._run_step(self._restart_or_roll_back, names)
+        return list(results.values())
+
+    def _report_result(self, name: str, outcome: UpdateOutcome, detail: str) -> MachineUpdateResult:
+        result = MachineUpdateResult(name, outcome, detail)
+        self.on_result(result)
+        return result
+
+    async def _install_release(self, name: str, shell: MachineConnection) -> MachineUpdateResult | RestartState:
+        """Install the release next to the current one. Raises MachineFailed.
 
         Return the final result, or the node's `RestartState` if it still has to be restarted.
         """
         wheel = self.wheel
-        try:
-            shell = await self.connect(name)
-            try:
-                # `prepare` is idempotent, so it also completes an interrupted update.
-                files = {wheel.filename: wheel.data, **self.files.get(name, {})}
-                settings: dict[str, Any] = {"settings": {}} if len(files) > 1 else {}
-                await shell.ask("prepare", files, wheel=wheel.filename, release=wheel.release, **settings)
-                status = await shell.ask("ready")
-                if status["release"] != wheel.release and not self.restart:
-                    await shell.ask("switch", release=wheel.release, restart=False)
-                    when = (
-                        "after its next restart"
-                        if status["answers"]
-                        else "when the node is started (it is not running)"
-                    )
-                    return self._report_result(
-                        MachineUpdateResult(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}")
-                    )
-                if status["ready"] and self._needs_no_restart(status):
-                    return self._report_result(MachineUpdateResult(name, UpdateOutcome.UNCHANGED, wheel.version))
-                if not self.restart:
-                    detail = (
-                        f"the node has {wheel.version} but is not ready: {status['reason']}; "
-                        "pass --restart to restart it"
-                    )
-                    return self._report_result(MachineUpdateResult(name, UpdateOutcome.DOWN, detail))
-                return RestartState.RUNS if status["answers"] else RestartState.DOWN
-            finally:
-                await shell.close()
-        except MachineFailed as error:
-            return self._report_result(MachineUpdateResult(name, UpdateOutcome.FAILED, str(error)))
+        # `prepare` is idempotent, so it also completes an interrupted update.
+        files = {wheel.filename: wheel.data, **self.files.get(name, {})}
+        settings: dict[str, Any] = {"settings": {}} if len(files) > 1 else {}
+        await shell.ask("prepare", files, wheel=wheel.filename, release=wheel.release, **settings)
+        status = await shell.ask("ready")
+        if status["release"] != wheel.release and not self.restart:
+            await shell.ask("switch", release=wheel.release, restart=False)
+            when = "after its next restart" if status["answers"] else "when the node is started (it is not running)"
+            return self._report_result(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}")
+        if status["ready"] and self._needs_no_restart(status):
+            return self._report_result(name, UpdateOutcome.UNCHANGED, wheel.version)
+        if not self.restart:
+            detail = f"the node has {wheel.version} but is not ready: {status['reason']}; pass --restart to restart it"
+            return self._report_result(name, UpdateOutcome.DOWN, detail)
+        return RestartState.RUNS if status["answers"] else RestartState.DOWN
 
     def _needs_no_restart(self, status: Mapping[str, Any]) -> bool:
         """Check whether a node's readiness status shows that it runs the new release with its current settings."""
@@ -207,29 +189,21 @@ class RollingUpdater:
                 return obstacle
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _restart(self, name: str) -> MachineUpdateResult:
+    async def _restart_or_roll_back(self, name: str, shell: MachineConnection) -> MachineUpdateResult:
         """Restart a node with the new release, and roll it back if it does not become ready."""
-        new_release = self.wheel.release
+        wheel = self.wheel
+        previous_release = ""
         try:
-            shell = await self.connect(name)
+            if await self._becomes_ready(shell):
+                return self._report_result(name, UpdateOutcome.UNCHANGED, wheel.version)
+            response = await shell.ask("switch", release=wheel.release, restart=True)
+            previous_release = response["before"]
+            await self._verify_new_release(name, shell, wheel.version)
         except MachineFailed as error:
-            return self._report_result(MachineUpdateResult(name, UpdateOutcome.FAILED, str(error)))
-        try:
-            previous_release = ""
-            try:
-                if await self._becomes_ready(shell):
-                    return self._report_result(MachineUpdateResult(name, UpdateOutcome.UNCHANGED, self.wheel.version))
-                previous_release = (await shell.ask("switch", release=new_release, restart=True))["before"]
-                await self._verify_new_release(name, shell, self.wheel.version)
-            except MachineFailed as error:
-                return self._report_result(await self._roll_back(name, shell, previous_release, error))
-            if previous_release == new_release:
-                return self._report_result(
-                    MachineUpdateResult(name, UpdateOutcome.STARTED, f"again, with {self.wheel.version}")
-                )
-            return self._report_result(MachineUpdateResult(name, UpdateOutcome.UPDATED, f"to {self.wheel.version}"))
-        finally:
-            await shell.close()
+            return await self._roll_back(name, shell, previous_release, error)
+        if previous_release == wheel.release:
+            return self._report_result(name, UpdateOutcome.STARTED, f"again, with {wheel.version}")
+        return self._report_result(name, UpdateOutcome.UPDATED, f"to {wheel.version}")
 
     async def _verify_new_release(self, name: str, shell: MachineConnection, version: str) -> None:
         """Wait until the node is ready and the cluster sees it alive with the new release. Raises MachineFailed."""
@@ -246,20 +220,18 @@ class RollingUpdater:
         return (await self.cluster.voter_states()).get(node, UP_TO_DATE_STATE) == UP_TO_DATE_STATE
 
     async def _roll_back(
-        self, name: str, shell: MachineConnection, before: str, error: MachineFailed
+        self, name: str, shell: MachineConnection, previous_release: str, error: MachineFailed
     ) -> MachineUpdateResult:
-        if before in ("", self.wheel.release):
-            return MachineUpdateResult(
-                name, UpdateOutcome.DOWN, f"{error}; there is no previous release to roll back to"
-            )
+        if previous_release in ("", self.wheel.release):
+            detail = f"{error}; there is no previous release to roll back to"
+            return self._report_result(name, UpdateOutcome.DOWN, detail)
         try:
-            await shell.ask("switch", release=before, restart=True)
+            await shell.ask("switch", release=previous_release, restart=True)
             await wait_ready(shell, self.ready_s)
         except MachineFailed as rollback_error:
-            return MachineUpdateResult(
-                name, UpdateOutcome.DOWN, f"{error}; the rollback to {before} also failed: {rollback_error}"
-            )
-        return MachineUpdateResult(name, UpdateOutcome.ROLLED_BACK, f"to {before}: {error}")
+            detail = f"{error}; the rollback to {previous_release} also failed: {rollback_error}"
+            return self._report_result(name, UpdateOutcome.DOWN, detail)
+        return self._report_result(name, UpdateOutcome.ROLLED_BACK, f"to {previous_release}: {error}")
 
 
 def count_outcomes(updates: list[MachineUpdateResult]) -> dict[str, Any]:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands import orphans
 from ringrift_cluster.cli.commands.removals import remove_artifacts
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext, Limit, Reason, warn_unknown_filter
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_byte_size, format_count, shorten_digest
+from ringrift_cluster.cli.render.format import format_byte_size, shorten_digest
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.artifacts import NodeFiles, SyncStatus

@@ -18,6 +18,7 @@ from msgspec import Struct
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.store import BlobStore
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands import backup_files
 from ringrift_cluster.cli.commands.backup_input import open_backup
 from ringrift_cluster.cli.commands.downloads import STDOUT, is_stream, open_stream
@@ -31,7 +32,7 @@ from ringrift_cluster.cli.core.context import (
     fail,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_byte_size, format_count
+from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client

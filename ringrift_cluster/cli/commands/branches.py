@@ -7,6 +7,7 @@ from typing import Annotated
 
 import click
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     DEFAULT_REASON,
@@ -22,7 +23,7 @@ from ringrift_cluster.cli.core.context import (
     warn_unknown_config,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import Quantity, format_count, shorten_digest
+from ringrift_cluster.cli.render.format import Quantity, shorten_digest
 from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.branches import (

@@ -9,6 +9,7 @@ from enum import StrEnum
 from pathlib import Path, PurePosixPath
 from typing import Annotated, BinaryIO, cast
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
     EXIT_USAGE,
@@ -19,7 +20,7 @@ from ringrift_cluster.cli.core.context import (
     warn_unknown_config,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size, format_count
+from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size
 from ringrift_cluster.client import destinations
 from ringrift_cluster.client.operations.outputs import GamesKind
 from ringrift_cluster.protocol.outputs import Downloaded

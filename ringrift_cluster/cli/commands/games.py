@@ -15,6 +15,7 @@ from executors.engines import positions
 from executors.game_records import importer
 from executors.game_records.earlier_imports import ImportedFile
 from executors.game_records.formats import GameImportError
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.create_game import create
 from ringrift_cluster.cli.commands.downloads import get_games
 from ringrift_cluster.cli.commands.play import play
@@ -32,7 +33,6 @@ from ringrift_cluster.cli.core.context import (
     warn_unknown_config,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import DEFAULT_REASON, EXIT_USAGE, CliContext, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults

@@ -11,6 +11,7 @@ import click
 from click.exceptions import Exit
 from msgspec import Struct
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.orphan_survey import (
     OrphanedFile,
     OrphanSurveyResult,
@@ -20,7 +21,7 @@ from ringrift_cluster.cli.commands.orphan_survey import (
 )
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, CliContext, OfConfig, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_byte_size, format_count
+from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.orphans import PAGE_FILES

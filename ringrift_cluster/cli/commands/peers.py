@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Annotated
 
-import msgspec
 from click.exceptions import Exit
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.gpus import gpus_app
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.command import Group
@@ -23,23 +22,14 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.output import outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
-from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.errors import Conflict
+from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
 from ringrift_cluster.protocol.peers import PeerFilter, PeerView
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.schema.peers import Peer
-
-#: How often the jobs of a draining node are checked.
-POLL_INTERVAL_S = 1.0
-#: Monitoring fails if jobs are still running this long after the drain deadline.
-OVERDUE_S = 300.0
-#: Monitoring fails if none of the files stored only on the node has been copied for this long.
-STALLED_S = last_copies.COPY_MS / 1000
-
 
 app = Group(help="List and inspect the nodes of the cluster.")
 
@@ -84,16 +74,6 @@ def _format_node_conditions(row: Peer) -> str:
     return "; ".join(filter(None, conditions))
 
 
-class DrainProgress(msgspec.Struct, frozen=True):
-    """Drain progress: jobs finished since the last check, jobs still running, and files stored only on the node."""
-
-    node: str
-    ended: tuple[str, ...]
-    running: int
-    problem: str = ""
-    last_copies: LastCopySummary = LastCopySummary()
-
-
 def drain(
     call: CliContext,
     node_id: Node,
@@ -132,45 +112,6 @@ def drain(
         raise fail(f"{node_id} is still draining; {undo}.", EXIT_INTERRUPTED) from None
     if progress.problem:
         raise Exit(EXIT_REFUSED)
-
-
-def watch_drain(
-    client: Client,
-    node: str,
-    deadline_s: float,
-    monotonic_s: Callable[[], float] = time.monotonic,
-    sleep: Callable[[float], None] = time.sleep,
-) -> Iterator[DrainProgress]:
-    """Yield the drain progress after each change, until a problem occurs or no jobs and no last copies remain."""
-    started_s, previous_jobs = monotonic_s(), None
-    previous_copies, changed_s = 0, started_s
-    while True:
-        try:
-            view = client.peer(node)
-        except (Unavailable, Unreachable):
-            sleep(POLL_INTERVAL_S)  # The leader is briefly unavailable; the drain continues regardless.
-            continue
-        live, problem = {job.job for job in view.jobs}, ""
-        copies = view.last_copies or LastCopySummary()
-        changed, previous_copies = copies.count != previous_copies, copies.count
-        if changed or live:
-            changed_s = monotonic_s()
-        busy = bool(live or copies.count)
-        if busy and not view.peer.draining:
-            problem = f"{node} was undrained"
-        elif live and deadline_s and monotonic_s() - started_s > deadline_s + OVERDUE_S:
-            problem = f"{format_count(len(live), 'job')} of {node} still running long after the deadline"
-        elif not live and copies.obstacle:
-            problem = f"the files cannot be copied: {copies.obstacle}"
-        elif copies.count and monotonic_s() - changed_s > STALLED_S:
-            problem = f"no file was copied for {STALLED_S / 60:.0f} min; see `ringrift-node artifacts status`"
-        ended = () if previous_jobs is None else tuple(sorted(previous_jobs - live))
-        if previous_jobs is None or ended or changed or problem or not busy:
-            yield DrainProgress(node, ended, len(live), problem, copies)
-        if problem or not busy:
-            return
-        previous_jobs = live
-        sleep(POLL_INTERVAL_S)
 
 
 def _format_drain_progress(value: DrainProgress) -> Iterator[str]:

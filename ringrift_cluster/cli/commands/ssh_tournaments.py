@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext, Limit, Params, Reason, name_and_value
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournament,

@@ -8,10 +8,11 @@ from typing import Annotated
 from click.exceptions import Exit
 from msgspec.structs import replace
 
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.cli.render.branch_rows import config_label, group_under_parents
-from ringrift_cluster.cli.render.format import format_count, format_duration, format_key_values
+from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.peers import GpuView

@@ -2,28 +2,22 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated
 
 import click
 import msgspec
-from click.exceptions import Exit
 
-from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.output import outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
-from ringrift_cluster.client import Client
+from ringrift_cluster.fleet.token_files import create_token_file
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
 from statemachine.types import Scope
-
-#: Disk space reserved for a secret and its newline.
-RESERVED_BYTES = 1024
 
 app = Group(help="Manage API tokens. Requires an admin token or the root token.")
 
@@ -60,33 +54,6 @@ def create(
         msgspec.structs.replace(created, secret=""),
         lambda value: [*_format_token_created(value), f"secret written to {out}"],
     )
-
-
-def create_token_file(client: Client, request: NewToken, out: Path) -> Made:
-    """Create a token and write its secret to a new file. Exit with an error if the file cannot be written."""
-    path = out.expanduser()
-    try:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except OSError as error:
-        raise _file_creation_error(out, error) from error
-    created = None
-    try:
-        # Detect a full disk before creating the token, whose secret would otherwise be lost.
-        os.write(descriptor, bytes(RESERVED_BYTES))
-        created = client.token_create(request)
-        os.lseek(descriptor, 0, os.SEEK_SET)
-        os.ftruncate(descriptor, os.write(descriptor, f"{created.secret}\n".encode()))
-    except OSError as error:
-        raise _file_creation_error(out, error) from error
-    finally:
-        os.close(descriptor)
-        if created is None:
-            path.unlink()
-    return created
-
-
-def _file_creation_error(out: Path, error: OSError) -> Exit:
-    return fail(f"cannot create {out} ({diagnose_error(out, error)}); pass a new file name to --out.", EXIT_USAGE)
 
 
 def _format_token_created(value: Made) -> Iterable[str]:

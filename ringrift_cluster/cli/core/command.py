@@ -107,7 +107,10 @@ class Command(click.Command):
             self._run_once(**arguments)
 
     def _run_once(self, **arguments: Any) -> None:
-        with ExitStack() as contexts:
+        # Imported here because `--help` loads this module and does not need the API client.
+        from ringrift_cluster.cli.core.context import exit_on_fleet_error
+
+        with exit_on_fleet_error(), ExitStack() as contexts:
             for name, kind in self._dataclass_parameters.items():
                 instance = kind(
                     **{field_name: arguments.pop(field_name) for field_name in inspect.signature(kind).parameters}

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
@@ -26,6 +26,7 @@ from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound, OutcomeUnknown, Unavailable, Unreachable
 from ringrift_cluster.client.defaults import DEFAULT_API, TOKEN_VARIABLES, OwnCluster, own_cluster
 from ringrift_cluster.client.session import Session
+from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError, VotersUnreachableError
 from ringrift_cluster.protocol.elo import RankingQuery
 from ringrift_cluster.security.secret_text import UnusableSecret
 
@@ -152,6 +153,19 @@ def fail(message: str, code: int) -> Exit:
     return Exit(code)
 
 
+@contextmanager
+def exit_on_fleet_error() -> Iterator[None]:
+    """Print the error that aborts a fleet operation, and exit with the corresponding code."""
+    try:
+        yield
+    except InvalidFleetInputError as error:
+        raise fail(str(error), EXIT_USAGE) from error
+    except OperationAbortedError as error:
+        raise fail(str(error), EXIT_REFUSED) from error
+    except VotersUnreachableError as error:
+        raise fail(str(error), EXIT_UNAVAILABLE) from error
+
+
 def file_error(error: Exception) -> str:
     """Describe why a file cannot be read, without the error number."""
     return _describe_os_error(Path(str(error.filename)), error) if isinstance(error, OSError) else str(error)
@@ -264,6 +278,13 @@ class CliContext:
         if self.token or self.token_file:
             return self.token_file
         return self.saved_cluster.token if self.saved_cluster else None
+
+    def with_token(self, token: str) -> CliContext:
+        return replace(self, token=token, token_file=None)
+
+    def describe_client_error(self, error: ClientError) -> str:
+        """Return the message of an error, with a hint on which option to check."""
+        return f"{error}{error_hint(error, self.api, self.ca)}"
 
     def save_voter_addresses(self, client: Client) -> None:
         """Save the current voter addresses after a membership change, so that later commands connect to them."""

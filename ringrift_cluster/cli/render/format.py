@@ -50,11 +50,6 @@ def format_time_ago(at_ms: int, now_ms: int) -> Quantity:
     return Quantity(f"{format_duration(now_ms - at_ms)} ago" if at_ms < now_ms else "now")
 
 
-def format_count(count: int, singular: str, plural: str = "") -> str:
-    """Format a count with its noun, such as "1 job" or "2 jobs". `more` overrides the default plural."""
-    return f"{count} {singular if count == 1 else plural or f'{singular}s'}"
-
-
 def format_byte_size(count: float) -> Quantity:
     """Format a number of bytes with a binary unit, such as MiB."""
     for unit in ("B", "KiB", "MiB", "GiB"):

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from ringrift_cluster.cli.render.format import format_count, format_duration, shorten_digest
+from executors.text.plurals import format_count
+from ringrift_cluster.cli.render.format import format_duration, shorten_digest
 from ringrift_cluster.cli.render.money import format_cost
 from statemachine.schema.models import Cost, Derivation, Source, Window
 from statemachine.settings.projects import DIRTY

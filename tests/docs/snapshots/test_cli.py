@@ -17,11 +17,12 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.examples import example_response
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, format_created_cluster
+from ringrift_cluster.cli.commands.fleet.create import format_created_cluster
 from ringrift_cluster.cli.commands.status import format_cluster_status
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.fleet import hosts_file, update_order
+from ringrift_cluster.fleet.workflows.create import CreatedCluster
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.status import Status
 from statemachine.commands.cluster import RaiseFeatureLevel

@@ -8,6 +8,7 @@ import pytest
 
 from ringrift_cluster.cli.commands import certs
 from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.fleet.certificate_files import read_key_pair
 from tests.ringrift_cluster.security.test_tls import shakes_hands
 
 
@@ -22,7 +23,7 @@ def test_renewal_covers_new_hosts_and_drops_revoked_ones(
     browser_file = own.browser_ca if is_own_cluster else directory / "browser.pem"
 
     def is_trusted(node: str, host: str) -> bool:
-        return shakes_hands(browser_file.read_bytes(), certs.read_key_pair(directory, node), host, tmp_path)
+        return shakes_hands(browser_file.read_bytes(), read_key_pair(directory, node), host, tmp_path)
 
     certs.init(directory)
     certs.issue_one("a", ["10.0.0.1"], True, directory)

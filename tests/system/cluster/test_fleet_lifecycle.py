@@ -19,9 +19,9 @@ from typing import Any
 import pytest
 
 import ringrift_cluster
-from ringrift_cluster.cli.commands.certs import read_key_pair
 from ringrift_cluster.client import NewWork
 from ringrift_cluster.fleet import node_service, wheel
+from ringrift_cluster.fleet.certificate_files import read_key_pair
 from ringrift_cluster.security.certs import hosts_not_permitted, issue
 from tests.support.cluster import free_ports
 from tests.support.libraries import lend_libraries

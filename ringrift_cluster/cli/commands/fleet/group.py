@@ -11,20 +11,17 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from executors.text import files as text_files
+from executors.text.plurals import format_count
 from ringrift_cluster.cli.commands.fleet import maintenance_commands
 from ringrift_cluster.cli.commands.fleet.options import (
-    AcceptNew,
     DryRun,
     Extra,
     FirstRelease,
-    Folder,
-    KeyFile,
     Names,
     Parallel,
-    Python,
     SettingFiles,
+    SshOptions,
 )
-from ringrift_cluster.cli.commands.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
@@ -37,9 +34,9 @@ from ringrift_cluster.cli.core.context import (
     file_error,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.format import format_count
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
+from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
 from statemachine.alarms.rented_machines import describe_unsuitable_types
 from statemachine.feature_levels import MACHINE_DETAILS, MACHINE_INVENTORY
@@ -99,7 +96,7 @@ def import_(
         )
         advice = f"import the file again at level {max(level + 1, MACHINE_DETAILS)}"
         remarks.append(f"feature level {level} does not support {unsupported}; {advice}")
-    save_inventory(call, call.client.fleet())
+    save_inventory(call.saved_cluster, call.client.fleet())
     call.emit(
         ImportResult(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),
         _format_import_result,
@@ -172,11 +169,12 @@ def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
 
 @app.command("create")
 def create(
+    ssh: SshOptions,
     hosts: Annotated[
         list[str],
         Argument(help="SSH targets of the voters, as [NAME=][USER@]ADDRESS[:PORT]. Use 3 or 5, or 1 for a trial."),
     ],
-    known: Annotated[
+    hosts_path: Annotated[
         Path | None, Option("--hosts", help="Hosts file in which to look up voters that are given only by name.")
     ] = None,
     cluster: Annotated[
@@ -188,10 +186,6 @@ def create(
     ] = "",
     set_: Annotated[list[str] | None, Option("--set", help="Node setting for every voter, as NAME=VALUE.")] = None,
     extra: Extra = "",
-    folder: Folder = "",
-    python: Python = "",
-    key_file: KeyFile = None,
-    accept_new: AcceptNew = False,
     as_json: Json = False,
 ) -> None:
     """Create a new cluster over SSH.
@@ -199,23 +193,17 @@ def create(
     Installs the voters with their certificates, tokens and services. The command is safe to repeat: it performs only
     the missing steps and never replaces an existing cluster.
     """
-    from ringrift_cluster.cli.commands.fleet.create import create_cluster
-    from ringrift_cluster.cli.commands.fleet.install import build_ssh_access
+    from ringrift_cluster.cli.commands.fleet.create import run_create_command
 
-    create_cluster(
-        hosts,
-        build_ssh_access(folder, python, key_file),
-        accept_new=accept_new,
-        known=known,
-        cluster=cluster,
-        settings=set_ or [],
-        extra=extra,
-        as_json=as_json,
+    runner = ssh.build_runner(as_json=as_json)
+    run_create_command(
+        runner, hosts, hosts_path=hosts_path, voter_addresses=cluster, settings=set_ or [], extra=extra, as_json=as_json
     )
 
 
 @app.command("install")
 def install(
+    ssh: SshOptions,
     call: CliContext,
     hosts: Annotated[
         list[str], Argument(help="Machine names from the inventory, or SSH targets as [NAME=][USER@]ADDRESS[:PORT].")
@@ -228,10 +216,6 @@ def install(
     set_: Annotated[list[str] | None, Option("--set", help="Node setting, as NAME=VALUE.")] = None,
     file: SettingFiles = None,
     max_parallel: Parallel = 10,
-    folder: Folder = "",
-    python: Python = "",
-    key_file: KeyFile = None,
-    accept_new: AcceptNew = False,
 ) -> None:
     """Install and start nodes over SSH. Waits until the nodes are ready. The command is safe to repeat.
 
@@ -239,24 +223,17 @@ def install(
 
     The exit code is 0 if all nodes are ready, and 1 otherwise.
     """
-    from ringrift_cluster.cli.commands.fleet.install import build_ssh_access, install_nodes
+    from ringrift_cluster.cli.commands.fleet.install import run_install_command
 
-    install_nodes(
-        call,
-        hosts,
-        build_ssh_access(folder, python, key_file),
-        accept_new=accept_new,
-        to=to,
-        extra=extra,
-        cluster=cluster,
-        settings=set_ or [],
-        files=file or [],
-        max_parallel=max_parallel,
+    runner = ssh.build_runner(as_json=call.as_json, max_parallel=max_parallel)
+    run_install_command(
+        call, runner, hosts, to=to, extra=extra, voter_addresses=cluster, settings=set_ or [], files=file or []
     )
 
 
 @app.command("update")
 def update(
+    ssh: SshOptions,
     call: CliContext,
     to: Annotated[str, Option(help="Wheel file or Git commit to install. Default: the code of this CLI.")] = "",
     restart: Annotated[
@@ -267,10 +244,6 @@ def update(
     only: Names = None,
     skip: Names = None,
     file: SettingFiles = None,
-    folder: Folder = "",
-    python: Python = "",
-    key_file: KeyFile = None,
-    accept_new: AcceptNew = False,
     ready_s: Annotated[float, Option(help="Seconds to wait for each node to become ready.", min=1)] = 120.0,
 ) -> None:
     """Deploy a release to all nodes. Followers are updated in parallel, then voters one at a time. Jobs keep running.
@@ -278,17 +251,14 @@ def update(
     If the release fails on a node, that node rolls back to its previous release. The exit code is 0 if every machine
     that was not skipped has the release, and 1 otherwise.
     """
-    from ringrift_cluster.cli.commands.fleet.install import build_ssh_access
-    from ringrift_cluster.cli.commands.fleet.update import update_nodes
+    from ringrift_cluster.cli.commands.fleet.update import run_update_command
 
-    update_nodes(
+    run_update_command(
         call,
-        build_ssh_access(folder, python, key_file),
-        accept_new=accept_new,
+        ssh.build_runner(as_json=call.as_json, max_parallel=max_parallel),
         to=to,
         restart=restart,
         dry_run=dry_run,
-        max_parallel=max_parallel,
         only=only or [],
         skip=skip or [],
         files=file or [],
@@ -396,5 +366,5 @@ def remove(call: CliContext, machine: Annotated[str, Argument(help="The machine 
         call.client, [MachineChange(machine, None, _require_inventory_machine(call.client, machine).version)]
     ):
         raise fail(refused[0], EXIT_REFUSED)
-    save_inventory(call, call.client.fleet())
+    save_inventory(call.saved_cluster, call.client.fleet())
     call.emit({"removed": machine}, lambda _: [f"{machine} was removed from the inventory"])

@@ -3,57 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Self
+from typing import Annotated
 
-from ringrift_cluster.cli.commands.fleet.options import (
-    AcceptNew,
-    CaKey,
-    Extra,
-    FirstRelease,
-    Folder,
-    KeyFile,
-    NodeSettings,
-    Python,
-)
-from ringrift_cluster.cli.core.context import EXIT_USAGE, BackupToRead, CliContext, Json, fail
+from click.exceptions import Exit
+
+from ringrift_cluster.cli.commands.fleet.options import CaKey, Extra, FirstRelease, NodeSettings, SshOptions
+from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, BackupToRead, CliContext, Json, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
-
-if TYPE_CHECKING:
-    from ringrift_cluster.cli.commands.fleet.machines import Machines
 
 _TARGET = "name from the inventory, or an SSH target as [NAME=][USER@]ADDRESS[:PORT]"
 Hosts = Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}. Default: all.")]
 Address = Annotated[
     str, Option(help="Host name or IP address at which the other voters reach the new voter. Default: its SSH address.")
 ]
-
-
-@dataclass(frozen=True)
-class SshOptions:
-    """The options of every command that logs in to machines."""
-
-    folder: Folder = ""
-    python: Python = ""
-    key_file: KeyFile = None
-    accept_new: AcceptNew = False
-    forget_host_key: Annotated[
-        list[str] | None,
-        Option(help="Ignore the host key that the inventory has for this reinstalled machine. May be repeated."),
-    ] = None
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        pass
-
-    def machines(self, *, as_json: bool) -> Machines:
-        from ringrift_cluster.cli.commands.fleet.install import build_ssh_access
-        from ringrift_cluster.cli.commands.fleet.machines import Machines
-
-        access = build_ssh_access(self.folder, self.python, self.key_file)
-        return Machines(access, self.accept_new, as_json, self.forget_host_key or ())
 
 
 def start(
@@ -66,9 +28,11 @@ def start(
 
     The exit code is 0 if all nodes are ready, and 1 otherwise.
     """
-    from ringrift_cluster.cli.commands.fleet.start import start_nodes
+    from ringrift_cluster.fleet.workflows.start_stop import start_nodes
 
-    start_nodes(call, ssh.machines(as_json=call.as_json), hosts or [], ready_s)
+    runner = ssh.build_runner(as_json=call.as_json)
+    if not start_nodes(call, runner, hosts or [], ready_s):
+        raise Exit(EXIT_REFUSED)
 
 
 def stop(
@@ -78,11 +42,13 @@ def stop(
     all_: Annotated[bool, Option("--all", help="Stop every node, and therefore the cluster.")] = False,
 ) -> None:
     """Stop nodes over SSH, even if the cluster has no quorum. Their jobs run until their leases expire."""
-    from ringrift_cluster.cli.commands.fleet.start import stop_nodes
+    from ringrift_cluster.fleet.workflows.start_stop import stop_nodes
 
     if bool(hosts) == all_:
         raise fail("specify either the machines to stop or --all.", EXIT_USAGE)
-    stop_nodes(call, ssh.machines(as_json=call.as_json), hosts or [])
+    runner = ssh.build_runner(as_json=call.as_json)
+    if not stop_nodes(call, runner, hosts or []):
+        raise Exit(EXIT_REFUSED)
 
 
 def add_voter(
@@ -96,9 +62,12 @@ def add_voter(
     set_: NodeSettings = None,
 ) -> None:
     """Add a voter over SSH. The command updates the voter list on every machine, and is safe to repeat."""
-    from ringrift_cluster.cli.commands.fleet.voters import change_voter, voter_spec
+    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_spec
+    from ringrift_cluster.fleet.workflows.voters import add_or_replace_voter
 
-    change_voter(call, ssh.machines(as_json=call.as_json), "", new, address, ca_key, voter_spec(to, extra, set_ or []))
+    runner = ssh.build_runner(as_json=call.as_json)
+    spec = build_voter_spec(to, extra, set_ or [])
+    add_or_replace_voter(call, runner, "", new, address, ca_key, spec)
 
 
 def replace_voter(
@@ -118,12 +87,14 @@ def replace_voter(
 
     The command refuses a change that would cost the cluster its quorum. After an interruption, run it again.
     """
-    from ringrift_cluster.cli.commands.fleet.voters import change_voter, voter_spec
+    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_spec
+    from ringrift_cluster.fleet.workflows.voters import add_or_replace_voter
 
     if not old:
         raise fail("the name of the old voter is empty; see `ringrift-node voters list`.", EXIT_USAGE)
-    spec = voter_spec(to, extra, set_ or [])
-    change_voter(call, ssh.machines(as_json=call.as_json), old, new or old, address, ca_key, spec)
+    spec = build_voter_spec(to, extra, set_ or [])
+    runner = ssh.build_runner(as_json=call.as_json)
+    add_or_replace_voter(call, runner, old, new or old, address, ca_key, spec)
 
 
 def renew_certs(
@@ -138,9 +109,11 @@ def renew_certs(
     No node is restarted. Renewal also works after the certificates have expired. The exit code is 0 if every
     machine has the new files, and 1 otherwise.
     """
-    from ringrift_cluster.cli.commands.fleet.certificates import renew_certificates
+    from ringrift_cluster.fleet.workflows.certificates import renew_certificates
 
-    renew_certificates(call, ssh.machines(as_json=call.as_json), hosts or [], ca_key, days)
+    runner = ssh.build_runner(as_json=call.as_json)
+    if not renew_certificates(call, runner, hosts or [], ca_key, days):
+        raise Exit(EXIT_REFUSED)
 
 
 def restore(
@@ -168,13 +141,14 @@ def restore(
     followers are ready, and 1 otherwise.
     """
     from ringrift_cluster.cli.commands.backup_input import open_backup
-    from ringrift_cluster.cli.commands.fleet.restore import restore_cluster
-    from ringrift_cluster.cli.commands.fleet.voters import voter_spec
+    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_spec
+    from ringrift_cluster.cli.commands.fleet.restore import run_restore_command
 
-    machines, spec = ssh.machines(as_json=as_json), voter_spec(to, extra, set_ or [])
+    runner = ssh.build_runner(as_json=as_json)
+    spec = build_voter_spec(to, extra, set_ or [])
     with open_backup(file) as backup:
-        restore_cluster(
-            machines, backup, hosts or [], cluster=cluster, replace_logs=replace_logs, ca_key=ca_key, spec=spec
+        run_restore_command(
+            runner, backup, hosts or [], voter_addresses=cluster, replace_logs=replace_logs, ca_key=ca_key, spec=spec
         )
 
 
@@ -198,15 +172,15 @@ def uninstall(
     Its data is kept by default. The command refuses a voter, and a node that has running jobs or the last copy of a
     file.
     """
-    from ringrift_cluster.cli.commands.fleet.uninstall import uninstall_node, uninstall_offline
+    from ringrift_cluster.fleet.workflows.uninstall import uninstall_node, uninstall_node_offline
 
     if offline and drain:
         raise fail("--drain needs a running cluster, so it cannot be combined with --offline.", EXIT_USAGE)
-    machines = ssh.machines(as_json=call.as_json)
+    runner = ssh.build_runner(as_json=call.as_json)
     if offline:
-        uninstall_offline(call, machines, host, purge=purge)
+        uninstall_node_offline(call, runner, host, purge=purge)
     else:
-        uninstall_node(call, machines, host, purge=purge, drain=drain)
+        uninstall_node(call, runner, host, purge=purge, drain=drain)
 
 
 COMMANDS: dict[str, Callable[..., None]] = {

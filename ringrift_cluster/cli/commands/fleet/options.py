@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Self
 
 from ringrift_cluster.cli.core.parameters import Option
+
+if TYPE_CHECKING:
+    from ringrift_cluster.fleet.runner import MachineRunner
 
 Parallel = Annotated[
     int, Option("--max-parallel", help="Maximum number of machines to process at once.", min=1, max=100)
@@ -39,3 +43,37 @@ CaKey = Annotated[
     Path | None, Option(help="Private key of the cluster's CA. Default: certs/ca.key in ~/.config/ringrift.")
 ]
 NodeSettings = Annotated[list[str] | None, Option("--set", help="Node setting for the new voters, as NAME=VALUE.")]
+
+
+@dataclass(frozen=True)
+class SshOptions:
+    """The options of every command that logs in to machines."""
+
+    folder: Folder = ""
+    python: Python = ""
+    key_file: KeyFile = None
+    accept_new: AcceptNew = False
+    forget_host_key: Annotated[
+        list[str] | None,
+        Option(help="Ignore the host key that the inventory has for this reinstalled machine. May be repeated."),
+    ] = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        pass
+
+    def build_runner(self, *, as_json: bool, max_parallel: int | None = None) -> MachineRunner:
+        """Build a runner that logs in with these options and prints to the terminal."""
+        # Imported here because the commands that do not log in should not load the SSH modules.
+        from ringrift_cluster.cli.commands.fleet import terminal
+        from ringrift_cluster.fleet.runner import MAX_PARALLEL, MachineRunner
+
+        return MachineRunner(
+            access=terminal.build_ssh_access(self.folder, self.python, self.key_file),
+            reporter=terminal.TerminalReporter(as_json),
+            confirm_host_keys=terminal.make_host_key_prompt(accept_new=self.accept_new),
+            reinstalled_names=self.forget_host_key or (),
+            max_parallel=max_parallel or MAX_PARALLEL,
+        )

@@ -12,9 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api import examples
-from ringrift_cluster.cli.commands.peers import OVERDUE_S, STALLED_S, DrainProgress, watch_drain
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.client import Client, Problem, Unavailable
+from ringrift_cluster.fleet.drain import OVERDUE_S, STALLED_S, DrainProgress, watch_drain
 from ringrift_cluster.protocol.peers import PeerView, Removal
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact

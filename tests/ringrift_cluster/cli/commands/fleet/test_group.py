@@ -17,12 +17,13 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.autoscaler.costs import RentalCosts
 from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet import install
-from ringrift_cluster.cli.commands.fleet.install import resolve_machine
-from ringrift_cluster.cli.commands.fleet.update import format_update_outcome
+from ringrift_cluster.cli.commands.fleet.node_options import read_setting_files
+from ringrift_cluster.cli.commands.fleet.options import SshOptions
 from ringrift_cluster.fleet.inventory import restrict_to_feature_level
+from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine
 from ringrift_cluster.fleet.ssh import SshAccessOptions
 from ringrift_cluster.fleet.update import MachineUpdateResult, UpdateOutcome
+from ringrift_cluster.fleet.workflows.update import format_update_outcome
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
@@ -182,11 +183,13 @@ def test_a_new_host_key_is_shown_and_kept_once_somebody_trusts_it(
         assert answer is not None, "nobody is there to answer"
         return answer
 
-    monkeypatch.setattr(install, "new_host_key", shown)
+    monkeypatch.setattr("ringrift_cluster.fleet.runner.new_host_key", shown)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: in_terminal))
     monkeypatch.setattr("click.confirm", confirm)
     machines = {"a": Machine(address="new"), "b": Machine(address="old", host_key="pinned")}
-    found = install.with_host_keys(machines, SshAccessOptions(), accept_new=accept_new)
+    runner = SshOptions(accept_new=accept_new).build_runner(as_json=False)
+    targets = runner.trust_host_keys([NamedMachine(name, machine) for name, machine in machines.items()])
+    found = {target.name: target.machine for target in targets}
     assert found == {"a": Machine(address="new", host_key=key if kept else ""), "b": machines["b"]}
     said = capsys.readouterr().err
     assert (asyncssh.import_public_key(key).get_fingerprint() in said) == (accept_new or in_terminal)
@@ -263,4 +266,4 @@ def test_a_file_that_would_keep_a_node_from_starting_is_refused_before_it_is_sen
     file = tmp_path / "secrets"
     file.write_text(content)
     with raises_with(ValueError, said):
-        install.read_setting_files([f"{setting}={file}"], "gpu-1")
+        read_setting_files([f"{setting}={file}"], "gpu-1")

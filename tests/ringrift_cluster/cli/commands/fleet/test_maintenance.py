@@ -21,19 +21,21 @@ from msgspec.structs import replace
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.backup_input import open_backup
-from ringrift_cluster.cli.commands.certs import issue_node_certificate, make_authority_files
-from ringrift_cluster.cli.commands.fleet import restore, saved_inventory, uninstall
-from ringrift_cluster.cli.commands.fleet.install import JoinTokens, NamedMachine, resolve_machine
-from ringrift_cluster.cli.commands.fleet.machines import Machines, named_machines
-from ringrift_cluster.cli.commands.fleet.voters import change_obstacle
+from ringrift_cluster.cli.commands.fleet.options import SshOptions
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.client.defaults import OwnCluster
-from ringrift_cluster.fleet import maintenance
+from ringrift_cluster.fleet import maintenance, saved_inventory
+from ringrift_cluster.fleet.certificate_files import issue_node_certificate, make_authority_files
 from ringrift_cluster.fleet.install import InstallSpec
+from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine, resolve_machine_arguments
 from ringrift_cluster.fleet.maintenance import Maintenance
 from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
-from ringrift_cluster.fleet.ssh import MachineFailed, Shell, SshAccessOptions
+from ringrift_cluster.fleet.ssh import MachineFailed, Shell
 from ringrift_cluster.fleet.wheel import Wheel
+from ringrift_cluster.fleet.workflows import restore, restore_plan
+from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
+from ringrift_cluster.fleet.workflows.uninstall import describe_possible_data_loss
+from ringrift_cluster.fleet.workflows.voters import find_voter_change_obstacle
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 from ringrift_cluster.protocol.peers import PeerView
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
@@ -184,7 +186,7 @@ def site(
     monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 0.02)
     monkeypatch.setattr(saved_inventory, "OPTIONAL_RETRY_S", 0.0)
     monkeypatch.setattr(
-        "ringrift_cluster.cli.commands.fleet.voters.voter_spec",
+        "ringrift_cluster.cli.commands.fleet.node_options.build_voter_spec",
         lambda *options: InstallSpec(Wheel("", b""), (), keeps_release=True),
     )
     return site
@@ -250,9 +252,9 @@ def test_uninstall_refuses_running_jobs_and_an_unknown_number_of_last_copies(sit
     with CliContext(site.url).connect() as client:
         view = client.peer("gpu-1")
     job: Any = object()
-    assert not uninstall.data_obstacle("gpu-1", view)
-    assert "--drain" in uninstall.data_obstacle("gpu-1", replace(view, jobs=[job]))
-    assert uninstall.data_obstacle("gpu-1", PeerView(view.peer, []))
+    assert not describe_possible_data_loss("gpu-1", view)
+    assert "--drain" in describe_possible_data_loss("gpu-1", replace(view, jobs=[job]))
+    assert describe_possible_data_loss("gpu-1", PeerView(view.peer, []))
 
 
 def test_uninstall_refuses_a_machine_that_the_cluster_cannot_vouch_for(site: Site) -> None:
@@ -289,12 +291,12 @@ def test_restore_refuses_while_an_old_voter_responds_or_runs(
     assert "running: b." in site.refuses("restore", backup, "--replace-logs")
     site.running.clear()
     # A voter that was added after the backup, and that only the other machines can reach.
-    monkeypatch.setattr(restore, "responding_voters", lambda addresses: [])
+    monkeypatch.setattr(restore_plan, "responding_voters", lambda addresses: [])
     with socket.create_server(("127.0.0.1", 0)) as newer:
         address = f"127.0.0.1:{newer.getsockname()[1]}"
         Maintenance(str(site.folder), "gpu-1").do_set_voters({}, [f"e={address}"])
         assert address in site.refuses("restore", backup, "--replace-logs")
-    monkeypatch.setattr(restore, "responding_voters", maintenance.responding_voters)
+    monkeypatch.setattr(restore_plan, "responding_voters", maintenance.responding_voters)
     # A hung voter on machines without SSH access.
     site.unreachable.update(NAMES)
     listeners[2].listen()
@@ -329,9 +331,10 @@ def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: 
     file = site.back_up()
     site.make_foreign("gpu-1")
     site.unreachable.add("c")
-    machines = Machines(SshAccessOptions(), False, False)
+    runner = SshOptions().build_runner(as_json=False)
     with open_backup(file) as backup:
-        plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
+        state = backup.contents.machine.state
+    plan = restore_plan.plan_restore(runner, site.own, state, ["a"], "", {}, replace_logs=True)
     assert [(target.name, member.port) for target, member in plan.voters] == [("a", site.ports["a"])]
     assert [target.name for target in plan.followers] == ["b"]
     assert (plan.absent, plan.unchecked_voters) == (["c", "gpu-1"], ["c"])
@@ -341,11 +344,12 @@ def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None
     file = site.back_up()
     for name in ("b", "gpu-1"):
         Maintenance(str(site.folder), name)._write_settings({"auth_token_file": f"token-of-{name}".encode()}, {})
-    machines = Machines(SshAccessOptions(), False, False)
+    runner = SshOptions().build_runner(as_json=False)
     with open_backup(file) as backup:
-        plan = restore.plan_restore(machines, site.own, backup, ["a"], "", {}, replace_logs=True)
+        state = backup.contents.machine.state
+    plan = restore_plan.plan_restore(runner, site.own, state, ["a"], "", {}, replace_logs=True)
     assert [target.name for target in plan.root_token_holders] == ["b"]
-    assert restore._root_token(machines, site.own, plan) == "token-of-b"
+    assert restore._find_or_create_root_token(runner, site.own, plan) == "token-of-b"
     assert ("gpu-1", "root_token") not in site.requests
 
 
@@ -382,7 +386,7 @@ def test_a_voter_change_is_refused_if_it_is_invalid_or_endangers_the_quorum(
 ) -> None:
     """Capital letters are voters that are up to date. The first voter is the leader if it is up to date."""
     rows = [VoterRow(name.lower(), "", "", "", "", "voter" if name.isupper() else "silent", 0, 0, 0) for name in voters]
-    obstacle = change_obstacle(VoterList(rows, 1, "a" if voters[0].isupper() else None), old, new, "abcd")
+    obstacle = find_voter_change_obstacle(VoterList(rows, 1, "a" if voters[0].isupper() else None), old, new, "abcd")
     assert bool(obstacle) != is_allowed
 
 
@@ -418,7 +422,7 @@ def test_a_node_gets_a_join_token_only_if_its_own_token_is_rejected(site: Site) 
 
     def issue(own_token: str, *, revokes: bool = False) -> str:
         with call.connect() as client:
-            return asyncio.run(JoinTokens(call, client, revokes=revokes).issue("gpu-1", own_token))
+            return asyncio.run(JoinTokenIssuer(call, client, revokes=revokes).issue_if_needed("gpu-1", own_token))
 
     assert not issue("node-secret")
     with pytest.raises(MachineFailed, match="token revoke node:gpu-1"):
@@ -444,9 +448,10 @@ def test_revoking_a_node_names_its_join_token_only_if_it_has_a_use_left(
 def test_the_host_key_of_a_name_applies_only_to_its_old_machine() -> None:
     machine = Machine("127.0.0.1", 2200, user="me", host_key="key", key_file="/my keys/id")
     fleet = Fleet([MachineView("a", machine, 1, "a", "up", "", True)], [])
-    argument = NamedMachine("a", machine).as_argument()
+    argument = NamedMachine("a", machine).format_as_argument()
     assert resolve_machine(shlex.split(argument)[0], fleet).machine == machine
-    (same,), (moved,) = named_machines(["a"], fleet), named_machines(["a=me@127.0.0.2"], fleet)
+    (same,) = resolve_machine_arguments(["a"], fleet)
+    (moved,) = resolve_machine_arguments(["a=me@127.0.0.2"], fleet)
     assert (same.machine.host_key, moved.machine.host_key) == ("key", "")
-    (reinstalled,) = Machines(SshAccessOptions(), False, False, ["a"]).trusted([same])
+    (reinstalled,) = SshOptions(forget_host_key=["a"]).build_runner(as_json=False).trust_host_keys([same])
     assert reinstalled.machine.host_key == ""

@@ -12,10 +12,11 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.fleet.create import CreatedCluster, format_created_cluster
+from ringrift_cluster.cli.commands.fleet.create import format_created_cluster
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.client.defaults import DEFAULT_API, OF_COMMANDS, OwnCluster
+from ringrift_cluster.fleet.workflows.create import CreatedCluster
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from tests.support.messages import mentions
 

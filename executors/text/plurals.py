@@ -1,0 +1,10 @@
+"""Formats counts with the singular or plural form of their noun."""
+
+from __future__ import annotations
+
+
+def format_count(count: int, singular: str, plural: str = "") -> str:
+    """Format a count with its noun, such as "1 job" or "2 jobs". The default plural appends an s."""
+    if count == 1:
+        return f"{count} {singular}"
+    return f"{count} {plural or f'{singular}s'}"

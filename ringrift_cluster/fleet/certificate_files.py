@@ -1,0 +1,188 @@
+"""The directory of a certificate authority (CA) on the operator's machine.
+
+The functions raise InvalidFleetInputError if a file is invalid or cannot be read or written.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import os
+from collections.abc import Iterable
+from contextlib import ExitStack
+from pathlib import Path
+from urllib.parse import quote
+
+from msgspec import Struct
+
+from executors.storage.disk_errors import diagnose_error
+from ringrift_cluster.client.defaults import own_cluster
+from ringrift_cluster.client.destinations import draft_for
+from ringrift_cluster.fleet.errors import InvalidFleetInputError
+from ringrift_cluster.security.certs import (
+    LOOPBACK_HOSTS,
+    CertificateError,
+    CertificateInfo,
+    KeyPair,
+    issue,
+    make_authority,
+    make_browser_authority,
+    read_certificate,
+    revoked_serial_numbers,
+)
+
+#: Base name of the CA's certificate, key and revocation list.
+AUTHORITY_FILE_STEM = "ca"
+#: Subdirectory that keeps every issued certificate by serial number, so that replaced certificates can be revoked.
+ISSUED_DIRECTORY = "issued"
+DEFAULT_AUTHORITY_NAME = "ringrift cluster authority"
+DEFAULT_AUTHORITY_DAYS = 3650
+#: The longest validity period that all browsers accept for a certificate signed by an imported CA.
+VOTER_DAYS = 825
+
+
+class CertificateFile(Struct, frozen=True):
+    """A certificate file and its parsed contents."""
+
+    file: str
+    facts: CertificateInfo
+    revoked: bool = False
+
+
+class BrowserCertificateFile(Struct, frozen=True):
+    """The certificate for browsers that was written, and the hosts for which it is valid."""
+
+    file: str
+    hosts: list[str]
+
+
+def utc_now() -> dt.datetime:
+    return dt.datetime.now(dt.UTC)
+
+
+def get_certificate_and_key_paths(directory: Path, name: str) -> tuple[Path, Path]:
+    stem = quote(name, safe="")
+    return directory / f"{stem}.crt", directory / f"{stem}.key"
+
+
+def read_key_pair(directory: Path, name: str) -> KeyPair:
+    cert, key = get_certificate_and_key_paths(directory, name)
+    try:
+        return KeyPair(cert.read_bytes(), key.read_bytes())
+    except OSError as error:
+        problem = diagnose_error(cert, error)
+        raise InvalidFleetInputError(f"{problem.path} cannot be read ({problem}).") from error
+
+
+def write_files(*files: tuple[Path, bytes, int]) -> None:
+    """Write (path, contents, mode) entries, renaming them into place only after all have been written.
+
+    A key is useless without its certificate, so a failed write must not leave half of a pair.
+    """
+    try:
+        with ExitStack() as drafts:
+            # The stack renames the last draft first.
+            for path, data, mode in reversed(files):
+                path.parent.mkdir(exist_ok=True, mode=0o700)
+                draft = drafts.enter_context(draft_for(path, suffix=f".{os.getpid()}"))
+                with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
+                    out.write(data)
+    except OSError as error:
+        problem = diagnose_error(files[0][0], error)
+        raise InvalidFleetInputError(f"{problem.path} cannot be written ({problem}).") from error
+
+
+def reject_existing_key_pair(directory: Path, name: str, advice: str) -> None:
+    for path in get_certificate_and_key_paths(directory, name):
+        if path.exists():
+            raise InvalidFleetInputError(f"{path} already exists; {advice}.")
+
+
+def make_authority_files(
+    directory: Path, name: str = DEFAULT_AUTHORITY_NAME, days: int = DEFAULT_AUTHORITY_DAYS
+) -> CertificateFile:
+    """Create the CA's key and certificate, which must not exist yet."""
+    try:
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    except OSError as error:
+        raise InvalidFleetInputError(f"{directory} cannot be created ({diagnose_error(directory, error)}).") from error
+    advice = "to create a CA for another cluster, use a different --dir"
+    reject_existing_key_pair(directory, AUTHORITY_FILE_STEM, advice)
+    pair = make_authority(name, utc_now(), days)
+    cert, key = get_certificate_and_key_paths(directory, AUTHORITY_FILE_STEM)
+    write_files((key, pair.key, 0o600), (cert, pair.cert, 0o644))
+    return CertificateFile(str(cert), read_certificate(pair.cert, utc_now()))
+
+
+def issue_node_certificate(
+    directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int, authority: KeyPair | None = None
+) -> CertificateFile:
+    """Write a node's key and certificate, replacing any existing ones. The default CA is the one in `directory`."""
+    authority = authority or read_key_pair(directory, AUTHORITY_FILE_STEM)
+    try:
+        pair = issue(authority, node_id, voter, hosts, utc_now(), days)
+    except CertificateError as error:
+        raise InvalidFleetInputError(f"{node_id}: {error}.") from error
+    cert, key = get_certificate_and_key_paths(directory, node_id)
+    info = read_certificate(pair.cert, utc_now())
+    archived_cert = directory / ISSUED_DIRECTORY / f"{info.serial}.crt"
+    write_files((archived_cert, pair.cert, 0o644), (key, pair.key, 0o600), (cert, pair.cert, 0o644))
+    return CertificateFile(str(cert), info)
+
+
+def write_browser_certificate(directory: Path, authority: KeyPair) -> BrowserCertificateFile:
+    """Write the CA certificate for browsers, for the hosts of all valid certificates in a directory."""
+    # A node may still present a certificate that was replaced here.
+    paths = [*directory.glob("*.crt"), *directory.glob(f"{ISSUED_DIRECTORY}/*.crt")]
+    valid_hosts = set(LOOPBACK_HOSTS)
+    for cert in read_certificate_files(paths, read_revoked_serials(directory)):
+        if cert.facts.node_id and not cert.revoked and cert.facts.days_left >= 0:
+            valid_hosts.update(cert.facts.hosts)
+    hosts = sorted(valid_hosts)
+    path = get_browser_certificate_path(directory)
+    try:
+        write_files((path, make_browser_authority(authority, hosts, utc_now()), 0o644))
+    except CertificateError as error:
+        raise InvalidFleetInputError(f"{directory}: {error}.") from error
+    return BrowserCertificateFile(str(path), hosts)
+
+
+def get_browser_certificate_path(directory: Path) -> Path:
+    """Return the path of the certificate for browsers. Inside `directory`, browser.crt could belong to a node."""
+    cluster = own_cluster()
+    if cluster and cluster.certs.resolve() == directory.resolve():
+        return cluster.browser_ca
+    return directory / "browser.pem"
+
+
+def read_revocation_list(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise InvalidFleetInputError(f"{path} cannot be read ({diagnose_error(path, error)}).") from error
+
+
+def read_revoked_serials(directory: Path) -> frozenset[int]:
+    """Return the serial numbers in the revocation list of a CA directory."""
+    path = directory / f"{AUTHORITY_FILE_STEM}.crl"
+    revocation_list = read_revocation_list(path)
+    if revocation_list is None:
+        return frozenset()
+    try:
+        return revoked_serial_numbers(revocation_list)
+    except CertificateError as error:
+        raise InvalidFleetInputError(f"{path}: {error}.") from error
+
+
+def read_certificate_files(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[CertificateFile]:
+    certificates = []
+    for path in files:
+        try:
+            info = read_certificate(path.read_bytes(), utc_now())
+        except OSError as error:
+            raise InvalidFleetInputError(f"{path} cannot be read ({diagnose_error(path, error)}).") from error
+        except CertificateError as error:
+            raise InvalidFleetInputError(f"{path}: {error}.") from error
+        certificates.append(CertificateFile(str(path), info, int(info.serial, 16) in revoked_serials))
+    return certificates

@@ -1,0 +1,137 @@
+"""Runs SSH requests on several machines in parallel, and reports the results through a callback."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from ringrift_cluster.fleet.errors import OperationAbortedError
+from ringrift_cluster.fleet.machines import NamedMachine
+from ringrift_cluster.fleet.ssh import MachineConnection, MachineFailed, Shell, SshAccessOptions, new_host_key
+
+ConnectionT = TypeVar("ConnectionT", bound=MachineConnection)
+ResultT = TypeVar("ResultT")
+FailureT = TypeVar("FailureT")
+
+#: Default limit of simultaneous SSH connections.
+MAX_PARALLEL = 20
+
+
+async def run_on_machines(
+    names: Sequence[str],
+    connect: Callable[[str], Awaitable[ConnectionT]],
+    action: Callable[[str, ConnectionT], Awaitable[ResultT]],
+    on_failure: Callable[[str, MachineFailed], FailureT],
+    max_parallel: int,
+) -> dict[str, ResultT | FailureT]:
+    """Connect to each machine and run an action on it, with at most `max_parallel` open connections.
+
+    Return the results in the order of `names`. If the login or the action raises MachineFailed, the other machines
+    continue, and the machine's result is that of `on_failure`.
+    """
+    slots = asyncio.Semaphore(max_parallel)
+
+    async def run_on_machine(name: str) -> ResultT | FailureT:
+        async with slots:
+            try:
+                connection = await connect(name)
+                try:
+                    return await action(name, connection)
+                finally:
+                    await connection.close()
+            except MachineFailed as error:
+                return on_failure(name, error)
+
+    results = await asyncio.gather(*map(run_on_machine, names))
+    return dict(zip(names, results, strict=True))
+
+
+class FleetReporter(Protocol):
+    """Receives the output of a fleet operation while the operation runs."""
+
+    def report_result(self, value: object, text: str) -> None:
+        """Receive one result, both as a value that can be encoded as JSON and as text."""
+
+    def report_progress(self, machine_name: str, message: str) -> None:
+        """Receive the progress of a slow step on a machine."""
+
+    def report_upload_progress(self, machine_name: str, uploaded_bytes: int, total_bytes: int) -> None:
+        """Receive the progress of a large upload to a machine."""
+
+    def report_notice(self, message: str) -> None:
+        """Receive a warning or advice that is not part of the result."""
+
+
+@dataclass(frozen=True)
+class MachineRunner:
+    """Logs in to machines, runs requests on them, and reports the results."""
+
+    access: SshAccessOptions
+    reporter: FleetReporter
+    #: Called with the unknown machines and the host keys that they present; returns whether to trust those keys.
+    #: Without it, no new key is trusted.
+    confirm_host_keys: Callable[[Sequence[NamedMachine]], bool] | None = None
+    #: Machines whose recorded host key is ignored, because their operating system was reinstalled.
+    reinstalled_names: Sequence[str] = ()
+    max_parallel: int = MAX_PARALLEL
+
+    def trust_host_keys(self, targets: Sequence[NamedMachine]) -> list[NamedMachine]:
+        """Return the machines, adding the host keys of unknown machines if the operator trusts those keys."""
+        targets = [target.with_host_key("") if target.name in self.reinstalled_names else target for target in targets]
+        if self.confirm_host_keys is None:
+            return targets
+        unknown_machines = asyncio.run(self._fetch_unknown_host_keys(targets))
+        if not unknown_machines or not self.confirm_host_keys(list(unknown_machines.values())):
+            return targets
+        return [unknown_machines.get(target.name, target) for target in targets]
+
+    async def _fetch_unknown_host_keys(self, targets: Sequence[NamedMachine]) -> dict[str, NamedMachine]:
+        """Return the machines that are not trusted yet, each with the host key that it presents."""
+        keys = await asyncio.gather(*(new_host_key(target.machine, self.access) for target in targets))
+        return {target.name: target.with_host_key(key) for target, key in zip(targets, keys, strict=True) if key}
+
+    def report_machine_result(self, name: str, text: str, **fields: object) -> None:
+        """Report the result of one step on a machine."""
+        self.reporter.report_result({"name": name, **fields}, f"{name}: {text}")
+
+    def report_machine_error(self, name: str, error: object) -> None:
+        self.reporter.report_result({"name": name, "error": str(error)}, f"! {name}: {error}")
+
+    def make_progress_callback(self, name: str) -> Callable[[str], None]:
+        """Return a function that reports the progress messages of one machine."""
+        return partial(self.reporter.report_progress, name)
+
+    def make_connector(self, targets: Sequence[NamedMachine]) -> Callable[[str], Awaitable[Shell]]:
+        """Return a function that logs in to one of the machines, given its name."""
+        machines = {target.name: target.machine for target in targets}
+        return lambda name: Shell.open(name, machines[name], self.access, self.make_progress_callback(name))
+
+    def run_action(
+        self, targets: Sequence[NamedMachine], action: Callable[[str, Shell], Awaitable[ResultT]], advice: str = ""
+    ) -> dict[str, ResultT]:
+        """Run an action on machines in parallel. Report each failure with `advice`, and return the other results."""
+
+        def report_failure(name: str, error: MachineFailed) -> MachineFailed:
+            self.report_machine_error(name, f"{error}{advice.replace('{name}', name)}")
+            return error
+
+        names = [target.name for target in targets]
+        connect = self.make_connector(targets)
+        results = asyncio.run(run_on_machines(names, connect, action, report_failure, self.max_parallel))
+        return {name: result for name, result in results.items() if not isinstance(result, MachineFailed)}
+
+    def broadcast_request(
+        self, targets: Sequence[NamedMachine], op: str, advice: str = "", **fields: Any
+    ) -> dict[str, Any]:
+        """Send the same request to machines, and return the responses of those on which it succeeded."""
+        return self.run_action(targets, lambda name, shell: shell.ask(op, **fields), advice)
+
+    def send_request_or_abort(self, target: NamedMachine, op: str, consequence: str, **fields: Any) -> Any:
+        """Send a request to one machine. Raises OperationAbortedError with the message `consequence` if it fails."""
+        responses = self.broadcast_request([target], op, **fields)
+        if not responses:
+            raise OperationAbortedError(consequence)
+        return responses[target.name]

@@ -1,0 +1,162 @@
+"""Renews the certificates of the nodes and the one that browsers import, and reads the CA for other workflows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from executors.storage.disk_errors import diagnose_error
+from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.fleet.certificate_files import (
+    get_certificate_and_key_paths,
+    issue_node_certificate,
+    read_key_pair,
+    read_revoked_serials,
+    utc_now,
+    write_browser_certificate,
+)
+from ringrift_cluster.fleet.cluster_access import ClusterAccess
+from ringrift_cluster.fleet.errors import InvalidFleetInputError
+from ringrift_cluster.fleet.machines import select_named_or_all_machines
+from ringrift_cluster.fleet.on_machine import REVOCATION_LIST
+from ringrift_cluster.fleet.runner import FleetReporter, MachineRunner
+from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
+from ringrift_cluster.fleet.ssh import MachineFailed, Shell
+from ringrift_cluster.security.certs import (
+    LOOPBACK_HOSTS,
+    CertificateError,
+    CertificateInfo,
+    KeyPair,
+    hosts_not_permitted,
+    load_authority,
+    read_certificate,
+)
+from ringrift_cluster.security.trust import revocation_list_path
+
+
+def require_cluster_directory(cluster: ClusterAccess, alternative: str) -> OwnCluster:
+    """Return the operator's directory for the cluster. Raises InvalidFleetInputError if the cluster has none."""
+    if cluster.saved_cluster is None:
+        raise InvalidFleetInputError(
+            "this command needs the directory that `fleet create` wrote for the cluster (~/.config/ringrift, or "
+            f"RINGRIFT_HOME); for another cluster, use {alternative}."
+        )
+    return cluster.saved_cluster
+
+
+def read_authority_key_pair(cluster_files: OwnCluster, key_file: Path | None) -> KeyPair:
+    """Read the CA's certificate and key. Raises InvalidFleetInputError if the key is missing or of another CA."""
+    path = key_file.expanduser() if key_file else cluster_files.certs / "ca.key"
+    try:
+        authority = KeyPair(cluster_files.ca.read_bytes(), path.read_bytes())
+        load_authority(authority)
+    except (OSError, CertificateError) as error:
+        raise InvalidFleetInputError(
+            f"cannot issue certificates with {path}: {_describe_read_error(error)}; pass the key of {cluster_files.ca} "
+            "with --ca-key."
+        ) from error
+    return authority
+
+
+def _describe_read_error(error: OSError | CertificateError) -> str:
+    if isinstance(error, OSError):
+        return str(diagnose_error(Path(str(error.filename)), error))
+    return str(error)
+
+
+def read_ca_and_revocation_list(ca: Path) -> dict[str, bytes]:
+    """Read the files with which a node verifies other nodes, keyed by setting name. Raises OSError."""
+    return {"tls_ca": ca.expanduser().read_bytes(), **_read_revocation_list_if_present(ca)}
+
+
+def _read_revocation_list_if_present(ca: Path) -> dict[str, bytes]:
+    path = revocation_list_path(ca)
+    return {REVOCATION_LIST: path.read_bytes()} if path.exists() else {}
+
+
+def renew_certificates(
+    cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[str], ca_key: Path | None, days: int
+) -> bool:
+    """Renew the certificates of the named machines, or of all machines. Return whether no machine failed."""
+    cluster_files = require_cluster_directory(cluster, "`ringrift-node certs renew`")
+    authority = read_authority_key_pair(cluster_files, ca_key)
+    days_left = read_certificate(authority.cert, utc_now()).days_left
+    if days_left < days:
+        raise InvalidFleetInputError(
+            f"the CA is valid for only {max(days_left, 0)} more days, but the certificates would be valid for {days};"
+            " pass fewer --days, or replace the CA."
+        )
+    fleet = fetch_inventory_or_saved_copy(cluster)
+    targets = runner.trust_host_keys(select_named_or_all_machines(hosts, fleet))
+    revoked_serials = read_revoked_serials(cluster_files.certs)
+    revocation_files = _read_revocation_list_if_present(cluster_files.ca)
+
+    async def renew_node_certificate(name: str, shell: Shell) -> None:
+        installation = await shell.ask("inspect")
+        if not installation["installed"] and not hosts:
+            return
+        if installation["installed"] and not trusts_authority(installation["authority"], authority.cert):
+            raise MachineFailed(f"the node does not trust {cluster_files.ca}, so its files were not changed")
+        files = dict(revocation_files)
+        if installation["has_certificate"]:
+            # The role and hosts come from the operator's copy, because a machine must not choose its own.
+            old = _read_issued_certificate(cluster_files, name)
+            if int(old.serial, 16) in revoked_serials and not hosts:
+                raise MachineFailed(
+                    f"its certificate is revoked; to renew it anyway, run `ringrift-node fleet renew-certs {name}`"
+                )
+            node_hosts = tuple(host for host in old.hosts if host not in LOOPBACK_HOSTS)
+            issue_node_certificate(cluster_files.certs, name, old.voter, node_hosts, days, authority)
+            pair = read_key_pair(cluster_files.certs, name)
+            files |= {"tls_key": pair.key, "tls_cert": pair.cert}
+        response = await shell.ask("certificates", files)
+        is_renewed = "tls_cert" in files
+        text = f"renewed for {days} days" if is_renewed else "has no certificate"
+        if revocation_files:
+            text += "; revocation list copied"
+        if not response["running"]:
+            text += "; the node is stopped, so run `ringrift-node fleet start`"
+        runner.report_machine_result(name, text, renewed=is_renewed, running=response["running"])
+
+    succeeded = runner.run_action(targets, renew_node_certificate)
+    renew_browser_certificate(runner.reporter, cluster_files, authority)
+    return len(succeeded) == len(targets)
+
+
+def trusts_authority(bundle: str, certificate: bytes) -> bool:
+    """Check whether a node's CA file contains one of the CA certificates in `certificate`."""
+    blocks = "".join(certificate.decode(errors="replace").split()).split("-----")
+    return any(len(block) > 100 and block in "".join(bundle.split()) for block in blocks)
+
+
+def _read_issued_certificate(cluster_files: OwnCluster, node: str) -> CertificateInfo:
+    """Read the operator's copy of a node's certificate. Raises MachineFailed."""
+    path, _ = get_certificate_and_key_paths(cluster_files.certs, node)
+    try:
+        certificate = read_certificate(path.read_bytes(), utc_now())
+        if certificate.node_id != node:
+            raise CertificateError("it is not this node's certificate")
+    except (OSError, CertificateError) as error:
+        raise MachineFailed(
+            f"cannot use {path} ({_describe_read_error(error)}); create it with `ringrift-node certs issue {node}`"
+        ) from error
+    return certificate
+
+
+def renew_browser_certificate(reporter: FleetReporter, cluster_files: OwnCluster, authority: KeyPair) -> None:
+    """Write the CA certificate for browsers, and report whether browsers have to import it again."""
+    previous_certificate = b""
+    with suppress(OSError):
+        previous_certificate = cluster_files.browser_ca.read_bytes()
+    certificate = write_browser_certificate(cluster_files.certs, authority)
+    try:
+        new_hosts = hosts_not_permitted(previous_certificate, certificate.hosts)
+    except CertificateError:
+        new_hosts = certificate.hosts
+    if new_hosts:
+        advice = f"it now covers {' '.join(new_hosts)}, so import it into your browser again"
+    else:
+        advice = "the copy in your browser remains valid"
+    result = {"browser_ca": certificate.file, "new_hosts": new_hosts}
+    reporter.report_result(result, f"renewed {certificate.file}; {advice}")

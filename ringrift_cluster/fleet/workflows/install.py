@@ -1,0 +1,104 @@
+"""Installs nodes on several machines, and records the machines in the inventory."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+
+from msgspec import structs
+
+from ringrift_cluster.client import Client
+from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
+from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install
+from ringrift_cluster.fleet.inventory import restrict_to_feature_level
+from ringrift_cluster.fleet.machines import NamedMachine
+from ringrift_cluster.fleet.runner import MachineRunner
+from ringrift_cluster.fleet.ssh import Shell
+from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
+from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
+from ringrift_cluster.protocol.fleet import MachineChange
+from statemachine.feature_levels import MACHINE_INVENTORY
+
+#: How long to retry adding a new machine to the inventory.
+INVENTORY_RETRY_S = 15.0
+
+
+def require_wheel(source: str) -> Wheel:
+    """Return the wheel for a --to value. Raises InvalidFleetInputError if none is available."""
+    try:
+        return find_or_build_wheel(source)
+    except WheelUnavailable as error:
+        raise InvalidFleetInputError(f"{error}.") from error
+
+
+def install_nodes(
+    runner: MachineRunner,
+    targets: Sequence[NamedMachine],
+    specs: Mapping[str, InstallSpec],
+    join_tokens: JoinTokenIssuer | None = None,
+    *,
+    start: bool = True,
+) -> dict[str, InstallResult]:
+    """Install nodes, report each result, and return the successful ones.
+
+    Without `join_tokens`, no node receives a join token. If `start` is false, the nodes are only prepared.
+    """
+    machines = {target.name: target.machine for target in targets}
+
+    async def install_and_report(name: str, shell: Shell) -> InstallResult:
+        async def issue_join_token(own_token: str) -> str:
+            return await join_tokens.issue_if_needed(name, own_token) if join_tokens else ""
+
+        report_progress = runner.make_progress_callback(name)
+        result = await install(
+            shell, name, machines[name], specs[name], runner.access, issue_join_token, report_progress, start=start
+        )
+        if start:
+            text = f"{name}: {result.release} is ready after {result.seconds:g} s ({result.service}, {result.folder})"
+            runner.reporter.report_result(result, text)
+        return result
+
+    return runner.run_action(targets, install_and_report)
+
+
+def record_in_inventory(
+    runner: MachineRunner, client: Client, targets: Sequence[NamedMachine], installed: Mapping[str, InstallResult]
+) -> None:
+    """Record new machines, host keys and installation directories. Raises OperationAbortedError."""
+    inventory = {view.name: view for view in client.fleet().machines}
+    changes = []
+    for target in targets:
+        if target.name not in installed:
+            continue
+        result = installed[target.name]
+        machine = structs.replace(target.machine, user=result.user)
+        if runner.access.root:
+            machine = structs.replace(machine, folder=result.folder.removesuffix(f"/{target.name}"))
+        entry = inventory.get(target.name)
+        if entry is None or entry.machine != machine:
+            changes.append(MachineChange(target.name, machine, entry.version if entry else 0))
+    _apply_changes_with_retries(client, changes)
+
+
+def _apply_changes_with_retries(client: Client, changes: list[MachineChange]) -> None:
+    # A new cluster accepts machine records only after its leader has raised the feature level.
+    deadline = time.monotonic() + INVENTORY_RETRY_S
+    while changes:
+        level = client.feature_level().level
+        compatible = [
+            MachineChange(
+                change.name,
+                change.machine and restrict_to_feature_level(change.machine, level),
+                change.expected_version,
+            )
+            for change in changes
+        ]
+        results = client.change_machines(compatible if level >= MACHINE_INVENTORY else changes, by="fleet install")
+        refusals = [(change, result.detail) for change, result in zip(changes, results, strict=True) if result.code]
+        if not refusals:
+            return
+        if time.monotonic() > deadline:
+            change, reason = refusals[0]
+            raise OperationAbortedError(f"{change.name} is ready, but could not be added to the inventory: {reason}")
+        changes = [change for change, _ in refusals]
+        time.sleep(0.2)

@@ -1,0 +1,131 @@
+"""Tests that `fleet create`, `fleet install` and `fleet update` honor `--forget-host-key`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import asyncssh
+import pytest
+from click.testing import CliRunner
+
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.fleet.certificate_files import make_authority_files
+from ringrift_cluster.fleet.ssh import MachineFailed, Shell, SshAccessOptions
+from ringrift_cluster.fleet.wheel import Wheel
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.settings import Machine
+from statemachine.types import VoterInfo
+from tests.support import state_machine as steps
+from tests.support.feeding import Voter, services_of
+from tests.support.served import served
+
+WHEEL = Wheel("ringrift_cluster-9.0-py3-none-any.whl", b"")
+OLD_KEY = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
+NEW_KEY = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
+
+
+class ReadyNodeShell:
+    """A connection to a machine on which every request succeeds."""
+
+    user = "me"
+
+    async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
+        if op == "look":
+            installation = {"release": "", "next_release": "", "pid": 0, "node_token": "", "has_root_token": False}
+            machine = {"platform": "linux", "bind": "127.0.0.1", "taken": [], "service": "process", "folder": "/nodes"}
+            return installation | machine
+        return {"ready": True, "answers": True, "changed": False, "release": WHEEL.release}
+
+    async def close(self) -> None:
+        pass
+
+
+class ReinstalledFleet:
+    """A cluster whose inventory has `OLD_KEY` for each machine, although all machines now present `NEW_KEY`."""
+
+    def __init__(self, voter: Voter) -> None:
+        self._voter = voter
+        #: The machines on which a login has succeeded.
+        self.logins: set[str] = set()
+
+    async def open_shell(self, name: str, machine: Machine, *arguments: Any) -> ReadyNodeShell:
+        if machine.host_key != NEW_KEY:
+            raise MachineFailed("the host key is not trusted")
+        self.logins.add(name)
+        return ReadyNodeShell()
+
+    def run_command(self, *words: str, code: int = 0) -> str:
+        result = CliRunner().invoke(app, ["fleet", *words])
+        assert result.exit_code == code, f"{words}: {result.output} {result.exception!r}"
+        return result.output
+
+    def read_recorded_keys(self) -> dict[str, str]:
+        return {name: machine.host_key for name, machine in self._voter.machine.state.machines().items()}
+
+
+@pytest.fixture
+def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ReinstalledFleet]:
+    async def fetch_unknown_key(machine: Machine, access: SshAccessOptions) -> str:
+        return "" if machine.host_key else NEW_KEY
+
+    voter = Voter("a", tmp_path / "voter")
+    voters = [VoterInfo(name, f"127.0.0.1:{n}", f"http://127.0.0.1:{n + 3}") for n, name in enumerate("abc", 1)]
+    voter.run(*(steps.node(name, feature_level=4) for name in "abc"), ConfigureVoters(tuple(voters)))
+    voter.run(RaiseFeatureLevel(2), RaiseFeatureLevel(3))
+    for name in ("a", "gpu-1", "gpu-2"):
+        voter.run(steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me", host_key=OLD_KEY)))
+    fleet = ReinstalledFleet(voter)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path / "operator"))
+    monkeypatch.setattr(Shell, "open", fleet.open_shell)
+    monkeypatch.setattr("ringrift_cluster.fleet.runner.new_host_key", fetch_unknown_key)
+    monkeypatch.setattr("ringrift_cluster.fleet.workflows.install.find_or_build_wheel", lambda source: WHEEL)
+    with served(create_app(services_of(voter, {}, token="root-token-of-this-cluster"))) as url:
+        cluster_files = OwnCluster.here()
+        make_authority_files(cluster_files.certs)
+        cluster_files.token.write_text("root-token-of-this-cluster")
+        cluster_files.keep_addresses([url])
+        yield fleet
+
+
+def test_install_trusts_and_records_the_new_key_of_only_the_named_machine(fleet: ReinstalledFleet) -> None:
+    fleet.run_command("install", "gpu-1", "gpu-2", "--accept-new", code=1)
+    fleet.run_command("install", "gpu-1", "--forget-host-key", "gpu-1", code=1)  # The new key is not trusted yet.
+    assert not fleet.logins
+    assert set(fleet.read_recorded_keys().values()) == {OLD_KEY}
+
+    fleet.run_command("install", "gpu-1", "gpu-2", "--accept-new", "--forget-host-key", "gpu-1", code=1)
+    assert fleet.logins == {"gpu-1"}
+    assert fleet.read_recorded_keys() == {"a": OLD_KEY, "gpu-1": NEW_KEY, "gpu-2": OLD_KEY}
+    fleet.run_command("install", "gpu-1")
+
+
+def test_update_ignores_the_old_key_of_only_the_named_machine(fleet: ReinstalledFleet) -> None:
+    fleet.run_command("update", "--accept-new", code=1)
+    assert not fleet.logins
+
+    fleet.run_command("update", "--accept-new", "--forget-host-key", "gpu-1", code=1)
+    assert fleet.logins == {"gpu-1"}
+    fleet.run_command("update", "--only", "gpu-1", "--accept-new", "--forget-host-key", "gpu-1")
+    assert set(fleet.read_recorded_keys().values()) == {OLD_KEY}
+
+
+def test_create_refuses_to_forget_the_key_of_an_installed_voter(fleet: ReinstalledFleet) -> None:
+    fleet.run_command("create", "a=me@127.0.0.1")
+    output = fleet.run_command("create", "a=me@127.0.0.1", "--accept-new", "--forget-host-key", "a", code=2)
+    assert "replace-voter a" in output
+    assert not fleet.logins
+
+
+def test_create_logs_in_to_a_reinstalled_machine_that_has_no_voter_yet(
+    fleet: ReinstalledFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The simulated voter has no HTTPS address, so the command must keep using the served application.
+    monkeypatch.setattr(OwnCluster, "keep_addresses", lambda cluster_files, urls: None)
+    fleet.run_command("create", "b=me@127.0.0.1", "--accept-new", "--forget-host-key", "b")
+    assert fleet.logins == {"b"}
+    assert fleet.read_recorded_keys()["b"] == NEW_KEY
