@@ -176,7 +176,7 @@ async def send_directly(call: RequestContext, node: str, request: ForwardedReque
         return await _send_to_own_app(own_app, tunnel_request)
     assert tunnel is not None
     try:
-        answer = await tunnel.ask(node, tunnel_request)
+        answer = await tunnel.relay_request(node, tunnel_request)
     except NoChannel:
         return None
     except TunnelBusy as error:
@@ -185,7 +185,7 @@ async def send_directly(call: RequestContext, node: str, request: ForwardedReque
         raise _no_response_problem(request, str(error)) from None
 
     async def leave() -> None:
-        answer.leave()
+        answer.release()
 
     return NodeResponse(answer.head, _translate_stream_errors(answer.pieces), leave)
 
@@ -195,7 +195,9 @@ async def _send_to_own_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
     await asgi_request.__aenter__()
     try:
         return NodeResponse(
-            await asgi_request.head(), _translate_stream_errors(asgi_request.pieces()), asgi_request.close
+            await asgi_request.read_response_head(),
+            _translate_stream_errors(asgi_request.stream_body_chunks()),
+            asgi_request.close,
         )
     except BaseException:
         await asgi_request.close()

@@ -59,7 +59,7 @@ class NodeHttpServer(uvicorn.Server):
                 connection,
                 connections.refusals,
                 handshakes=connections.limits.handshakes,
-                make_room=connections.make_room,
+                free_descriptor=connections.close_longest_idle_connection,
                 allow_plaintext=self._allow_plaintext,
             )
             for listening_socket in sockets or ()
@@ -104,9 +104,9 @@ def create_http_server(
         uvicorn.Config(
             create_app(services),
             # With tokens, no cross-site check is needed: a web page has no token and cannot make the browser send one.
-            http=connections.protocol(_cross_site_guard(services))
+            http=connections.make_protocol_class(_cross_site_guard(services))
             if services.authorizer is None
-            else connections.protocol(),
+            else connections.make_protocol_class(),
             ws="none",
             loop="asyncio",
             lifespan="off",

@@ -140,20 +140,26 @@ class ConnectionTracker:
         self.clock = clock
         self.refusals: Counter[str] = Counter()
         self.open: dict[LimitedHttpConnection, None] = {}
-        #: Connections with no request in progress, oldest first. `silent` holds those that have never sent a request.
-        self.silent: dict[LimitedHttpConnection, None] = {}
+        #: Connections with no request in progress, oldest first. `unused` holds those that have never sent a request.
+        self.unused: dict[LimitedHttpConnection, None] = {}
         self.idle: dict[LimitedHttpConnection, None] = {}
         self._sweep: asyncio.TimerHandle | None = None
         #: Cache of the most recently streamed body part and its chunked encoding.
         self._part = self._chunk = b""
 
-    def protocol(self, why_refused: Callable[[bytes, Headers], str] = lambda *_: "") -> type[LimitedHttpConnection]:
+    def make_protocol_class(
+        self, find_rejection_reason: Callable[[bytes, Headers], str] = lambda *_: ""
+    ) -> type[LimitedHttpConnection]:
         """Return the protocol class that uvicorn instantiates for each connection.
 
-        `why_refused` is called with the method and headers of each request. If it returns a reason, the request is
-        rejected with that reason.
+        `find_rejection_reason` is called with the method and headers of each request. If it returns a reason, the
+        request is rejected with that reason.
         """
-        return type("Connection", (LimitedHttpConnection,), {"all": self, "why_refused": staticmethod(why_refused)})
+        return type(
+            "Connection",
+            (LimitedHttpConnection,),
+            {"tracker": self, "find_rejection_reason": staticmethod(find_rejection_reason)},
+        )
 
     def metrics(self) -> dict[str, float]:
         """Return the connection count and the number of rejections as metrics."""
@@ -165,35 +171,35 @@ class ConnectionTracker:
             self._part, self._chunk = part, b"%x\r\n%b\r\n" % (len(part), part)
         return self._chunk
 
-    def make_room(self) -> bool:
+    def close_longest_idle_connection(self) -> bool:
         """Close the longest-idle connection. Return False if no connection is idle."""
-        candidates = self.silent or self.idle
+        candidates = self.unused or self.idle
         if candidates:
-            next(iter(candidates)).cut("too_many_connections")
+            next(iter(candidates)).abort_connection("too_many_connections")
         return bool(candidates)
 
-    def enter(self, connection: LimitedHttpConnection) -> None:
-        if len(self.open) >= self.limits.connections and not self.make_room():
-            connection.cut("too_many_connections")
+    def add_connection(self, connection: LimitedHttpConnection) -> None:
+        if len(self.open) >= self.limits.connections and not self.close_longest_idle_connection():
+            connection.abort_connection("too_many_connections")
         self.open[connection] = None
-        self.silent[connection] = None
+        self.unused[connection] = None
         if self._sweep is None:
             self._sweep = connection.loop.call_later(SWEEP_INTERVAL_S, self._run_periodic_sweep, connection.loop)
 
-    def leave(self, connection: LimitedHttpConnection) -> None:
-        for group in (self.open, self.silent, self.idle):
+    def remove_connection(self, connection: LimitedHttpConnection) -> None:
+        for group in (self.open, self.unused, self.idle):
             group.pop(connection, None)
 
     def _run_periodic_sweep(self, loop: asyncio.AbstractEventLoop) -> None:
         self._sweep = loop.call_later(SWEEP_INTERVAL_S, self._run_periodic_sweep, loop) if self.open else None
-        self.sweep()
+        self.close_connections_over_limits()
 
-    def sweep(self) -> None:
+    def close_connections_over_limits(self) -> None:
         """Close the connections that exceed a time limit or have too much unread data."""
         now = self.clock()
         unread: list[tuple[int, LimitedHttpConnection]] = []
         for connection in list(self.open):
-            size = connection.poll(now, self.limits)
+            size = connection.enforce_timeouts(now, self.limits)
             if size:
                 unread.append((size, connection))
         total = sum(size for size, _ in unread)
@@ -201,7 +207,7 @@ class ConnectionTracker:
             unread.sort(key=lambda entry: entry[0])
             while total > self.limits.unread_bytes:
                 size, connection = unread.pop()
-                connection.cut("too_much_unread")
+                connection.abort_connection("too_much_unread")
                 total -= size
 
 
@@ -225,17 +231,17 @@ def build_raw_rejection_response(problem: Problem) -> bytes:
 class LimitedHttpConnection(HttpToolsProtocol):
     """An HTTP connection that enforces `ConnectionLimits`.
 
-    `ConnectionTracker.protocol` sets the shared class attributes.
+    `ConnectionTracker.make_protocol_class` sets the shared class attributes.
     """
 
-    all: ConnectionTracker
-    why_refused: Callable[[bytes, Headers], str]
+    tracker: ConnectionTracker
+    find_rejection_reason: Callable[[bytes, Headers], str]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._head_since: float | None = None
         self._head_bytes = 0
-        self._since = self.all.clock()
+        self._since = self.tracker.clock()
         self._body_bytes = 0
         #: Bytes received since the last parser callback.
         self._unparsed_bytes = 0
@@ -250,10 +256,10 @@ class LimitedHttpConnection(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(WriteCoalescingTransport(transport, self.loop))  # type: ignore[arg-type]
-        self.all.enter(self)
+        self.tracker.add_connection(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.all.leave(self)
+        self.tracker.remove_connection(self)
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
@@ -267,33 +273,35 @@ class LimitedHttpConnection(HttpToolsProtocol):
             # The protocol upgrade is ignored, and the request is handled as a normal one.
             self._unparsed_bytes = 0
         except httptools.HttpParserError as error:
-            self.refuse(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {error}"))
+            self.reject_request(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {error}"))
         else:
-            if self._unparsed_bytes > self.all.limits.header_bytes:
-                self.refuse(self._headers_too_large_error())
+            if self._unparsed_bytes > self.tracker.limits.header_bytes:
+                self.reject_request(self._headers_too_large_error())
 
     def timeout_keep_alive_handler(self) -> None:
-        """Disable uvicorn's keep-alive timeout, because `poll` enforces the idle timeout."""
+        """Disable uvicorn's keep-alive timeout, because `enforce_timeouts` enforces the idle timeout."""
 
     # Parser callbacks. Exceptions raised here reach data_received as parser errors.
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
         self.scope["extensions"] = cast(Any, {BODY_WRITER: self})
-        self._head_since = self.all.clock()
+        self._head_since = self.tracker.clock()
         self._head_bytes = self._unparsed_bytes = 0
 
     def on_url(self, url: bytes) -> None:
         self._unparsed_bytes = 0
         self.url += url
-        if len(self.url) > self.all.limits.url_bytes:
-            self._abort_request_parsing("uri_too_long", f"the path and query exceed {self.all.limits.url_bytes} bytes")
+        if len(self.url) > self.tracker.limits.url_bytes:
+            self._abort_request_parsing(
+                "uri_too_long", f"the path and query exceed {self.tracker.limits.url_bytes} bytes"
+            )
 
     def on_header(self, name: bytes, value: bytes) -> None:
         super().on_header(name, value)
         self._unparsed_bytes = 0
         self._head_bytes += len(name) + len(value)
-        if self._head_bytes > self.all.limits.header_bytes or len(self.headers) > self.all.limits.headers:
+        if self._head_bytes > self.tracker.limits.header_bytes or len(self.headers) > self.tracker.limits.headers:
             self._problem = self._headers_too_large_error()
             raise ValueError(self._problem.detail)
 
@@ -309,15 +317,15 @@ class LimitedHttpConnection(HttpToolsProtocol):
             self._abort_request_parsing(
                 Code.INVALID, "only HTTP/1.1 is supported; send the request without Upgrade or CONNECT"
             )
-        if reason := self.why_refused(method, self.headers):
+        if reason := self.find_rejection_reason(method, self.headers):
             self._abort_request_parsing("other_site", reason)
-        if len(self.pipeline) >= self.all.limits.pipelined:
+        if len(self.pipeline) >= self.tracker.limits.pipelined:
             self._abort_request_parsing(
                 "busy", "too many pipelined requests on this connection; wait for the responses"
             )
-        self.all.silent.pop(self, None)
-        self.all.idle.pop(self, None)
-        self._since = self.all.clock()
+        self.tracker.unused.pop(self, None)
+        self.tracker.idle.pop(self, None)
+        self._since = self.tracker.clock()
         self._body_bytes = self._discarded_bytes = 0
         super().on_headers_complete()
         if self.parser.should_upgrade():
@@ -333,8 +341,8 @@ class LimitedHttpConnection(HttpToolsProtocol):
 
     def on_response_complete(self) -> None:
         unread_body = self.cycle.more_body and self.cycle.response_complete
-        self._since = self.all.clock()
-        self.all.idle[self] = None
+        self._since = self.tracker.clock()
+        self.tracker.idle[self] = None
         super().on_response_complete()
         if unread_body and self.expect_100_continue and not self._body_bytes:
             # The client never received 100 Continue, so its next bytes could be either the body or a new request.
@@ -344,15 +352,15 @@ class LimitedHttpConnection(HttpToolsProtocol):
             and not self._is_response_in_progress()
             and not self.transport.is_closing()
         ):
-            self.refuse(self._pending_rejection)
+            self.reject_request(self._pending_rejection)
 
     # Direct writes for the replication stream, used after the response headers have been sent
 
     def write_body(self, body: bytes) -> None:
-        self.transport.write(self.all.encode_http_chunk(body))
+        self.transport.write(self.tracker.encode_http_chunk(body))
 
     @property
-    def full(self) -> bool:
+    def is_write_buffer_full(self) -> bool:
         return self.flow.write_paused
 
     @property
@@ -369,7 +377,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
             super().shutdown()
 
     def _headers_too_large_error(self) -> Problem:
-        limits = self.all.limits
+        limits = self.tracker.limits
         return Problem(
             "headers_too_large",
             f"request headers exceed the limit of {limits.headers} headers or {limits.header_bytes} bytes in total",
@@ -379,15 +387,15 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self._problem = Problem(code, detail)
         raise ValueError(detail)
 
-    def refuse(self, problem: Problem) -> None:
+    def reject_request(self, problem: Problem) -> None:
         """Send an error response and close the connection, after responding to earlier complete requests."""
         if self._is_response_in_progress() and not self.cycle.more_body:
             self._pending_rejection = problem
             return
         if self._is_response_in_progress() and (self.cycle.response_started or self.pipeline):
-            self.cut(problem.code)
+            self.abort_connection(problem.code)
             return
-        self.all.refusals[problem.code] += 1
+        self.tracker.refusals[problem.code] += 1
         self.transport.write(build_raw_rejection_response(problem))
         if self.cycle is not None:
             # Notify a handler that is still reading the request body of the disconnect.
@@ -395,16 +403,16 @@ class LimitedHttpConnection(HttpToolsProtocol):
             self.cycle.message_event.set()
         self._close_after_draining_input()
 
-    def cut(self, reason: str) -> None:
+    def abort_connection(self, reason: str) -> None:
         """Abort the connection immediately, without sending a response."""
-        self.all.refusals[reason] += 1
-        self.all.leave(self)
+        self.tracker.refusals[reason] += 1
+        self.tracker.remove_connection(self)
         self.transport.abort()
 
     def _close_after_draining_input(self) -> None:
         # Closing a socket with unread input resets the TCP connection, and the client could lose the response.
         if self._linger_until is None and self.transport.can_write_eof() and not self.transport.is_closing():
-            self._linger_until = self.all.clock() + LINGER_S
+            self._linger_until = self.tracker.clock() + LINGER_S
             self._discarded_bytes = 0
             self.flow.resume_reading()
             self.transport.write_eof()
@@ -414,14 +422,14 @@ class LimitedHttpConnection(HttpToolsProtocol):
     def _count_discarded_bytes(self, count: int) -> None:
         self._discarded_bytes += count
         if self._discarded_bytes > MAX_DISCARD_BYTES:
-            self.cut("too_large")
+            self.abort_connection("too_large")
 
     def _is_response_in_progress(self) -> bool:
         return self.cycle is not None and not self.cycle.response_complete
 
     # Periodic checks
 
-    def poll(self, now: float, limits: ConnectionLimits) -> int:
+    def enforce_timeouts(self, now: float, limits: ConnectionLimits) -> int:
         """Close the connection if it has timed out. Return the number of unread response bytes."""
         if self.transport.is_closing():
             # A closing transport keeps its socket until the buffer drains. asyncio limits that time only for TLS.
@@ -434,16 +442,18 @@ class LimitedHttpConnection(HttpToolsProtocol):
             # The server has paused reading, so the delay does not count against the client.
             self._head_since = None if self._head_since is None else now
         if self._head_since is not None and now - self._head_since > limits.head_s:
-            self.refuse(Problem("request_timeout", f"request headers were not received within {limits.head_s:g} s"))
+            self.reject_request(
+                Problem("request_timeout", f"request headers were not received within {limits.head_s:g} s")
+            )
         elif not self._is_response_in_progress():
-            idle_limit_s = limits.head_s if self in self.all.silent else limits.idle_s
+            idle_limit_s = limits.head_s if self in self.tracker.unused else limits.idle_s
             # Once a request has started, it gets the full `head_s`, regardless of the preceding idle time.
             if self._head_since is None and now - self._since > idle_limit_s:
                 self.transport.close()
         elif self.cycle.more_body and not self.flow.read_paused and HANDLES_BODY_TIMEOUT not in self.cycle.scope:
             late_s = now - self._since - limits.body_grace_s
             if late_s * limits.body_bytes_per_s > self._body_bytes:
-                self.refuse(
+                self.reject_request(
                     Problem(
                         "request_timeout", f"the request body arrived at less than {limits.body_bytes_per_s} bytes/s"
                     )
@@ -456,7 +466,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         if not size or size < previous_size or not previous_size:
             self._unread = (size, now)
         elif now - since > limits.unread_s:
-            self.cut("unread")
+            self.abort_connection("unread")
             return 0
         else:
             self._unread = (size, since)

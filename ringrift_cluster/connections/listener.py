@@ -53,7 +53,7 @@ class PendingConnection:
     origin: str
     close: Callable[[], object]
     #: Whether the remote end has claimed to be a voter. The claim has not been verified yet.
-    greeted: bool = False
+    claims_to_be_voter: bool = False
 
 
 class PendingConnections:
@@ -77,7 +77,9 @@ class PendingConnections:
         voter_origins = set(self._origins.values())
         older = self._pending[:-1]
         # On a tie, max() returns the oldest connection.
-        evicted = max(older, key=lambda c: (not c.greeted, c.origin not in voter_origins, per_origin[c.origin]))
+        evicted = max(
+            older, key=lambda c: (not c.claims_to_be_voter, c.origin not in voter_origins, per_origin[c.origin])
+        )
         self._pending.remove(evicted)
         return evicted
 
@@ -107,11 +109,11 @@ async def accept_connections(
     listener: socket.socket,
     refusals: Counter[str],
     admit: Callable[[socket.socket, str], None],
-    make_room: Callable[[], object] = lambda: None,
+    free_descriptor: Callable[[], object] = lambda: None,
 ) -> None:
     """Accept connections and pass each one, with its origin, to `admit`, until cancelled.
 
-    If accept() fails, count `accept_failed` in `refusals` and call `make_room`, which should free a file descriptor.
+    If accept() fails, count `accept_failed` in `refusals` and call `free_descriptor`, which should close a connection.
     """
     loop = asyncio.get_running_loop()
     batch_count = 0
@@ -121,7 +123,7 @@ async def accept_connections(
         except OSError as error:
             refusals["accept_failed"] += 1
             log.warning("event=accept_failed error=%s", error)
-            make_room()
+            free_descriptor()
             await asyncio.sleep(ACCEPT_RETRY_S)
             continue
         admit(client_socket, connection_limit_key(str(address[0])))
@@ -206,7 +208,7 @@ class HttpListener:
         refusals: Counter[str],
         *,
         handshakes: int,
-        make_room: Callable[[], object],
+        free_descriptor: Callable[[], object],
         allow_plaintext: bool = False,
     ) -> None:
         """Start accepting connections, with at most `handshakes` concurrent TLS handshakes.
@@ -222,7 +224,7 @@ class HttpListener:
         self._pending = PendingConnections(handshakes)
         self._handshake_tasks: set[asyncio.Task[None]] = set()
         self._accept_task = asyncio.get_running_loop().create_task(
-            accept_connections(listener, refusals, self._admit_connection, make_room)
+            accept_connections(listener, refusals, self._admit_connection, free_descriptor)
         )
 
     def close(self) -> None:

@@ -1,9 +1,9 @@
 """Selects the voter that a node sends each kind of request to, and fails over to the next voter.
 
-Raft log and snapshots    from `current`, until `rotate` switches to the next voter       (replication.voter_client)
+Raft log and snapshots    from `current_voter`, until `switch_to_next_voter` is called    (replication.voter_client)
 requests to this node     through a reverse tunnel to the voter that streams the log      (relay.client)
 commands, leadership      to the leader first, then to the other voters
-heartbeats                to `current` first, which spreads the load across voters
+heartbeats                to `current_voter` first, which spreads the load across voters
 """
 
 from __future__ import annotations
@@ -89,19 +89,19 @@ class VoterConnection:
     # Voter selection
 
     @property
-    def current(self) -> str:
+    def current_voter(self) -> str:
         """The voter from which the Raft log is requested."""
         return self._order[0]
 
     @property
-    def voting(self) -> list[str]:
+    def active_voter_ids(self) -> list[str]:
         """The voters in the cluster state, or the configured voters if the state is not known yet."""
         return [voter for voter in self._order if voter in (self._replicated_urls or self._urls)]
 
     def url(self, voter: str) -> str:
         return self._urls[voter]
 
-    def rotate(self) -> None:
+    def switch_to_next_voter(self) -> None:
         """Switch to the next voter.
 
         The current voter's address may have changed. If the cluster state and the node's settings have different URLs
@@ -157,7 +157,7 @@ class VoterConnection:
             self._voters_leader_first, send_request, timeout_s, retryable, _BACKOFF.retry_delays(self._rng)
         )
 
-    async def heartbeat(self, beat: Beat, timeout_s: float) -> int:
+    async def send_heartbeat(self, beat: Beat, timeout_s: float) -> int:
         """Send a heartbeat to any voter that accepts it, and return the log index at which it was applied.
 
         Raises ReplicaError, or Refused if the heartbeat was rejected.

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 import httpx
 
 from executors.backoff import Backoff
-from ringrift_cluster.monitoring.alarms import all_alarms
+from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 
@@ -29,7 +29,7 @@ BACKOFF = Backoff(10.0, 600.0)
 
 
 @dataclass(slots=True)
-class Alert:
+class TrackedAlert:
     """A tracked alert: when it was first and last observed, and whether the webhook was notified."""
 
     sentence: str
@@ -59,7 +59,7 @@ class AlertNotifier:
         self._monotonic_s = monotonic_s
         self._webhook = webhook
         self._url = url
-        self._tracked: dict[str, Alert] = {}
+        self._tracked: dict[str, TrackedAlert] = {}
         self._retry_delays = BACKOFF.retry_delays()
         self._next_attempt_s = 0.0
 
@@ -97,14 +97,14 @@ class AlertNotifier:
             for name in set(status.voters) - set(status.voters_heard)
         }
         try:
-            state_alarms = (await self._replica.read(all_alarms)).value
+            state_alarms = (await self._replica.read(collect_active_alarms)).value
         except ReplicaError:
             return voter_alerts
         return voter_alerts | {alert_name(alarm): alarm.headline for alarm in (*state_alarms, *self._trends())}
 
     def _update_tracked_alerts(self, active: Mapping[str, str], now_s: float) -> None:
         for name, message in active.items():
-            alert = self._tracked.setdefault(name, Alert(message, now_s, now_s))
+            alert = self._tracked.setdefault(name, TrackedAlert(message, now_s, now_s))
             alert.sentence, alert.last_seen_s = message, now_s
         for name, alert in list(self._tracked.items()):
             if not alert.is_notified and alert.last_seen_s < now_s:

@@ -13,7 +13,7 @@ from statemachine.query_results import Alarm, Why
 from statemachine.state import State
 
 
-def all_alarms(state: State) -> tuple[Alarm, ...]:
+def collect_active_alarms(state: State) -> tuple[Alarm, ...]:
     """Return the active alerts, as reported by `/status`, the metrics and the webhook."""
     return (
         *find_late_work_alerts(state),
@@ -37,5 +37,7 @@ class AlertSummaryCache:
 
     def of(self, state: State) -> AlertSummary:
         return self._cache.get(
-            state, "", lambda: AlertSummary(SchedulingExplainer(state).explain_stalled_queue(), all_alarms(state))
+            state,
+            "",
+            lambda: AlertSummary(SchedulingExplainer(state).explain_stalled_queue(), collect_active_alarms(state)),
         )

@@ -49,7 +49,7 @@ class DivergenceCheck:
     async def compare_digests(self) -> None:
         """Compare digests once. Voters that do not respond, or have not reached the entry yet, are ignored."""
         status = self._local_source.status()
-        newest = self._local_source.feed_since(max(status.applied - LOOKBACK_ENTRIES, 0))
+        newest = self._local_source.applied_entries_after(max(status.applied - LOOKBACK_ENTRIES, 0))
         other_voters = self._other_voters()
         if not newest or not other_voters:
             return

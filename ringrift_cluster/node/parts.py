@@ -182,7 +182,9 @@ class FollowerTunnel(SupervisedTask):
 
     def _channel_status(self) -> OwnChannel:
         client = self._client
-        return OwnChannel(client.voter, round(client.open_for_s, 1), client.answering, client.opened, client.last_error)
+        return OwnChannel(
+            client.voter, round(client.open_for_s, 1), client.active_response_count, client.opened, client.last_error
+        )
 
     async def stop(self, order: ShutdownRequest) -> None:
         await self._client.finish_responses()

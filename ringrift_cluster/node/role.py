@@ -22,7 +22,7 @@ from ringrift_cluster.config.node_settings import Network
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import JournalNeverWritten, RaftError
-from ringrift_cluster.raft.log_store import SqliteStore
+from ringrift_cluster.raft.log_store import SqliteJournalStore
 from ringrift_cluster.raft.options import WIDE, RaftLimits, RaftTiming, VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication.follower_replica import FollowerReplica
@@ -62,7 +62,7 @@ def archive_raft_directory(data_dir: Path) -> Path:
 
 
 def _read_log_metadata(paths: DataDir) -> dict[str, str]:
-    store = SqliteStore(paths.journal, read_only=True)
+    store = SqliteJournalStore(paths.journal, read_only=True)
     try:
         return store.read_metadata()
     finally:

@@ -26,12 +26,12 @@ from executors.storage.disk_errors import DiskError, find_disk_cause
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError, VoterRemoved
 from ringrift_cluster.raft.handshake import VoterAuthSettings
-from ringrift_cluster.raft.log_store import SqliteStore
-from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, Raft
+from ringrift_cluster.raft.log_store import SqliteJournalStore
+from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, RaftMessage
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotDir
 from ringrift_cluster.raft.status import QuorumOutageLogger, status_with_current_age
-from ringrift_cluster.raft.transport import Transport
+from ringrift_cluster.raft.transport import VoterTransport
 from ringrift_cluster.raft.voter import Voter
 from statemachine.errors import Halt
 from statemachine.replica import Halted, ReplicaStatus
@@ -75,7 +75,7 @@ class ConsensusThread:
 
     # Methods that any thread may call
 
-    def call(self, call: Call) -> None:
+    def enqueue_call(self, call: Call) -> None:
         """Run `call` in the next turn. Raises Halted if the voter has stopped."""
         with self._lock:
             if not self._ended:
@@ -153,12 +153,12 @@ class ConsensusThread:
         data_dir = DataDir(config.data_dir)
         with ExitStack() as cleanup:
             self._lock_file = cleanup.enter_context(data_dir.lock())
-            self._store = SqliteStore(data_dir.journal)
+            self._store = SqliteJournalStore(data_dir.journal)
             cleanup.callback(self._store.close)
             links = _DeferredTransport()
             snapshots = SnapshotDir(data_dir.snapshots)
             self.voter = Voter(config, self._store, snapshots, links, clock=time.monotonic, rng=random.Random())
-            self._transport = Transport(
+            self._transport = VoterTransport(
                 config.node_id,
                 config.bind or config.voters[config.node_id],
                 VoterAuthSettings(config.secret, config.server_tls, config.client_tls, config.allow_plaintext),
@@ -336,7 +336,7 @@ class ConsensusThread:
             log.error("event=voter_closed_badly voter=%s error=%s", self.config.node_id, error)
 
     def stop(self) -> None:
-        """Stop after the current turn. This method must be invoked through `call`."""
+        """Stop after the current turn. This method must be invoked through `enqueue_call`."""
         self._stopping = True
         self._wake.set()
 
@@ -348,8 +348,8 @@ class ConsensusThread:
     def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse:
         return self.voter.membership.accept_or_reject_peer(hello)
 
-    def answered(self, hello: Hello, response: HandshakeResponse) -> None:
-        self.voter.membership.answered(hello, response)
+    def on_handshake_response(self, hello: Hello, response: HandshakeResponse) -> None:
+        self.voter.membership.on_handshake_response(hello, response)
 
     async def wait_until_durable(self) -> None:
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -365,15 +365,15 @@ class ConsensusThread:
         self.voter.on_peer_disconnected(peer)
         self._wake.set()
 
-    def deliver(self, peer: str, message: Raft) -> None:
-        self.voter.deliver(peer, message)
+    def deliver_message(self, peer: str, message: RaftMessage) -> None:
+        self.voter.deliver_message(peer, message)
         self._wake.set()
 
 
 class _DeferredTransport:
     """Forwards messages to the transport, which is created after the voter. Until then, messages are dropped."""
 
-    transport: Transport | None = None
+    transport: VoterTransport | None = None
 
     def send(self, peer: str, message: Message) -> None:
         if self.transport is not None:

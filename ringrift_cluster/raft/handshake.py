@@ -47,7 +47,7 @@ class FrameMac:
         self._key = hmac.digest(secret, b"ringrift frames " + role + hello_transcript, hashlib.sha256)
         self._count = 0
 
-    def next(self, frame: bytes) -> bytes:
+    def sign_next_frame(self, frame: bytes) -> bytes:
         """Return the 16-byte MAC of the next frame."""
         self._count += 1
         # BLAKE2 has a built-in keyed mode (RFC 7693), which is ten times as fast as HMAC for a small frame.
@@ -55,9 +55,9 @@ class FrameMac:
         mac.update(frame)
         return mac.digest()
 
-    def matches(self, frame: bytes, mac: bytes | bytearray) -> bool:
+    def verify_next_frame(self, frame: bytes, mac: bytes | bytearray) -> bool:
         """Return whether `mac` is the correct MAC of the next frame."""
-        return hmac.compare_digest(self.next(frame), mac)
+        return hmac.compare_digest(self.sign_next_frame(frame), mac)
 
 
 class HandshakeFailed(Exception):  # noqa: N818
@@ -88,7 +88,7 @@ class HandshakeCallbacks(Protocol):
 
     def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse: ...
 
-    def answered(self, hello: Hello, response: HandshakeResponse) -> None: ...
+    def on_handshake_response(self, hello: Hello, response: HandshakeResponse) -> None: ...
 
     async def wait_until_durable(self) -> None:
         """Wait until all changes recorded so far are on disk."""
@@ -111,11 +111,11 @@ class HandshakeReader:
         self.read_bytes += 4 + size
         return data
 
-    async def next(self) -> HandshakeMessage:
+    async def read_message(self) -> HandshakeMessage:
         return decode_handshake_message(await self.read_frame())
 
 
-class Handshake:
+class VoterHandshaker:
     """Performs the handshakes on one voter's connections."""
 
     def __init__(
@@ -154,7 +154,9 @@ class Handshake:
             raise HandshakeFailed(f"expected a Hello message from {dialed or 'the peer'}")
         self._check_certificate(writer, their_hello.node_id)
         if pending is not None:
-            pending.greeted = self._should_dial(their_hello.node_id) and their_hello.node_id != our_hello.node_id
+            pending.claims_to_be_voter = (
+                self._should_dial(their_hello.node_id) and their_hello.node_id != our_hello.node_id
+            )
         dialer, acceptor = (our_bytes, their_bytes) if dialed else (their_bytes, our_bytes)
         our_role, their_role = (b"dial", b"accept") if dialed else (b"accept", b"dial")
         our_proof = _encode_handshake_frame(HandshakeProof(self._compute_mac(our_role, dialer, acceptor)))
@@ -162,7 +164,7 @@ class Handshake:
         # connecting.
         if dialed:
             writer.write(our_proof)
-        proof = await reader.next()
+        proof = await reader.read_message()
         expected = self._compute_mac(their_role, dialer, acceptor)
         if not isinstance(proof, HandshakeProof) or not hmac.compare_digest(proof.mac, expected):
             self._counters.refusals["wrong_secret"] += 1
@@ -174,14 +176,14 @@ class Handshake:
         writer.write(_encode_handshake_frame(our_response))
         if pending is not None and not our_response.reason:
             self._pending.mark_authenticated(pending, their_hello.node_id)
-        their_response = await reader.next()
+        their_response = await reader.read_message()
         if not isinstance(their_response, HandshakeResponse):
             raise HandshakeFailed("expected a handshake response after the Hello message")
         if our_response.reason:
             # Ignore the response of a rejected node, especially any claim about this voter's log.
             self._counters.refusals[our_response.reason] += 1
             raise HandshakeFailed(our_response.detail)
-        self._callbacks.answered(their_hello, their_response)
+        self._callbacks.on_handshake_response(their_hello, their_response)
         if their_response.reason:
             self._counters.refusals["turned_away"] += 1
             raise HandshakeFailed(their_response.detail)

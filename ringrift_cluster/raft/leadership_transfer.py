@@ -39,7 +39,7 @@ class _WaitingCaller:
 class LeadershipTransfer:
     """The callers waiting for a new leader and, on the leader, the transfer in progress.
 
-    A transfer is in progress while `voter.proposals.held` is set.
+    A transfer is in progress while `voter.proposals.is_paused` is set.
     """
 
     callers: list[_WaitingCaller] = field(default_factory=list)
@@ -48,7 +48,7 @@ class LeadershipTransfer:
     #: The time until which proposals are paused.
     hold_until: float = 0.0
     #: The recipient of each `TimeoutNow` sent so far.
-    ordered: list[str] = field(default_factory=list)
+    timeout_now_recipients: list[str] = field(default_factory=list)
     next_timeout_now_at: float = 0.0
 
 
@@ -63,10 +63,10 @@ def start_transfer(voter: Voter, target: str | None, timeout_s: float, done: Don
         return
     if leader != voter.node_id:
         voter.links.send(leader, TransferLeadership(target or ""))
-    elif not voter.proposals.held:
-        voter.proposals.held = True
+    elif not voter.proposals.is_paused:
+        voter.proposals.is_paused = True
         transfer.target = target
-        transfer.ordered.clear()
+        transfer.timeout_now_recipients.clear()
         transfer.next_timeout_now_at = now
         transfer.hold_until = now + voter.timing.election_min_s
     transfer.callers.append(_WaitingCaller(now + timeout_s, done, leader))
@@ -74,7 +74,7 @@ def start_transfer(voter: Voter, target: str | None, timeout_s: float, done: Don
 
 def poll_transfer(voter: Voter, now: float) -> None:
     """Advance the transfer and notify the callers whose wait is over. Call this after each tick."""
-    if voter.proposals.held:
+    if voter.proposals.is_paused:
         send_timeout_now_when_caught_up(voter, now)
     callers = voter.transfer.callers
     if not callers:
@@ -91,7 +91,7 @@ def send_timeout_now_when_caught_up(voter: Voter, now: float) -> None:
     """On the leader, send `TimeoutNow` to a voter as soon as that voter has every entry."""
     transfer, timing = voter.transfer, voter.timing
     if voter.raft.role != LEADER or now >= transfer.hold_until:
-        voter.proposals.held = False
+        voter.proposals.is_paused = False
         return
     if now < transfer.next_timeout_now_at:
         return
@@ -99,11 +99,11 @@ def send_timeout_now_when_caught_up(voter: Voter, now: float) -> None:
     if successor is None:
         return
     voter.links.send(successor, TimeoutNow(voter.raft.term))
-    if not transfer.ordered:
+    if not transfer.timeout_now_recipients:
         # The election takes a round trip and one or two fsyncs. If this voter is still leader after that, resume
         # proposals.
         transfer.hold_until = now + timing.election_max_s
-    transfer.ordered.append(successor)
+    transfer.timeout_now_recipients.append(successor)
     transfer.next_timeout_now_at = now + TIMEOUT_NOW_RETRY_HEARTBEATS * timing.heartbeat_s
 
 
@@ -117,7 +117,7 @@ def _choose_successor(voter: Voter) -> str | None:
         for name in targets
         if voter.raft.match_index.get(name) == voter.journal.last_index and response_times.get(name, 0.0) >= cutoff
     ]
-    return min(up_to_date, key=lambda name: (transfer.ordered.count(name), name), default=None)
+    return min(up_to_date, key=lambda name: (transfer.timeout_now_recipients.count(name), name), default=None)
 
 
 def fail_pending_transfer(voter: Voter) -> None:

@@ -155,7 +155,7 @@ def _connect_read_only(path: Path) -> sqlite3.Connection:
     return db
 
 
-class SqliteStore:
+class SqliteJournalStore:
     """A journal store in the SQLite database at `path`.
 
     Raises DiskFailed if a disk operation fails, which includes every failed write, and JournalDamaged if the stored
@@ -188,7 +188,7 @@ class SqliteStore:
         except sqlite3.Error as error:
             self._raise_storage_error("opened", error)
         try:
-            self._open(read_only=read_only)
+            self._initialize_database(read_only=read_only)
             self._metadata, self.summary = self._read_metadata_and_summary()
             #: Describes how the journal disagrees with its high-water mark. Empty if it does not.
             self.lost_writes_problem = self._describe_lost_writes()
@@ -239,7 +239,7 @@ class SqliteStore:
             log.warning("event=mark_unreadable reason=%s", error)
             return None, f"{error}; this does not affect the journal, and the voter rewrites the file when it starts"
 
-    def _open(self, *, read_only: bool) -> None:
+    def _initialize_database(self, *, read_only: bool) -> None:
         execute = self._db.execute
         if not read_only:
             execute("PRAGMA synchronous=FULL")

@@ -294,7 +294,7 @@ class Membership:
             )
         return WELCOME
 
-    def answered(self, hello: Hello, response: HandshakeResponse) -> None:
+    def on_handshake_response(self, hello: Hello, response: HandshakeResponse) -> None:
         """Handle the peer's response to this voter's `Hello`.
 
         Raises RaftLogLost if the peer has a different log ID on record for this voter.

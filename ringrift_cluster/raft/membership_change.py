@@ -53,20 +53,20 @@ class MembershipChange:
     request: str
     waiting: list[Done]
     deadline: float
-    #: The voter to add (`joins`), to update with new addresses (`moves`), or to remove (`goes`).
-    joins: VoterInfo | None = None
-    moves: VoterInfo | None = None
-    goes: str = ""
+    #: Exactly one is set: the voter to add, the voter whose addresses change, or the ID of the voter to remove.
+    added_voter: VoterInfo | None = None
+    updated_voter: VoterInfo | None = None
+    removed_node: str = ""
     index: int = 0
     #: The target index and start time of the current catch-up round.
-    goal: int = 0
-    since: float = 0.0
+    round_target_index: int = 0
+    round_started_at: float = 0.0
 
     def resulting_voters(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
         """Return the voter list with this change applied."""
-        new_voter = self.joins or self.moves
+        new_voter = self.added_voter or self.updated_voter
         replaced_node = new_voter.node if new_voter else ""
-        new_voters = [v for v in voters if v.node not in (self.goes, replaced_node)]
+        new_voters = [v for v in voters if v.node not in (self.removed_node, replaced_node)]
         if new_voter:
             new_voters.append(new_voter)
         return tuple(sorted(new_voters, key=lambda v: v.node))
@@ -85,9 +85,9 @@ class MembershipChangeState:
     def joining_node_address(self) -> dict[str, str]:
         """Return the node ID and Raft address of the node that is catching up, if any."""
         change = self.running
-        if change is None or change.index or change.joins is None:
+        if change is None or change.index or change.added_voter is None:
             return {}
-        return {change.joins.node: change.joins.raft}
+        return {change.added_voter.node: change.added_voter.raft}
 
 
 def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done) -> None:
@@ -114,11 +114,11 @@ def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done
         done(configuration)
     elif existing is not None:
         voter.changes.running = MembershipChange(
-            f"add {new.node}", request, [done], now + _precondition_timeout_s(voter), moves=new
+            f"add {new.node}", request, [done], now + _precondition_timeout_s(voter), updated_voter=new
         )
         advance_change(voter, now)
     else:
-        voter.changes.running = MembershipChange(f"add {new.node}", request, [done], now + timeout_s, joins=new)
+        voter.changes.running = MembershipChange(f"add {new.node}", request, [done], now + timeout_s, added_voter=new)
         voter.membership.invited.add(new.node)
         apply_configuration(voter)
 
@@ -139,7 +139,7 @@ def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
         done(refusal)
     else:
         voter.changes.running = MembershipChange(
-            f"remove {node}", request, [done], now + _precondition_timeout_s(voter), goes=node
+            f"remove {node}", request, [done], now + _precondition_timeout_s(voter), removed_node=node
         )
         advance_change(voter, now)
 
@@ -237,8 +237,8 @@ def advance_change(voter: Voter, now: float) -> None:
         configuration = voter.membership.configuration
         if _is_configuration_applied(voter) and configuration.index >= change.index:
             _finish_change(voter, configuration)
-    elif change.joins is not None:
-        _add_voter_once_caught_up(voter, change, change.joins, now)
+    elif change.added_voter is not None:
+        _add_voter_once_caught_up(voter, change, change.added_voter, now)
     else:
         _advance_removal_or_address_change(voter, change, now)
 
@@ -257,10 +257,10 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
     refusal: ChangeRefused | None = None
     match_index = voter.raft.match_index.get(new_voter.node, 0)
     connected = voter.membership.peer_log_id(new_voter.node) == new_voter.log_id and match_index > 0
-    if connected and match_index >= change.goal:
+    if connected and match_index >= change.round_target_index:
         if (
-            change.goal
-            and now - change.since <= voter.timing.election_min_s
+            change.round_target_index
+            and now - change.round_started_at <= voter.timing.election_min_s
             and _is_responsive(voter, new_voter.node, now)
         ):
             voters = change.resulting_voters(voter.membership.configuration.voters)
@@ -268,7 +268,7 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
             if refusal is None:
                 _append_configuration(voter, change, voters)
                 return
-        change.goal, change.since = voter.journal.last_index, now
+        change.round_target_index, change.round_started_at = voter.journal.last_index, now
     if now >= change.deadline:
         if match_index:
             detail = f"the node is at entry {match_index} of {voter.journal.last_index}"
@@ -282,8 +282,8 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
 
 def _append_configuration(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
     change.index = voter.append_voter_configuration(voters, change.request)
-    if change.joins is not None:
-        voter.membership.invited.discard(change.joins.node)
+    if change.added_voter is not None:
+        voter.membership.invited.discard(change.added_voter.node)
 
 
 def _record_log_ids(voter: Voter, now: float) -> None:
@@ -310,8 +310,8 @@ def _finish_change(voter: Voter, outcome: Outcome) -> None:
     change, voter.changes.running = voter.changes.running, None
     if change is None:
         return
-    if change.joins is not None:
-        voter.membership.invited.discard(change.joins.node)
+    if change.added_voter is not None:
+        voter.membership.invited.discard(change.added_voter.node)
         apply_configuration(voter)
     for done in change.waiting:
         done(outcome)

@@ -165,7 +165,7 @@ class HandshakeResponse(Message, frozen=True, tag="welcome"):
     detail: Annotated[str, Meta(max_length=1024)]
 
 
-Raft = (
+RaftMessage = (
     AppendEntries
     | AppendReply
     | RequestVote
@@ -184,7 +184,7 @@ Raft = (
 HandshakeMessage = Hello | HandshakeProof | HandshakeResponse
 
 _encoder = msgspec.msgpack.Encoder()
-_raft_decoder: msgspec.msgpack.Decoder[Raft] = msgspec.msgpack.Decoder(Raft)
+_raft_decoder: msgspec.msgpack.Decoder[RaftMessage] = msgspec.msgpack.Decoder(RaftMessage)
 _handshake_decoder: msgspec.msgpack.Decoder[HandshakeMessage] = msgspec.msgpack.Decoder(HandshakeMessage)
 
 
@@ -193,7 +193,7 @@ def encode(message: Message) -> bytes:
     return _encoder.encode(message)
 
 
-def decode(data: bytes | bytearray) -> Raft:
+def decode(data: bytes | bytearray) -> RaftMessage:
     """Decode a message received after the handshake. Raises msgspec.MsgspecError."""
     return _raft_decoder.decode(data)
 

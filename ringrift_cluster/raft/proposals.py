@@ -59,11 +59,11 @@ class Proposal(Struct, eq=False):
     done: Callable[[Outcome], None]
     queued_at: float
     size_bytes: int
-    ended: bool = False
+    is_complete: bool = False
 
-    def end(self, outcome: Outcome) -> None:
-        if not self.ended:
-            self.ended = True
+    def complete(self, outcome: Outcome) -> None:
+        if not self.is_complete:
+            self.is_complete = True
             self.done(outcome)
 
 
@@ -110,9 +110,9 @@ class ProposalQueue:
         self._clock_started_at = 0.0
         self._stamped_at = 0.0
         #: The reason why this voter currently rejects commands, or None.
-        self.closed: str | None = None
+        self.rejection_reason: str | None = None
         #: Whether proposals are paused for a leadership transfer.
-        self.held = False
+        self.is_paused = False
 
     # Submitting proposals
 
@@ -123,7 +123,7 @@ class ProposalQueue:
         refusal = self._find_rejection_error(proposal)
         if refusal is not None:
             self._counters.refusals[type(refusal).__name__.lower()] += 1
-            proposal.end(refusal)
+            proposal.complete(refusal)
             return
         self._queue.append(proposal)
         self._queue_bytes += size
@@ -142,8 +142,8 @@ class ProposalQueue:
                 f"for one log entry (commands: {self._limits.commands_per_entry}, bytes: {MAX_ENTRY_BYTES}); "
                 "send fewer commands per request"
             )
-        if self.closed is not None:
-            return Busy(self.closed)
+        if self.rejection_reason is not None:
+            return Busy(self.rejection_reason)
         full = len(self._queue) >= self._limits.queue
         if full or self._queue_bytes + proposal.size_bytes > self._limits.queue_bytes:
             return Busy(f"the proposal queue is full (queued: {len(self._queue)}); retry shortly")
@@ -158,13 +158,18 @@ class ProposalQueue:
         the cluster clock with an empty entry, unless it is rejecting commands: a node must not be declared dead because
         its heartbeats are rejected.
         """
-        if self.held:
+        if self.is_paused:
             return None
         while self._queue and self._has_in_flight_capacity():
             group, commands = self._dequeue_proposal_batch(now, level)
             if group:
                 return self._build_entry(term, now, group, commands)
-        if idle and self.closed is None and not self._in_flight and now - self._stamped_at >= self._timing.clock_s:
+        if (
+            idle
+            and self.rejection_reason is None
+            and not self._in_flight
+            and now - self._stamped_at >= self._timing.clock_s
+        ):
             return self._build_entry(term, now, [], [])
         return None
 
@@ -192,17 +197,17 @@ class ProposalQueue:
                 break
             self._dequeue_proposal()
             if proposal.deadline <= now:
-                proposal.end(NoLeader("the proposal timed out in the queue"))
+                proposal.complete(NoLeader("the proposal timed out in the queue"))
                 continue
             # An entry that cannot be decoded would stop every voter, so the leader decodes commands before appending.
             try:
                 decoded = [c.command if isinstance(c, CheckedCommand) else decode_command(c) for c in proposal.commands]
             except msgspec.MsgspecError as error:
-                proposal.end(ReplicaError(f"the command cannot be decoded: {error}"))
+                proposal.complete(ReplicaError(f"the command cannot be decoded: {error}"))
                 continue
             problem = _validate_commands(decoded, level)
             if problem is not None:
-                proposal.end(ReplicaError(problem))
+                proposal.complete(ReplicaError(problem))
                 continue
             commands.extend(decoded)
             group.append(proposal)
@@ -226,7 +231,7 @@ class ProposalQueue:
             # An entry from an earlier term of this leader was removed from its log, but another voter may still have
             # it.
             for proposal in self._pop_in_flight(index).proposals:
-                proposal.end(
+                proposal.complete(
                     OutcomeUnknown("the leader changed while the entry was being replicated; retry with the same ID")
                 )
         self._in_flight[index] = entry
@@ -254,7 +259,7 @@ class ProposalQueue:
                 proposal = self._dequeue_proposal()
                 remaining_ms = int((proposal.deadline - now) * 1000)
                 if remaining_ms <= 0:
-                    proposal.end(NoLeader("the proposal timed out in the queue"))
+                    proposal.complete(NoLeader("the proposal timed out in the queue"))
                     continue
                 self._last_number += 1
                 self._forwarded[self._last_number] = (leader, proposal)
@@ -263,29 +268,29 @@ class ProposalQueue:
             if items:
                 self._send(leader, ForwardProposals(items))
 
-    def expire(self, now: float) -> None:
+    def fail_expired_proposals(self, now: float) -> None:
         """Fail the proposals that have timed out. This is a linear scan, so call it only a few times per second."""
         queued_proposals, self._queue = self._queue, deque()
-        max_wait_s = float("inf") if self.held else self._timing.leader_wait_s
+        max_wait_s = float("inf") if self.is_paused else self._timing.leader_wait_s
         for proposal in queued_proposals:
             if proposal.deadline <= now or now - proposal.queued_at > max_wait_s:
                 self._queue_bytes -= proposal.size_bytes
-                proposal.end(NoLeader("no leader could be reached; nothing was proposed"))
+                proposal.complete(NoLeader("no leader could be reached; nothing was proposed"))
             else:
                 self._queue.append(proposal)
         timeout_error = OutcomeUnknown("the proposal timed out; its commands may or may not take effect")
         for entry in self._in_flight.values():
             for proposal in entry.proposals:
                 if proposal.deadline <= now:
-                    proposal.end(timeout_error)
+                    proposal.complete(timeout_error)
         for number, (_, proposal) in list(self._forwarded.items()):
             if proposal.deadline <= now:
                 del self._forwarded[number]
-                proposal.end(timeout_error)
+                proposal.complete(timeout_error)
 
     # Outcomes
 
-    def applied(self, index: int, term: int, results: Sequence[Result]) -> None:
+    def complete_applied_entry(self, index: int, term: int, results: Sequence[Result]) -> None:
         """Complete the proposals that are waiting for the entry that was just applied at `index`."""
         if index not in self._in_flight:
             return
@@ -296,21 +301,21 @@ class ProposalQueue:
         start = 0
         for proposal in entry.proposals:
             end = start + len(proposal.commands)
-            proposal.end(Proposed(index, term, tuple(results[start:end])))
+            proposal.complete(Proposed(index, term, tuple(results[start:end])))
             start = end
 
-    def replaced(self, applied: int) -> None:
+    def requeue_overwritten_entries(self, applied: int) -> None:
         """Requeue the proposals still in flight at or below `applied`, because other entries have replaced theirs."""
         for index in [i for i in self._in_flight if i <= applied]:
             self._requeue_proposals(self._pop_in_flight(index))
 
-    def skipped(self, applied: int) -> None:
+    def fail_entries_covered_by_snapshot(self, applied: int) -> None:
         """Fail the proposals in flight at or below `applied`, because an installed snapshot may or may not include
         them.
         """
         for index in [i for i in self._in_flight if i <= applied]:
             for proposal in self._pop_in_flight(index).proposals:
-                proposal.end(
+                proposal.complete(
                     OutcomeUnknown("an installed snapshot may or may not include the entry; retry with the same ID")
                 )
 
@@ -323,28 +328,28 @@ class ProposalQueue:
     def _requeue_proposals(self, entry: UnappliedEntry) -> None:
         # Another leader's entry was committed at this index, so this entry never will be and is safe to retry.
         for proposal in reversed(entry.proposals):
-            if not proposal.ended:
+            if not proposal.is_complete:
                 self._queue.appendleft(proposal)
                 self._queue_bytes += proposal.size_bytes
 
-    def peer_lost(self, peer: str) -> None:
+    def fail_proposals_forwarded_to(self, peer: str) -> None:
         """Fail the proposals that were forwarded to a disconnected voter, because their outcome is unknown."""
         self._unsent_results.pop(peer, None)
         for number, (leader, proposal) in list(self._forwarded.items()):
             if leader == peer:
                 del self._forwarded[number]
-                proposal.end(OutcomeUnknown(f"the connection to {peer} was lost before it responded"))
+                proposal.complete(OutcomeUnknown(f"the connection to {peer} was lost before it responded"))
 
     def halt(self, reason: str) -> None:
         """Fail all pending proposals because this voter is stopping."""
         for proposal in self._queue:
-            proposal.end(Halted(reason))
+            proposal.complete(Halted(reason))
         error = OutcomeUnknown(f"this voter stopped before the outcome was known: {reason}")
         for entry in self._in_flight.values():
             for proposal in entry.proposals:
-                proposal.end(error)
+                proposal.complete(error)
         for _, proposal in self._forwarded.values():
-            proposal.end(error)
+            proposal.complete(error)
         self._queue.clear()
         self._in_flight.clear()
         self._forwarded.clear()
@@ -396,15 +401,15 @@ class ProposalQueue:
                 continue
             del self._forwarded[result.number]
             if not result.refusal:
-                proposal.end(Proposed(result.index, result.term, tuple(result.results)))
+                proposal.complete(Proposed(result.index, result.term, tuple(result.results)))
             elif result.refusal in ("not_leader", "no_leader"):
                 self._queue.append(proposal)
                 self._queue_bytes += proposal.size_bytes
             else:
-                proposal.end(_ERRORS.get(result.refusal, ReplicaError)(result.detail))
+                proposal.complete(_ERRORS.get(result.refusal, ReplicaError)(result.detail))
 
     @property
-    def waiting(self) -> bool:
+    def has_queued_proposals(self) -> bool:
         """Whether any proposals are queued, waiting for a leader or for in-flight capacity."""
         return bool(self._queue)
 

@@ -277,7 +277,7 @@ class SyncObjState:
         return None if leader is None else str(leader)
 
 
-class OutboundMessages(Transport):  # type: ignore[misc]
+class OutboundMessageTransport(Transport):  # type: ignore[misc]
     """A pysyncobj transport that passes each outgoing message and the recipient's node ID to `send`."""
 
     def __init__(self, send: Callable[[str, dict[str, Any]], None]) -> None:
@@ -316,7 +316,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         self._apply = apply
         self._is_commit_broadcast_urgent = urgent
         self._journal = journal
-        self._transport = OutboundMessages(send)
+        self._transport = OutboundMessageTransport(send)
         nodes = [library_node(name) for name in peers]
         conf = SyncObjConf(**settings, journalFile=journal)
         super().__init__(library_node(node_id), nodes, conf=conf, nodeClass=SyncObjNode, transport=self._transport)
@@ -353,13 +353,13 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
             state.set_append_deadline(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
         return first <= last and self._is_commit_broadcast_urgent()
 
-    def receive(self, peer: str, message: dict[str, Any]) -> None:
+    def receive_message(self, peer: str, message: dict[str, Any]) -> None:
         self._transport._onMessageReceived(library_node(peer), message)
 
-    def peer_connected(self, peer: str) -> None:
+    def on_peer_connected(self, peer: str) -> None:
         self._transport._onNodeConnected(library_node(peer))
 
-    def peer_disconnected(self, peer: str) -> None:
+    def on_peer_disconnected(self, peer: str) -> None:
         self._transport._onNodeDisconnected(library_node(peer))
 
     def append(self, data: bytes, *, configuration: bool = False) -> None:

@@ -61,7 +61,7 @@ class ReplicationState:
     #: Voters that lost entries that they had acknowledged, each with an explanation.
     excluded: dict[str, str] = field(default_factory=dict)
 
-    def forget(self, peer: str) -> None:
+    def forget_peer(self, peer: str) -> None:
         """Discard the state of a peer that is no longer a voter. If the peer rejoins, it will have a new log."""
         for peer_table in (self.excluded, self.applied_by, self.last_response_term, self.last_backoff):
             peer_table.pop(peer, None)
@@ -144,11 +144,11 @@ def on_peer_connected(voter: Voter, peer: str) -> None:
         raft.next_index[peer] = (raft.match_index[peer] or voter.journal.last_index) + 1
         raft.append_on_next_tick()
     voter.replication.last_backoff.pop(peer, None)
-    voter.sync_obj.peer_connected(peer)
+    voter.sync_obj.on_peer_connected(peer)
 
 
 def on_peer_disconnected(voter: Voter, peer: str) -> None:
-    voter.sync_obj.peer_disconnected(peer)
+    voter.sync_obj.on_peer_disconnected(peer)
     if voter.raft.leader_id == peer:
         prevote.on_leader_disconnected(voter)
 
@@ -200,7 +200,7 @@ def deliver_to_pysyncobj(voter: Voter, peer: str, message: dict[str, Any]) -> No
     """Pass a message to pysyncobj."""
     raft = voter.raft
     term, role = raft.term, raft.role
-    voter.sync_obj.receive(peer, message)
+    voter.sync_obj.receive_message(peer, message)
     if raft.term > term:
         # A `TimeoutNow` request is valid only in the term in which it was sent (G16).
         raft.clear_transfer_flag()

@@ -19,8 +19,8 @@ from executors.storage.durable_files import sync_directory
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, RaftError
 from ringrift_cluster.raft.log import NO_OP, Journal
-from ringrift_cluster.raft.log_store import SqliteStore
-from ringrift_cluster.raft.snapshots import SnapshotDir, load
+from ringrift_cluster.raft.log_store import SqliteJournalStore
+from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
 from ringrift_cluster.raft.verify import VerifyReport, verify_data_dir
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
@@ -88,7 +88,7 @@ def _load_newest_intact_snapshot(paths: DataDir) -> StateMachine:
     positions = SnapshotDir(paths.snapshots).list_indexes_and_terms() if paths.snapshots.is_dir() else []
     for index, term in reversed(positions):
         try:
-            return load(paths.snapshots / f"{index}-{term}.snap")[1]
+            return load_voter_snapshot(paths.snapshots / f"{index}-{term}.snap")[1]
         except JournalDamaged:
             continue
     return StateMachine()
@@ -98,7 +98,7 @@ def _replay_journal(paths: DataDir, recovered: RecoveredState) -> None:
     """Apply the journal entries after the snapshot, stopping at the first corrupt entry."""
     machine = recovered.machine
     expected_index = machine.index + 1
-    store = SqliteStore(paths.journal, read_only=True, allow_lost_writes=True)
+    store = SqliteJournalStore(paths.journal, read_only=True, allow_lost_writes=True)
     try:
         for entry, problem in store.scan_entries_and_problems():
             if problem or entry is None:
@@ -218,7 +218,7 @@ def _write_new_cluster_files(
     frozen = freeze_state(machine)
     snapshots = SnapshotDir(staging.snapshots)
     snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))
-    store = SqliteStore(staging.journal)
+    store = SqliteJournalStore(staging.journal)
     try:
         journal = Journal(store.load())
         journal.reset(machine.index, machine.term)
@@ -268,7 +268,7 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
     machine = StateMachine()
     if usable_snapshots:
         snapshot_index, snapshot_term = usable_snapshots[-1]
-        _, machine = load(paths.snapshots / f"{snapshot_index}-{snapshot_term}.snap")
+        _, machine = load_voter_snapshot(paths.snapshots / f"{snapshot_index}-{snapshot_term}.snap")
     first = stored.entries[0][1] if stored.entries else 1
     if first > machine.index + 1:
         oldest = positions[0][0] if positions else first
@@ -284,7 +284,7 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
     return machine
 
 
-def _open_read_only_store(paths: DataDir) -> SqliteStore:
+def _open_read_only_store(paths: DataDir) -> SqliteJournalStore:
     if not paths.journal.is_file():
         raise JournalDamaged(f"{paths.root} does not contain a voter's journal ({paths.journal} is missing)")
-    return SqliteStore(paths.journal, read_only=True)
+    return SqliteJournalStore(paths.journal, read_only=True)

@@ -15,7 +15,7 @@ from executors.storage.durable_files import sha256_of, sync_descriptor
 from ringrift_cluster.raft import pysyncobj_guard, snapshots
 from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged, LogDiverged
 from ringrift_cluster.raft.messages import FetchSnapshotPart, Message, OfferSnapshot, SnapshotPart
-from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotFile, load
+from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotFile, load_voter_snapshot
 from ringrift_cluster.raft.voter_list import configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header
@@ -115,7 +115,7 @@ def verify_and_load_snapshot(file: SnapshotFile) -> tuple[Header, StateMachine] 
     try:
         if file.path.stat().st_size != file.size_bytes or sha256_of(file.path) != file.sha256:
             return None
-        snapshot = load(file.path)
+        snapshot = load_voter_snapshot(file.path)
         with file.path.open("rb") as stored:
             sync_descriptor(stored.fileno())
     except JournalDamaged:

@@ -83,7 +83,7 @@ class SnapshotDir:
             return None
         index, term = positions[-1]
         path = self.path(index, term)
-        header, machine = load(path)
+        header, machine = load_voter_snapshot(path)
         if (header.index, header.term) != (index, term):
             raise JournalDamaged(
                 f"the header of the snapshot {path} has position {header.index}-{header.term}, "
@@ -145,7 +145,7 @@ class SnapshotDir:
         self._fetched_at[(file.index, file.term)] = now
 
 
-def load(path: Path) -> tuple[Header, StateMachine]:
+def load_voter_snapshot(path: Path) -> tuple[Header, StateMachine]:
     """Read and verify one snapshot file. Raises JournalDamaged with the reason."""
     try:
         return load_snapshot(path)
@@ -170,7 +170,7 @@ class CompactionState:
     applied_bytes: int = 0
     running: bool = False
     #: Pending snapshot requests, as (minimum acceptable index, callback).
-    asked: list[tuple[int, Callable[[SnapshotFile | Stale], None]]] = field(default_factory=list)
+    snapshot_requests: list[tuple[int, Callable[[SnapshotFile | Stale], None]]] = field(default_factory=list)
     #: The error from the last failed snapshot. It is cleared when a snapshot succeeds.
     last_error: str = ""
     #: No snapshot is started before this time.
@@ -202,7 +202,7 @@ def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile
     elif voter.clock() < voter.compaction.deferred_until:
         done(Stale(voter.compaction.last_error))
     else:
-        voter.compaction.asked.append((machine.index - max_behind, done))
+        voter.compaction.snapshot_requests.append((machine.index - max_behind, done))
 
 
 def compact_if_due(voter: Voter, now: float) -> None:
@@ -217,7 +217,7 @@ def compact_if_due(voter: Voter, now: float) -> None:
         or compaction.applied_bytes >= limits.snapshot_bytes * threshold_factor
     )
     # An empty state has no index for the file name, so the request waits for the first entry.
-    is_requested = bool(compaction.asked) and index > 0
+    is_requested = bool(compaction.snapshot_requests) and index > 0
     is_needed = (is_due and new_entry_count > 0) or is_requested
     if is_needed and not compaction.running and now >= compaction.deferred_until:
         _start_snapshot(voter)
@@ -255,7 +255,7 @@ def _start_snapshot(voter: Voter) -> None:
             compaction.base = previous_counters[0]
             compaction.applied_bytes += previous_counters[1]
             compaction.deferred_until = voter.clock() + DISK_FULL_RETRY_S
-            failed_requests, compaction.asked = compaction.asked, []
+            failed_requests, compaction.snapshot_requests = compaction.snapshot_requests, []
             for _, done in failed_requests:
                 done(Stale(compaction.last_error))
             return
@@ -264,8 +264,10 @@ def _start_snapshot(voter: Voter) -> None:
         file = _keep_snapshot_and_compact_log(voter, written[0])
         snapshots.protect_from_deletion(file, voter.clock())
         # A snapshot that was started before a request may be too old for it. The next turn then starts a new one.
-        callbacks = [done for min_index, done in compaction.asked if file.index >= min_index]
-        compaction.asked = [(min_index, done) for min_index, done in compaction.asked if file.index < min_index]
+        callbacks = [done for min_index, done in compaction.snapshot_requests if file.index >= min_index]
+        compaction.snapshot_requests = [
+            (min_index, done) for min_index, done in compaction.snapshot_requests if file.index < min_index
+        ]
         for done in callbacks:
             done(file)
 
@@ -347,6 +349,6 @@ def verify_served_snapshot(voter: Voter, peer: str, index: int, term: int) -> No
     def finish() -> None:
         if digests and digests[0] != latest.sha256:
             log.error('event=snapshot_rotten file=%s detail="the file is corrupt; writing a new snapshot"', latest.path)
-            compaction.asked.append((voter.machine.index, lambda file: None))
+            compaction.snapshot_requests.append((voter.machine.index, lambda file: None))
 
     voter.background.append(BackgroundTask(run, finish))

@@ -28,13 +28,13 @@ from ringrift_cluster.raft.errors import PortTaken
 from ringrift_cluster.raft.handshake import (
     MAC_BYTES,
     FrameMac,
-    Handshake,
     HandshakeCallbacks,
     HandshakeFailed,
     HandshakeReader,
     VoterAuthSettings,
+    VoterHandshaker,
 )
-from ringrift_cluster.raft.messages import MAX_FRAME_BYTES, AppendEntries, Message, Ping, Raft, decode, encode
+from ringrift_cluster.raft.messages import MAX_FRAME_BYTES, AppendEntries, Message, Ping, RaftMessage, decode, encode
 from ringrift_cluster.raft.status import RaftCounters
 from statemachine.errors import UNDECODABLE
 
@@ -55,7 +55,7 @@ BACKLOG = 1024
 READ_LIMIT = 128 * 1024
 
 
-class LinkProtocol(asyncio.StreamReaderProtocol):
+class PeerStreamProtocol(asyncio.StreamReaderProtocol):
     """A protocol that provides a stream during the handshake and delivers data to a callback afterwards.
 
     A reader task would cost two event loop iterations per message, and each command takes about six messages.
@@ -118,7 +118,7 @@ class PeerConnection:
             if end > len(buffer):
                 break
             data = bytes(buffer[start + 4 : start + 4 + size])
-            if inbound is not None and not inbound.matches(data, buffer[end - MAC_BYTES : end]):
+            if inbound is not None and not inbound.verify_next_frame(data, buffer[end - MAC_BYTES : end]):
                 raise HandshakeFailed("broken_seal")
             start = end
             yield data
@@ -126,7 +126,7 @@ class PeerConnection:
 
     def write(self, data: bytes) -> int:
         """Send one frame and return the number of bytes written."""
-        mac = b"" if self.outbound is None else self.outbound.next(data)
+        mac = b"" if self.outbound is None else self.outbound.sign_next_frame(data)
         self.writer.write(b"".join((len(data).to_bytes(4, "big"), data, mac)))
         return 4 + len(data) + len(mac)
 
@@ -138,10 +138,10 @@ class TransportCallbacks(HandshakeCallbacks, Protocol):
 
     def on_peer_disconnected(self, peer: str) -> None: ...
 
-    def deliver(self, peer: str, message: Raft) -> None: ...
+    def deliver_message(self, peer: str, message: RaftMessage) -> None: ...
 
 
-class Transport:
+class VoterTransport:
     """The connections of one voter. `send` never blocks: it drops undeliverable messages, and Raft retries them."""
 
     def __init__(
@@ -168,7 +168,7 @@ class Transport:
         self._links: dict[str, PeerConnection] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._pending = PendingConnections()
-        self._handshake = Handshake(security, owner, counters, self._pending, self._should_dial)
+        self._handshake = VoterHandshaker(security, owner, counters, self._pending, self._should_dial)
         self._listeners: list[socket.socket] = []
         self._encoded: tuple[tuple[int, ...], bytes] | None = None
         self._stopping = False
@@ -305,7 +305,11 @@ class Transport:
         tls = self._security.server_tls() if self._security.server_tls else None
         try:
             transport, protocol = await create_server_transport(
-                client_socket, LinkProtocol, tls, HANDSHAKE_TIMEOUT_S, allow_plaintext=self._security.allow_plaintext
+                client_socket,
+                PeerStreamProtocol,
+                tls,
+                HANDSHAKE_TIMEOUT_S,
+                allow_plaintext=self._security.allow_plaintext,
             )
         except (OSError, TimeoutError) as error:
             self._counters.refusals["tls"] += 1
@@ -330,7 +334,7 @@ class Transport:
                 address = self._fallback_addresses.get(peer, address)
             tls = self._security.client_tls() if self._security.client_tls else None
             try:
-                transport, protocol = await self._open(*split_address(address), tls)
+                transport, protocol = await self._open_outgoing_connection(*split_address(address), tls)
             except (OSError, TimeoutError):
                 established = False
             else:
@@ -340,9 +344,11 @@ class Transport:
             await asyncio.sleep(wait_s * random.uniform(0.5, 1.0))
         self._dialing.discard(peer)
 
-    async def _open(self, host: str, port: int, tls: ssl.SSLContext | None) -> tuple[asyncio.Transport, LinkProtocol]:
+    async def _open_outgoing_connection(
+        self, host: str, port: int, tls: ssl.SSLContext | None
+    ) -> tuple[asyncio.Transport, PeerStreamProtocol]:
         """Connect to a voter. During a migration to TLS, fall back to plain TCP if the voter does not support TLS."""
-        protocol = LinkProtocol()
+        protocol = PeerStreamProtocol()
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 with abort_connection_on_cancel(protocol):
@@ -351,11 +357,11 @@ class Transport:
             if tls is None or not self._security.allow_plaintext:
                 raise
         # Retry immediately. A stopping voter also resets connections, and after a delay it could be back with TLS.
-        return await self._open(host, port, None)
+        return await self._open_outgoing_connection(host, port, None)
 
     async def _run_connection(
         self,
-        protocol: LinkProtocol,
+        protocol: PeerStreamProtocol,
         transport: asyncio.Transport,
         dialed: str | None,
         pending: PendingConnection | None = None,
@@ -412,7 +418,7 @@ class Transport:
         try:
             for data in link.extract_frames(chunk):
                 counters.frames_in += 1
-                self._owner.deliver(peer, decode(data))
+                self._owner.deliver_message(peer, decode(data))
         except HandshakeFailed as error:
             self._close_broken_connection(peer, link, str(error))
         except UNDECODABLE:

@@ -9,9 +9,9 @@ from pathlib import Path
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged
 from ringrift_cluster.raft.log import NO_OP
-from ringrift_cluster.raft.log_store import SqliteStore, high_water_mark_path
+from ringrift_cluster.raft.log_store import SqliteJournalStore, high_water_mark_path
 from ringrift_cluster.raft.messages import LogEntry
-from ringrift_cluster.raft.snapshots import SnapshotDir, load
+from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header, SnapshotDamaged, read
@@ -82,7 +82,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
         path = paths.snapshots / f"{index}-{term}.snap"
         report.snapshots.append(f"{index}-{term}")
         try:
-            head, loaded = load(path)
+            head, loaded = load_voter_snapshot(path)
         except JournalDamaged as damage:
             report.damages.append(str(damage))
             machine = None
@@ -113,7 +113,7 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
         return None
     log: dict[int, LogEntry] = {}
     try:
-        store = SqliteStore(paths.journal, read_only=True, allow_lost_writes=True)
+        store = SqliteJournalStore(paths.journal, read_only=True, allow_lost_writes=True)
     except JournalDamaged as damage:
         report.damages.append(str(damage))
         return None

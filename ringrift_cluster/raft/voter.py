@@ -190,7 +190,7 @@ class Voter:
 
     # Input methods, which only queue their arguments
 
-    def deliver(self, peer: str, message: Message) -> None:
+    def deliver_message(self, peer: str, message: Message) -> None:
         """Queue a message from a connected voter."""
         self._inbox.append((peer, message))
 
@@ -261,7 +261,7 @@ class Voter:
         return (
             raft.applied == raft.commit == self.journal.last_index
             and now - self._committed_at < IDLE_S
-            and not (self.reads.has_waiting_reads or self.proposals.has_unsent_results or self.proposals.held)
+            and not (self.reads.has_waiting_reads or self.proposals.has_unsent_results or self.proposals.is_paused)
             and self.changes.running is None
         )
 
@@ -302,16 +302,16 @@ class Voter:
         self.sync_obj.tick(election=prevote.may_start_election(self, now))
         if was_leader and raft.role != LEADER:
             prevote.reset_election_timeout(self)
-        if not proposals.held:
+        if not proposals.is_paused:
             membership_change.advance_change(self, now)
         apply_committed_configuration(self)
-        proposals.replaced(raft.applied)
+        proposals.requeue_overwritten_entries(raft.applied)
         leadership_transfer.poll_transfer(self, now)
         if self.reads.has_waiting_reads:
             self.reads.run_ready_reads(self.machine, raft.applied, status.contact_age_s(self, now), now)
         if now - self._expired_at >= EXPIRY_INTERVAL_S:
             self._expired_at = now
-            proposals.expire(now)
+            proposals.fail_expired_proposals(now)
         proposals.send_results()
         if not self.membership.cluster_id:
             self.membership.find_cluster_id(raft.commit)
@@ -332,7 +332,7 @@ class Voter:
             self.connected_peers.discard(peer)
             self.membership.on_peer_disconnected(peer)
             pysyncobj_guard.on_peer_disconnected(self, peer)
-            self.proposals.peer_lost(peer)
+            self.proposals.fail_proposals_forwarded_to(peer)
             apply_configuration(self)
             return
         if peer == self.node_id or peer not in self.connected_peers:
@@ -389,7 +389,7 @@ class Voter:
         self.counters.commands_applied += len(results)
         self.compaction.applied_bytes += len(data)
         self.buffer.append(AppliedEntry(index, term, data, self.machine.chain))
-        self.proposals.applied(index, term, results)
+        self.proposals.complete_applied_entry(index, term, results)
 
     def replace_state(self, machine: StateMachine) -> None:
         """Replace the state machine with that of an installed snapshot."""
@@ -397,7 +397,7 @@ class Voter:
         self.raft.commit = self.raft.applied = machine.index
         self.compaction.reset_counters(machine.index)
         self.buffer.restart(machine.index)
-        self.proposals.skipped(machine.index)
+        self.proposals.fail_entries_covered_by_snapshot(machine.index)
 
     def pop_background_task(self) -> BackgroundTask | None:
         """Remove and return the next background task, or None if there is none."""
@@ -412,7 +412,7 @@ class Voter:
         including the heartbeats that report its full disk. This method is called repeatedly while the reason persists.
         """
         is_leader = self.raft.role == LEADER
-        self.proposals.closed = reason if is_leader else None
+        self.proposals.rejection_reason = reason if is_leader else None
         now = self.clock()
         if reason is None:
             self._next_transfer_at = 0.0

@@ -110,7 +110,7 @@ def apply_configuration(voter: Voter) -> None:
     observers = {p for p in voter.connected_peers if p not in other_voters and (committed or p in membership.invited)}
     for peer in list(raft.match_index):
         if peer not in other_voters and peer not in observers:
-            voter.replication.forget(peer)
+            voter.replication.forget_peer(peer)
     raft.set_peers(other_voters, observers, voter.clock(), voter.journal.last_index + 1)
     addresses = {**voter.changes.joining_node_address(), **membership.peer_addresses(raft.commit)}
     if addresses != voter.addresses:

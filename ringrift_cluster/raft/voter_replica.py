@@ -80,7 +80,7 @@ class RaftReplica:
         """
         thread = self._thread
         future: asyncio.Future[A | ReplicaError] = asyncio.get_running_loop().create_future()
-        thread.call(partial(operation, partial(thread.queue_result, future)))
+        thread.enqueue_call(partial(operation, partial(thread.queue_result, future)))
         result = await future
         if isinstance(result, ReplicaError):
             # Raise a copy, because several callers may share the same exception object.
@@ -220,7 +220,7 @@ class RaftReplica:
         """The disk fault, if this voter has stopped because it currently cannot write."""
         return self._thread.disk_error
 
-    def complaints(self) -> tuple[str, ...]:
+    def collect_warnings(self) -> tuple[str, ...]:
         """Return warnings about a running voter's disk problems and internal state machine errors."""
         machine = self._voter.machine
         warnings = [self._thread.low_disk, self._voter.compaction.last_error]
@@ -234,7 +234,7 @@ class RaftReplica:
     async def stop(self) -> None:
         """Shut down cleanly: finish the turn, write the remaining changes and close. Leadership is not transferred."""
         with suppress(Halted):
-            self._thread.call(self._thread.stop)
+            self._thread.enqueue_call(self._thread.stop)
         await asyncio.to_thread(self._thread.ended.wait)
 
     def set_halt_callback(self, callback: Callable[[str], None]) -> None:
@@ -253,7 +253,7 @@ class RaftReplica:
         """The buffer of applied entries for followers."""
         return self._voter.buffer
 
-    def feed_since(self, index: int, limit: int = 1000) -> list[AppliedEntry] | None:
+    def applied_entries_after(self, index: int, limit: int = 1000) -> list[AppliedEntry] | None:
         """Return the applied entries after `index`, oldest first, or None if some have been evicted. Thread-safe."""
         return self._voter.buffer.entries_after(index, limit)
 

@@ -55,7 +55,7 @@ class AsgiRequest:
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("event=relayed_request_failed path=%s", self._request.path, exc_info=error)
 
-    async def head(self) -> ResponseHead:
+    async def read_response_head(self) -> ResponseHead:
         """Wait for the response status and media type. Raises IncompleteResponse."""
         start = await self._messages.get()
         if start is None or start["type"] != "http.response.start":
@@ -63,7 +63,7 @@ class AsgiRequest:
         headers = {name.lower(): value for name, value in start["headers"]}
         return ResponseHead(start["status"], headers.get(b"content-type", b"").decode("latin-1"))
 
-    async def pieces(self) -> AsyncGenerator[bytes, None]:
+    async def stream_body_chunks(self) -> AsyncGenerator[bytes, None]:
         """Yield the body in chunks of bounded size, or an empty chunk after an idle interval.
 
         Raises IncompleteResponse.

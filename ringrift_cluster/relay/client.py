@@ -85,7 +85,7 @@ class TunnelClient:
         return self._clock() - self.since_s if self.voter else 0.0
 
     @property
-    def answering(self) -> int:
+    def active_response_count(self) -> int:
         return len(self._response_tasks)
 
     def metrics(self) -> dict[str, float]:
@@ -134,7 +134,7 @@ class TunnelClient:
         """
         cutoff_s = self._clock() - FAILED_VOTER_COOLDOWN_S
         return min(
-            self._voters.voting,
+            self._voters.active_voter_ids,
             key=lambda voter: (max(self._failed_at.get(voter, cutoff_s), cutoff_s), voter != self._voters.source),
         )
 
@@ -231,10 +231,10 @@ async def _stream_response_frames(local_request: AsgiRequest) -> AsyncGenerator[
     while head is None:
         try:
             async with asyncio.timeout(KEEPALIVE_INTERVAL_S):
-                head = await local_request.head()
+                head = await local_request.read_response_head()
         except TimeoutError:
             yield KEEPALIVE_FRAME
     yield encode_message(head)
-    async with aclosing(local_request.pieces()) as chunks:
+    async with aclosing(local_request.stream_body_chunks()) as chunks:
         async for chunk in chunks:
             yield encode_frame(chunk)

@@ -42,7 +42,7 @@ class NoResponse(Exception):  # noqa: N818 - an expected outcome
     """The request was sent, but no complete response was received."""
 
 
-class Channel:
+class TunnelChannel:
     """A follower's long-lived HTTP request, whose response body carries relayed requests to that follower."""
 
     def __init__(self, node: str, since_s: float) -> None:
@@ -53,7 +53,7 @@ class Channel:
         self.closed = False
         self._waiting: asyncio.Queue[bytes] = asyncio.Queue()
 
-    def put(self, frame: bytes) -> None:
+    def enqueue_request_frame(self, frame: bytes) -> None:
         """Queue a request frame for the follower. Raises TunnelBusy if the queue is full."""
         if self._waiting.qsize() >= MAX_OPEN_REQUESTS:
             raise TunnelBusy(f"too many requests are queued in the tunnel to {self.node}; retry later")
@@ -77,7 +77,7 @@ class RelayedResponse:
     """A streaming response from a follower, consisting of a header and body chunks.
 
     An empty chunk means that the follower is still processing the request. Iterating over `pieces` raises NoResponse or
-    BrokenFrame if the response is interrupted. The caller must call `leave`, whether or not it reads the whole body.
+    BrokenFrame if the response is interrupted. The caller must call `release`, whether or not it reads the whole body.
     """
 
     def __init__(self, head: ResponseHead, pieces: AsyncGenerator[bytes, None], done: asyncio.Event) -> None:
@@ -85,7 +85,7 @@ class RelayedResponse:
         self.pieces = pieces
         self._done = done
 
-    def leave(self) -> None:
+    def release(self) -> None:
         self._done.set()
 
 
@@ -94,7 +94,7 @@ class PendingResponse:
 
     def __init__(self, node: str) -> None:
         self.node = node
-        self.begun: asyncio.Future[RelayedResponse] = asyncio.get_running_loop().create_future()
+        self.response_future: asyncio.Future[RelayedResponse] = asyncio.get_running_loop().create_future()
         #: Whether the follower has sent a keepalive for this request.
         self.alive = False
 
@@ -105,7 +105,7 @@ class TunnelServer:
     def __init__(self, new_id: Callable[[], str], clock: Callable[[], float] = time.monotonic) -> None:
         self._new_id = new_id
         self._clock = clock
-        self.channels: dict[str, Channel] = {}
+        self.channels: dict[str, TunnelChannel] = {}
         self._pending: dict[str, PendingResponse] = {}
         #: Number of in-flight requests for each node.
         self.open_requests: Counter[str] = Counter()
@@ -128,14 +128,14 @@ class TunnelServer:
 
     # Channels
 
-    def open_channel(self, node: str) -> Channel:
+    def open_channel(self, node: str) -> TunnelChannel:
         """Open a channel for a node, replacing any previous channel, which may have failed undetected.
 
         Raises TunnelBusy if this voter has too many channels.
         """
         if node not in self.channels and len(self.channels) >= MAX_CHANNELS:
             raise TunnelBusy(f"this voter has reached its limit of {MAX_CHANNELS} tunnel channels; use another voter")
-        channel = Channel(node, self._clock())
+        channel = TunnelChannel(node, self._clock())
         if (previous := self.channels.get(node)) is not None:
             previous.close()
         self.channels[node] = channel
@@ -143,24 +143,24 @@ class TunnelServer:
             channel.close()
         return channel
 
-    async def frames(self, channel: Channel) -> AsyncGenerator[bytes, None]:
+    async def stream_channel_frames(self, channel: TunnelChannel) -> AsyncGenerator[bytes, None]:
         """Yield the frames to send through a channel until it is closed."""
         # Send a keepalive immediately to confirm to the follower that the channel is open.
         yield KEEPALIVE_FRAME
         while not channel.closed:
             yield await channel.next_frame()
 
-    def close_channel(self, channel: Channel) -> None:
+    def close_channel(self, channel: TunnelChannel) -> None:
         channel.closed = True
         if self.channels.get(channel.node) is channel:
             del self.channels[channel.node]
 
-    def open_for_s(self, channel: Channel) -> float:
+    def open_for_s(self, channel: TunnelChannel) -> float:
         return self._clock() - channel.since_s
 
     # Requests
 
-    async def ask(self, node: str, request: TunnelRequest) -> RelayedResponse:
+    async def relay_request(self, node: str, request: TunnelRequest) -> RelayedResponse:
         """Send a request to a node and wait for the response header.
 
         Raises NoChannel or TunnelBusy if the request was not sent, or NoResponse if the node did not respond.
@@ -173,13 +173,13 @@ class TunnelServer:
         request = structs.replace(request, id=self._new_id())
         pending = PendingResponse(node)
         response: RelayedResponse | None = None
-        channel.put(encode_message(request))
+        channel.enqueue_request_frame(encode_message(request))
         self.requests += 1
         self._pending[request.id] = pending
         self.open_requests[node] += 1
         try:
             async with asyncio.timeout(RESPONSE_HEADER_TIMEOUT_S):
-                response = await pending.begun
+                response = await pending.response_future
             return response
         except TimeoutError:
             if not pending.alive:
@@ -189,12 +189,12 @@ class TunnelServer:
         finally:
             del self._pending[request.id]
             if response is None:
-                self._abandon_request(node, pending.begun)
+                self._abandon_request(node, pending.response_future)
 
     def _abandon_request(self, node: str, response_future: asyncio.Future[RelayedResponse]) -> None:
         """Release a request whose caller is no longer waiting for the response."""
         if response_future.done() and not response_future.cancelled() and response_future.exception() is None:
-            response_future.result().leave()  # The response arrived just as the caller stopped waiting.
+            response_future.result().release()  # The response arrived just as the caller stopped waiting.
         else:
             response_future.cancel()
             self._release_request_slot(node)
@@ -214,9 +214,9 @@ class TunnelServer:
         carries the response. Raises NoResponse or BrokenFrame.
         """
         pending = self._pending.get(id)
-        if pending is None or pending.begun.done() or (node and node != pending.node):
+        if pending is None or pending.response_future.done() or (node and node != pending.node):
             return False
-        response_future = pending.begun
+        response_future = pending.response_future
         chunks = _read_payloads(receive, token_valid)
         try:
             head = await _read_header(chunks, pending)
@@ -244,7 +244,7 @@ async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResp
         if payload:
             return decode_response_head(payload)
         pending.alive = True
-        if pending.begun.done():
+        if pending.response_future.done():
             return None
     raise BrokenFrame("the response ended before its header was received")
 

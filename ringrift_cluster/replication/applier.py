@@ -51,7 +51,7 @@ class FollowerStateApplier:
         self._changes = ChangeSignal()
 
     @property
-    def stopped(self) -> bool:
+    def is_stopped(self) -> bool:
         return self.halted is not None or self.frozen is not None
 
     @property
@@ -67,7 +67,7 @@ class FollowerStateApplier:
         return min(rp.NEVER_MS, max(0, int((self._clock() - self._fresh_at) * 1000)))
 
     @property
-    def read_only(self) -> str | None:
+    def read_only_reason(self) -> str | None:
         """The reason why this node cannot accept writes, or None if it can."""
         if self.frozen is not None or self.machine is None:
             return self.frozen
@@ -89,15 +89,15 @@ class FollowerStateApplier:
         self.applied = machine.index
         self._fresh_at = None
         self.entries.restart(machine.index)
-        self.notify()
+        self.notify_waiters()
 
     def drop_state(self) -> None:
         """Discard the local state and its snapshot file. A new snapshot must be loaded afterwards."""
         self.machine = None
-        self.snapshot.drop()
+        self.snapshot.discard()
         self._fresh_at = None
         self.entries.restart(0)
-        self.notify()
+        self.notify_waiters()
 
     async def ensure_snapshot_file(self, max_behind: int, voters: tuple[str, ...]) -> StoredSnapshot:
         """Return this follower's snapshot file, writing a new one first if necessary.
@@ -126,7 +126,7 @@ class FollowerStateApplier:
         if source.cluster_id != self.cluster_id:
             raise LogPositionRefused(OTHER_CLUSTER, f"{voter} belongs to a different cluster ({source.cluster_id})")
         await self._apply_entries(machine, received.batch.frames, voter)
-        if self.stopped:
+        if self.is_stopped:
             return
         if machine.index != source.index:
             raise VoterFailed(
@@ -142,7 +142,7 @@ class FollowerStateApplier:
         if self.applied >= source.commit:
             fresh_at = received.read_at_s - source.contact_age_ms / 1000
             self._fresh_at = max(fresh_at, self._fresh_at or fresh_at)
-        self.notify()
+        self.notify_waiters()
         self.snapshot.save_when_due(machine, self.cluster_id, source.voters)
 
     async def _apply_entries(self, machine: StateMachine, frames: Sequence[ReplicatedEntry], voter: str) -> None:
@@ -159,7 +159,7 @@ class FollowerStateApplier:
             self.applied = frame.index
             self.entries.append(AppliedEntry(frame.index, frame.term, frame.entry, frame.chain))
             if count % _ENTRIES_PER_YIELD == 0:
-                self.notify()
+                self.notify_waiters()
                 await asyncio.sleep(0)
 
     def _handle_divergence(self, index: int, voter: str) -> None:
@@ -181,11 +181,11 @@ class FollowerStateApplier:
         else:
             self.halted = f"{self.node_id} stopped at entry {machine.index}: {reason}"
         log.error("event=feed_stopped reason=%s", self.frozen or self.halted)
-        self.notify()
+        self.notify_waiters()
 
     def halt(self, reason: str) -> None:
         self.halted = reason
-        self.notify()
+        self.notify_waiters()
 
     # Readers
 
@@ -197,7 +197,7 @@ class FollowerStateApplier:
             raise rp.Stale(f"{self.node_id} has no cluster state yet; it is fetching a snapshot from a voter")
         return self.machine
 
-    def notify(self) -> None:
+    def notify_waiters(self) -> None:
         """Wake the tasks that are waiting for a state change, including streams to downstream followers."""
         self._changes.notify()
         self.entries.wake()

@@ -66,7 +66,7 @@ class BodyWriter(Protocol):
         """Write the next chunk of the response body."""
 
     @property
-    def full(self) -> bool:
+    def is_write_buffer_full(self) -> bool:
         """Whether the write buffer is full because the follower has not read the earlier data."""
 
     @property
@@ -91,16 +91,22 @@ class LogBroadcaster:
     """Streams the Raft log of one replica to its followers.
 
     The first entry after an idle period is sent immediately. Later entries are collected for a batching delay and sent
-    as one message. The delay is `each_s` per follower, up to a maximum of `moment_s`.
+    as one message. The delay is `delay_per_follower_s` per follower, up to a maximum of `max_batch_delay_s`.
     """
 
     def __init__(
-        self, source: ReplicationSource, *, each_s: float, moment_s: float, beat_s: float, clock: Callable[[], float]
+        self,
+        source: ReplicationSource,
+        *,
+        delay_per_follower_s: float,
+        max_batch_delay_s: float,
+        keepalive_interval_s: float,
+        clock: Callable[[], float],
     ) -> None:
         self._source = source
-        self._delay_per_follower_s = each_s
-        self._max_batch_delay_s = moment_s
-        self._keepalive_interval_s = beat_s
+        self._delay_per_follower_s = delay_per_follower_s
+        self._max_batch_delay_s = max_batch_delay_s
+        self._keepalive_interval_s = keepalive_interval_s
         self._clock = clock
         #: The broadcast group. Every member is at `_index`, or is about to receive the message that takes it there.
         self._broadcast_group: dict[FollowerStream, None] = {}
@@ -116,7 +122,7 @@ class LogBroadcaster:
         self._subscription_id: int | None = None
         self._closed = False
 
-    def open(self) -> None:
+    def subscribe_to_entries(self) -> None:
         """Subscribe to newly applied entries. Called when a stream starts; only the first call has an effect."""
         if self._subscription_id is None and not self._closed:
             loop = asyncio.get_running_loop()
@@ -259,7 +265,7 @@ class LogBroadcaster:
         has_more = True
         while has_more and self._broadcast_group:
             status = self._source.status()
-            available = self._source.feed_since(self._index, _MAX_ENTRIES_PER_READ)
+            available = self._source.applied_entries_after(self._index, _MAX_ENTRIES_PER_READ)
             cluster = next(iter(self._broadcast_group)).cluster
             if available is None or status.halted or not _cluster_ids_match(cluster, status.cluster_id):
                 # Return all streams to catch-up mode, where each is handled according to its own position.
@@ -289,7 +295,7 @@ class LogBroadcaster:
         for count, stream in enumerate(list(self._broadcast_group), 1):
             writer = stream.writer
             if stream.index == previous_index and stream in self._broadcast_group:
-                if writer.full or writer.closed:
+                if writer.is_write_buffer_full or writer.closed:
                     self._remove_stream(stream)
                 else:
                     writer.write_body(message)
@@ -329,7 +335,7 @@ class LogBroadcaster:
         self, status: ReplicaStatus, entries: Sequence[AppliedEntry], index: int, chain: bytes
     ) -> bytes:
         # `status` was read before the buffer, so the buffer contains every entry up to `status.applied`.
-        complete = not self._source.feed_since(index, 1)
+        complete = not self._source.applied_entries_after(index, 1)
         source_status = SourceStatus(
             cluster_id=status.cluster_id,
             node_id=status.node_id,
@@ -350,15 +356,15 @@ class LogBroadcaster:
 
 def read_entries_after(source: ReplicationSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
     """Return the entries after a log position, oldest first. Raises Problem if the follower needs a snapshot."""
-    entries = source.feed_since(index - 1, _MAX_ENTRIES_PER_READ) if index > 0 else None
+    entries = source.applied_entries_after(index - 1, _MAX_ENTRIES_PER_READ) if index > 0 else None
     if entries and entries[0].index == index:
         if entries[0].chain != chain:
             raise Problem(
                 protocol.OTHER_HISTORY, f"the state digest at entry {index} differs on this node; fetch a snapshot"
             )
-        entries = entries[1:] or source.feed_since(index, _MAX_ENTRIES_PER_READ)
+        entries = entries[1:] or source.applied_entries_after(index, _MAX_ENTRIES_PER_READ)
     else:
-        entries = source.feed_since(index, _MAX_ENTRIES_PER_READ)
+        entries = source.applied_entries_after(index, _MAX_ENTRIES_PER_READ)
     if entries is None:
         raise Problem(
             protocol.ENTRIES_NOT_RETAINED,

@@ -107,7 +107,7 @@ class FollowerReplica:
     async def _replicate(self) -> None:
         """Replicate until the state halts or freezes, switching to the next voter whenever the current one fails."""
         applier = self.applier
-        while not applier.stopped:
+        while not applier.is_stopped:
             try:
                 if self._needs_snapshot:
                     await self._fetch_snapshot()
@@ -123,7 +123,7 @@ class FollowerReplica:
             except StateDiverged:
                 self._needs_snapshot = True
                 # The voter's state may be the incorrect one, so fetch the next snapshot from another voter.
-                self.voters.rotate()
+                self.voters.switch_to_next_voter()
             except TokenNoLongerValid as error:
                 log.log(logging.INFO if NODE_LEFT in str(error) else logging.ERROR, "event=shut_out reason=%s", error)
                 applier.halt(f"{self.config.node_id}: {error}; give this node a new token and restart it")
@@ -139,12 +139,14 @@ class FollowerReplica:
     async def _switch_voter_and_back_off(self, reason: str) -> None:
         """Switch to the next voter and wait for a delay that increases with the number of consecutive failures."""
         self.last_error = reason
-        previous_voter = self.voters.current
-        self.voters.rotate()
-        self.applier.notify()
+        previous_voter = self.voters.current_voter
+        self.voters.switch_to_next_voter()
+        self.applier.notify_waiters()
         self.failures += 1
         level = logging.INFO if self.failures < WARN_AFTER_FAILURES else logging.DEBUG
-        log.log(level, "event=source_left voter=%s next=%s reason=%s", previous_voter, self.voters.current, reason)
+        log.log(
+            level, "event=source_left voter=%s next=%s reason=%s", previous_voter, self.voters.current_voter, reason
+        )
         if self.failures == WARN_AFTER_FAILURES:
             log.warning("event=feed_waits failures=%d reason=%s", self.failures, reason)
         backoff = Backoff(self.config.backoff_s, self.config.backoff_cap_s)
@@ -162,17 +164,19 @@ class FollowerReplica:
         applier.restore(machine, stored.cluster_id)
         self._needs_snapshot = False
         self._update_voter_addresses()
-        log.info("event=bootstrapped index=%d voter=%s", stored.index, self.voters.current)
+        log.info("event=bootstrapped index=%d voter=%s", stored.index, self.voters.current_voter)
 
     async def _apply_entry_stream(self) -> None:
         """Apply entries from the current voter until the stream expires or another voter is selected."""
-        applier, voter, config = self.applier, self.voters.current, self.config
+        applier, voter, config = self.applier, self.voters.current_voter, self.config
         machine = applier.require_state_machine()
         seconds = config.stream_s * self._rng.uniform(0.8, 1.0)
-        async with aclosing(self.voters.stream(applier.cluster_id, machine.index, machine.chain, seconds)) as batches:
+        async with aclosing(
+            self.voters.stream_entries(applier.cluster_id, machine.index, machine.chain, seconds)
+        ) as batches:
             async for received in batches:
                 await applier.apply(received, voter)
-                if applier.stopped:
+                if applier.is_stopped:
                     return
                 self.voters.source = voter
                 self._snapshot_untried = False
@@ -184,7 +188,7 @@ class FollowerReplica:
                 if self.failures >= WARN_AFTER_FAILURES:
                     log.warning("event=feed_resumed voter=%s failures=%d", voter, self.failures)
                 self.failures = 0
-                if self.voters.current != voter:
+                if self.voters.current_voter != voter:
                     return  # The voter was removed from the cluster's voters.
 
     def _update_voter_addresses(self) -> None:
@@ -216,7 +220,7 @@ class FollowerReplica:
         applier = self.applier
         if applier.halted is not None:
             raise rp.Halted(applier.halted)
-        read_only = applier.read_only
+        read_only = applier.read_only_reason
         if read_only is not None:
             raise rp.ReadOnly(read_only)
         deadline = self._clock() + timeout_s
@@ -293,7 +297,7 @@ class FollowerReplica:
         stop_reason = self.applier.halted or self.applier.frozen
         if stop_reason is not None:
             raise rp.Halted(stop_reason)
-        return await self.voters.heartbeat(beat, timeout_s)
+        return await self.voters.send_heartbeat(beat, timeout_s)
 
     async def transfer_leadership(self, target: str | None = None) -> str:
         """Ask the voters to transfer leadership. Raises NoLeader."""
@@ -326,7 +330,7 @@ class FollowerReplica:
             contact_age_ms=applier.age_ms,
             clock_ms=machine.state.now_ms if machine else 0,
             halted=applier.halted,
-            read_only=applier.read_only,
+            read_only=applier.read_only_reason,
             trouble=self._replication_error,
         )
 
@@ -337,7 +341,7 @@ class FollowerReplica:
 
     # Log access for nodes that replicate from this follower
 
-    def feed_since(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
+    def applied_entries_after(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
         """Return the entries after `index`, oldest first, or None if they are no longer buffered. Thread-safe."""
         return self.applier.entries.entries_after(index, limit) if self.applier.machine is not None else None
 

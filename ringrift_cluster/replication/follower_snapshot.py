@@ -58,7 +58,7 @@ class FollowerSnapshot:
             return None
         except SnapshotDamaged as error:
             log.warning("event=own_snapshot_damaged file=%s reason=%s", self.path, error)
-            self.drop()
+            self.discard()
             return None
         self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
         return self._latest, machine
@@ -72,7 +72,7 @@ class FollowerSnapshot:
         self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
         return self._latest, machine
 
-    def drop(self) -> None:
+    def discard(self) -> None:
         """Delete the snapshot file because its state does not match the Raft log."""
         self._generation += 1
         self._latest = None

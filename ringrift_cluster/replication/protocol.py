@@ -30,7 +30,7 @@ class ReplicationSource(Protocol):
 
     def status(self) -> ReplicaStatus: ...
 
-    def feed_since(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
+    def applied_entries_after(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
         """Return applied entries after `index`, oldest first, or None if some of them are no longer retained.
 
         The result contains at least one entry if any exist.
@@ -130,6 +130,6 @@ class MessageDecoder(FrameDecoder):
     def __init__(self) -> None:
         super().__init__(MAX_MESSAGE_BYTES)
 
-    def take(self, data: bytes) -> list[StreamBatch]:
+    def decode_batches(self, data: bytes) -> list[StreamBatch]:
         """Consume `data` and return the messages that it completes. Raises an exception listed in `UNDECODABLE`."""
         return [decode_batch(payload) for payload in self.feed(data)]

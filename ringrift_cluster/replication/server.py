@@ -45,17 +45,23 @@ class ReplicationApp:
         self,
         source: ReplicationSource,
         *,
-        each_s: float = _DELAY_PER_FOLLOWER_S,
-        moment_s: float = _MAX_BATCH_DELAY_S,
-        beat_s: float = protocol.KEEPALIVE_INTERVAL_S,
-        most: int = 4096,
+        delay_per_follower_s: float = _DELAY_PER_FOLLOWER_S,
+        max_batch_delay_s: float = _MAX_BATCH_DELAY_S,
+        keepalive_interval_s: float = protocol.KEEPALIVE_INTERVAL_S,
+        max_streams: int = 4096,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Create the application, with a limit on the number of concurrent follower streams."""
         self._source = source
-        self._max_streams = most
+        self._max_streams = max_streams
         self._clock = clock
-        self._broadcast = LogBroadcaster(source, each_s=each_s, moment_s=moment_s, beat_s=beat_s, clock=clock)
+        self._broadcast = LogBroadcaster(
+            source,
+            delay_per_follower_s=delay_per_follower_s,
+            max_batch_delay_s=max_batch_delay_s,
+            keepalive_interval_s=keepalive_interval_s,
+            clock=clock,
+        )
         #: Number of currently open streams.
         self.streams = 0
 
@@ -132,10 +138,10 @@ class ReplicationApp:
         first_message, _ = self._broadcast.next_message(stream)
         if not seconds:
             return Response(first_message, media_type=protocol.MSGPACK)
-        self._broadcast.open()
+        self._broadcast.subscribe_to_entries()
         return _EntryStreamResponse(self, stream, first_message)
 
-    async def stream(self, stream: FollowerStream, first: bytes, send: Any) -> None:
+    async def serve_follower_stream(self, stream: FollowerStream, first: bytes, send: Any) -> None:
         self.streams += 1
         try:
             await self._broadcast.serve(stream, first, send)
@@ -155,7 +161,7 @@ class _EntryStreamResponse(Response):
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
-        await self._app.stream(self._stream, self._first, send)
+        await self._app.serve_follower_stream(self._stream, self._first, send)
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
 

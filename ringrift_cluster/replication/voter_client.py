@@ -57,14 +57,14 @@ class ReceivedBatch:
 class VoterClient(VoterConnection):
     """A `VoterConnection` that can also stream the Raft log and download a snapshot from the current voter."""
 
-    async def stream(
+    async def stream_entries(
         self, cluster: str, after: int, chain: bytes, seconds: float
     ) -> AsyncGenerator[ReceivedBatch, None]:
         """Yield the current voter's entries after a log position for `seconds`. Close the generator to stop early.
 
         Raises VoterFailed (including when the voter closes the stream early), LogPositionRefused or TokenNoLongerValid.
         """
-        voter = self.current
+        voter = self.current_voter
         params: dict[str, str | int | float] = {
             "cluster": cluster,
             "after": after,
@@ -101,7 +101,7 @@ class VoterClient(VoterConnection):
         complete_at, first_clock_ms = requested_at, None
         async for chunk in response.aiter_raw():
             try:
-                batches = decoder.take(chunk)
+                batches = decoder.decode_batches(chunk)
             except UNDECODABLE as error:
                 raise VoterFailed(f"cannot decode a message from voter {voter}: {error}") from error
             now = self._clock()
@@ -126,7 +126,7 @@ class VoterClient(VoterConnection):
 
         This method does not verify the content. Raises VoterFailed, TokenNoLongerValid or OSError.
         """
-        voter, etag = self.current, ""
+        voter, etag = self.current_voter, ""
 
         @asynccontextmanager
         async def request_remainder(offset: int) -> AsyncGenerator[OffsetStream, None]:

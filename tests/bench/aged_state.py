@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.monitoring.alarms import all_alarms
+from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import RecordMatch
@@ -73,7 +73,11 @@ def main() -> None:
     gc.freeze()
     controllers = {name: controller for name, (controller, _) in POLICIES.items()}
     print("| controller | median, ms | maximum, ms |\n|---|---|---|")
-    for name, controller in {**controllers, "target_elo": collect_rating_inputs, "alerts": all_alarms}.items():
+    for name, controller in {
+        **controllers,
+        "target_elo": collect_rating_inputs,
+        "alerts": collect_active_alarms,
+    }.items():
         times = pass_times_ms(machine, controller)
         print(f"| {name} | {statistics.median(times):.1f} | {max(times):.1f} |")
 

@@ -72,7 +72,7 @@ class Seen:
         return found
 
     def _decode(self, part: bytes) -> Message:
-        (batch,) = protocol.MessageDecoder().take(part)
+        (batch,) = protocol.MessageDecoder().decode_batches(part)
         due_ms: list[int] = []
         for frame in batch.frames:
             if self._chains.setdefault(frame.index, frame.chain) != frame.chain:

@@ -14,7 +14,7 @@ from executors.agent.state_db import StateDb
 from executors.storage import durable_files
 from executors.storage.disk_errors import probe_disk
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.log_store import SqliteStore
+from ringrift_cluster.raft.log_store import SqliteJournalStore
 
 ROOT = Path(__file__).parents[2]
 
@@ -54,7 +54,7 @@ def test_the_job_database_flushes_the_drive(tmp_path: Path) -> None:
 
 def test_the_raft_log_flushes_the_drive(tmp_path: Path) -> None:
     DataDir(tmp_path).create()
-    with closing(SqliteStore(DataDir(tmp_path).journal)) as store:
+    with closing(SqliteJournalStore(DataDir(tmp_path).journal)) as store:
         assert store._db.execute("PRAGMA fullfsync").fetchone() == (1,)
 
 

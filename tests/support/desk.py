@@ -33,7 +33,7 @@ class Words:
     async def next(self) -> StreamBatch:
         while not self._ready:
             async with asyncio.timeout(10.0):
-                self._ready = self._messages.take(await anext(self._chunks))
+                self._ready = self._messages.decode_batches(await anext(self._chunks))
         return self._ready.pop(0)
 
     async def until(self, holds: Callable[[StreamBatch], bool]) -> StreamBatch:
@@ -89,7 +89,7 @@ class Desk:
         """Request a stream of zero duration and return its only message."""
         response = await self.ask(after, chain)
         assert response.status_code == 200, response.text
-        (batch,) = protocol.MessageDecoder().take(response.content)
+        (batch,) = protocol.MessageDecoder().decode_batches(response.content)
         return batch
 
     @asynccontextmanager

@@ -76,7 +76,7 @@ class Voter(MemoryReplica):
         self.machine = machine
         self.window.restart(machine.index)
 
-    def feed_since(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
+    def applied_entries_after(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
         return self.window.entries_after(index, limit)
 
     def subscribe(self, wake: Callable[[], None]) -> int:
@@ -179,7 +179,7 @@ def services_of(replica: Voter, urls: dict[str, str], *, token: str | None = Non
         token=token,
         files=Files(BlobStore(replica.directory / "blobs"), JobLogReader(replica.directory)),
         process=NodeProcessControl(lambda order: None),
-        links=NodeLinks(feed=ReplicationApp(replica, beat_s=0.05)),
+        links=NodeLinks(feed=ReplicationApp(replica, keepalive_interval_s=0.05)),
     )
 
 

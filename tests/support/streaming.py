@@ -30,7 +30,7 @@ class Pipe(httpx.AsyncByteStream):
         return self._closed or self._broken is not None
 
     @property
-    def full(self) -> bool:
+    def is_write_buffer_full(self) -> bool:
         return self._unread > HIGH_WATER
 
     def write_body(self, body: bytes) -> None:
@@ -49,7 +49,7 @@ class Pipe(httpx.AsyncByteStream):
         self._changed = asyncio.Event()
 
     async def drained(self) -> None:
-        while self.full and not self.closed:
+        while self.is_write_buffer_full and not self.closed:
             await self._changed.wait()
 
     async def __aiter__(self) -> AsyncIterator[bytes]:

@@ -29,7 +29,7 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.monitoring.alarms import all_alarms
+from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
@@ -340,7 +340,12 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         overview = queries.cluster_overview(state)
         rated_configs = list(overview.champions)[:MAX_RATED_CONFIGS]
         training_metrics = {name: latest_training_metrics(state, name) for name in rated_configs}
-        return overview, all_alarms(state), [config_results(state, name) for name in rated_configs], training_metrics
+        return (
+            overview,
+            collect_active_alarms(state),
+            [config_results(state, name) for name in rated_configs],
+            training_metrics,
+        )
 
     try:
         async with asyncio.timeout(STATE_READ_TIMEOUT_S):

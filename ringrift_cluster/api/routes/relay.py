@@ -85,7 +85,7 @@ async def open_relay_channel(call: CurrentCall, query: Query[OpenChannelQuery]) 
     async def close_channel() -> None:
         tunnel.close_channel(opened)
 
-    return ForwardedResponse(tunnel.frames(opened), close_channel, "application/octet-stream")
+    return ForwardedResponse(tunnel.stream_channel_frames(opened), close_channel, "application/octet-stream")
 
 
 @router.post(

@@ -10,7 +10,7 @@ from msgspec import structs
 
 from executors.machine.gpu import idle
 from executors.machine.gpu.grant import GpuAllowlist
-from ringrift_cluster.monitoring.alarms import all_alarms
+from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.types import Needs
 from tests.executors.agents import OPTIONS, node, program, run
@@ -40,7 +40,7 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
             await one.says(cluster.place("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
 
             def is_alerted() -> bool:
-                return any(alarm.kind == "idle_gpus" for alarm in all_alarms(cluster.state))
+                return any(alarm.kind == "idle_gpus" for alarm in collect_active_alarms(cluster.state))
 
             await wait_until_async(is_alerted)
             driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=40")

@@ -81,7 +81,7 @@ class Port:
 
     def advance(self, seconds: float) -> None:
         self.now += seconds
-        self.connections.sweep()
+        self.connections.close_connections_over_limits()
 
     async def received(self, path: bytes) -> None:
         """Wait until the server has parsed this much of a request's path."""
@@ -109,7 +109,7 @@ async def serving(services: Services, limits: ConnectionLimits) -> AsyncIterator
     listener.bind(("127.0.0.1", 0))
     port = Port(listener.getsockname()[1], limits)
     config = uvicorn.Config(create_app(services), ws="none", lifespan="off", log_config=None)
-    state, protocol = ServerState(), port.connections.protocol()
+    state, protocol = ServerState(), port.connections.make_protocol_class()
     server = await asyncio.get_running_loop().create_server(
         lambda: protocol(config=config, server_state=state, app_state={}), sock=listener, backlog=256
     )

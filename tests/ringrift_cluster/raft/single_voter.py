@@ -109,7 +109,7 @@ class Guarded:
         hello = Hello(1, peer, cluster_id, log_id or f"log-of-{peer}", True, voters, b"", configured)
         answer = self.node.membership.accept_or_reject_peer(hello)
         assert not answer.reason, answer.detail
-        self.node.membership.answered(hello, answer)
+        self.node.membership.on_handshake_response(hello, answer)
         self.node.on_peer_connected(peer)
 
     def send(self, peer: str, message: Message) -> None:
@@ -129,7 +129,7 @@ class Guarded:
     def get(self, peer: str, *messages: Message) -> None:
         """Deliver messages from a peer and run one iteration of the voter's loop."""
         for message in messages:
-            self.node.deliver(peer, message)
+            self.node.deliver_message(peer, message)
         self.turn()
 
     def take(self, kind: type[M]) -> list[tuple[str, M]]:
@@ -149,9 +149,9 @@ class Guarded:
         for _ in range(100):
             self.wait(0.025)
             for peer, question in self.take(PreVote):
-                self.node.deliver(peer, PreVoteReply(question.round, question.term - 1, True))
+                self.node.deliver_message(peer, PreVoteReply(question.round, question.term - 1, True))
             for peer, request in self.take(RequestVote):
-                self.node.deliver(peer, Vote(request.term))
+                self.node.deliver_message(peer, Vote(request.term))
             if self.node.status.role == "leader":
                 self.take(AppendEntries)
                 return self.raft.term

@@ -19,7 +19,7 @@ async def test_cancelled_connection_closes_without_waiting_for_the_peer(tmp_path
     tls, loop = NodeTlsContexts(Authority(tmp_path / "pki").issue("a")), asyncio.get_running_loop()
     lost = asyncio.Event()
 
-    class Cancelling(transport.LinkProtocol):
+    class Cancelling(transport.PeerStreamProtocol):
         def connection_made(self, made):
             super().connection_made(made)
             ours.cancel()
@@ -39,8 +39,8 @@ async def test_cancelled_connection_closes_without_waiting_for_the_peer(tmp_path
             )
             silent = tls.raft_client_context().wrap_socket(far, do_handshake_on_connect=False)
         else:
-            monkeypatch.setattr(transport, "LinkProtocol", Cancelling)
-            links = transport.Transport(
+            monkeypatch.setattr(transport, "PeerStreamProtocol", Cancelling)
+            links = transport.VoterTransport(
                 "a",
                 "",
                 VoterAuthSettings(None, tls.raft_server_context, tls.raft_client_context),
@@ -48,7 +48,7 @@ async def test_cancelled_connection_closes_without_waiting_for_the_peer(tmp_path
                 RaftCounters(),
                 None,
             )
-            ours = loop.create_task(links._open(*listener.getsockname(), tls.raft_client_context()))
+            ours = loop.create_task(links._open_outgoing_connection(*listener.getsockname(), tls.raft_client_context()))
             far, _ = await loop.sock_accept(listener)
             silent = tls.raft_server_context().wrap_socket(far, server_side=True, do_handshake_on_connect=False)
         sockets.enter_context(silent).settimeout(60)

@@ -260,7 +260,7 @@ class TestTheOneThatGoes:
             voter.wait(0.025)
             for _, question in voter.take(PreVote)[:1]:
                 for peer in ("c", "b"):
-                    voter.node.deliver(peer, PreVoteReply(question.round, question.term - 1, True))
+                    voter.node.deliver_message(peer, PreVoteReply(question.round, question.term - 1, True))
             if asked := voter.take(RequestVote):
                 assert {peer for peer, _ in asked} == {"b", "d"}
                 voter.get("c", Vote(asked[0][1].term))
@@ -275,7 +275,7 @@ class TestTheOneThatGoes:
         assert told.reason == "removed"
         assert "ringrift-node voters add c" in told.detail
         away = Guarded(tmp_path / "c", node_id="c")
-        away.node.membership.answered(hello("a", configured=3), told)
+        away.node.membership.on_handshake_response(hello("a", configured=3), told)
         with pytest.raises(VoterRemoved, match=naming("voters add c")):
             away.turn()
 
@@ -320,7 +320,7 @@ class TestTheLogOfAVoter:
     @pytest.mark.parametrize("reason", ["removed", "other_log"])
     def test_lagging_voter_cannot_stop_a_joining_node(self, tmp_path, reason):
         joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
-        joins.node.membership.answered(
+        joins.node.membership.on_handshake_response(
             hello("b", configured=3), HandshakeResponse(reason, "b knows d by its log of last week")
         )
         joins.turn()
@@ -336,14 +336,14 @@ class TestTheLogOfAVoter:
         )
         joins.get("b", AppendEntries(1, 3, 3, 1, []))
         assert not joins.node.membership.is_joining
-        joins.node.membership.answered(
+        joins.node.membership.on_handshake_response(
             hello("a", configured=2), HandshakeResponse(reason, "a knows d by an older list")
         )
         joins.turn()
         assert joins.node.status.role == "voter"
         # A rejection based on a voter list at least as new as the node's own list does stop the node.
         with pytest.raises((VoterRemoved, RaftLogLost)):
-            joins.node.membership.answered(
+            joins.node.membership.on_handshake_response(
                 hello("a", configured=3), HandshakeResponse(reason, "a knows d by this list")
             )
             joins.turn()

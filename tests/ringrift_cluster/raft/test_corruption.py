@@ -17,7 +17,12 @@ import pytest
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import JournalDamaged, NodeIdMismatch, RaftError
 from ringrift_cluster.raft.log import REGULAR
-from ringrift_cluster.raft.log_store import HighWaterMark, SqliteStore, encode_high_water_mark, high_water_mark_path
+from ringrift_cluster.raft.log_store import (
+    HighWaterMark,
+    SqliteJournalStore,
+    encode_high_water_mark,
+    high_water_mark_path,
+)
 from ringrift_cluster.raft.messages import AppendEntries, LogEntry
 from ringrift_cluster.raft.options import RaftLimits
 from ringrift_cluster.raft.recovery import read_state_offline, read_surviving_state
@@ -38,10 +43,10 @@ def entry(index: int) -> LogEntry:
     return bytes((REGULAR,)) + encode_entry(1, 0, [encode_command(work)]), index, 1
 
 
-def voter(root: Path, node_id: str = "a") -> tuple[Guarded, SqliteStore]:
+def voter(root: Path, node_id: str = "a") -> tuple[Guarded, SqliteJournalStore]:
     paths = DataDir(root)
     paths.create()
-    store = SqliteStore(paths.journal)
+    store = SqliteJournalStore(paths.journal)
     try:
         return Guarded(paths.snapshots, node_id=node_id, disk=store, limits=LIMITS, join=False), store  # type: ignore[arg-type]
     except RaftError:
@@ -49,7 +54,7 @@ def voter(root: Path, node_id: str = "a") -> tuple[Guarded, SqliteStore]:
         raise
 
 
-def live(root: Path, node_id: str, halfway: Path) -> tuple[Guarded, SqliteStore]:
+def live(root: Path, node_id: str, halfway: Path) -> tuple[Guarded, SqliteJournalStore]:
     """Run a voter that appends a few dozen entries and writes snapshots. Copy its files to `halfway` midway."""
     alone, store = voter(root, node_id)
     for peer in alone.node.membership.other_voters:

@@ -24,7 +24,7 @@ class TestAcksAndVotesWaitForTheDisk:
 
     def test_ack_is_sent_after_fsync(self, tmp_path):
         voter = Guarded(tmp_path)
-        voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
+        voter.node.deliver_message("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
         voter.node.append()
         assert not voter.sent
         voter.node.sync_journal()
@@ -35,7 +35,7 @@ class TestAcksAndVotesWaitForTheDisk:
 
     def test_vote_is_sent_after_fsync(self, tmp_path):
         voter = Guarded(tmp_path)
-        voter.node.deliver("c", RequestVote(4, 9, 3))
+        voter.node.deliver_message("c", RequestVote(4, 9, 3))
         voter.node.append()
         assert not voter.take(Vote)
         voter.node.sync_journal()
@@ -65,7 +65,7 @@ class TestAcksAndVotesWaitForTheDisk:
         index = voter.node.journal.last_index
         assert any(m.entries for _, m in voter.take(AppendEntries))
         assert index not in voter.disk.entries
-        voter.node.deliver("b", AppendReply(term, index + 1, True, index))
+        voter.node.deliver_message("b", AppendReply(term, index + 1, True, index))
         voter.node.sync_journal()
         voter.node.commit()
         assert voter.raft.commit < index
@@ -78,7 +78,7 @@ class TestAcksAndVotesWaitForTheDisk:
         writes = []
         voter.disk.write = writes.append  # type: ignore[method-assign]
         for i in range(2, 8):
-            voter.node.deliver("b", AppendEntries(1, 1, i - 1, 0 if i == 2 else 1, entries(i, i, 1)))
+            voter.node.deliver_message("b", AppendEntries(1, 1, i - 1, 0 if i == 2 else 1, entries(i, i, 1)))
         voter.turn()
         assert [len(b.entries) for b in writes] == [6]
 
@@ -98,7 +98,7 @@ class TestAcksAndVotesWaitForTheDisk:
             raise DiskFailed("the disk is gone")
 
         voter.disk.write = fail  # type: ignore[method-assign]
-        voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
+        voter.node.deliver_message("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
         voter.node.append()
         with pytest.raises(DiskFailed):
             voter.node.sync_journal()

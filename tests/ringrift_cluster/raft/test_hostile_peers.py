@@ -249,7 +249,7 @@ class TestWithTheSecret:
             knock = Knock(pair.port)
             await knock.open()
             seal = await knock.enter()
-            knock.writer.write(framed(data) + seal.next(data))
+            knock.writer.write(framed(data) + seal.sign_next_frame(data))
             await wait_until_async(lambda: ("a", "down") in pair.houses[1].seen, "the end of the link")
             await knock.closed()
             assert pair.counters[1].refusals["undecodable"] == 1
@@ -260,7 +260,7 @@ class TestWithTheSecret:
             await knock.open()
             seal = await knock.enter()
             data = encode(RequestVote(7, 1, 1))
-            for byte in framed(data) + seal.next(data):
+            for byte in framed(data) + seal.sign_next_frame(data):
                 knock.writer.write(bytes([byte]))
                 await knock.writer.drain()
             await wait_until_async(lambda: ("a", RequestVote(7, 1, 1)) in pair.houses[1].seen, "the message")
@@ -395,7 +395,7 @@ class TestABadVoter:
                 async def flood() -> None:
                     for number in range(frames):
                         data = encode(AppendEntries(0, 0, number, 0, [(payload, number + 1, 0)]))
-                        knock.writer.write(framed(data) + seal.next(data))
+                        knock.writer.write(framed(data) + seal.sign_next_frame(data))
                         await knock.writer.drain()
 
                 async def listen() -> None:

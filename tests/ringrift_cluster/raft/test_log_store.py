@@ -18,7 +18,7 @@ from ringrift_cluster.raft.errors import (
     JournalNeverWritten,
 )
 from ringrift_cluster.raft.log import Journal, JournalWriteBatch
-from ringrift_cluster.raft.log_store import WAL_BYTES, SqliteStore
+from ringrift_cluster.raft.log_store import WAL_BYTES, SqliteJournalStore
 from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.verify import verify_data_dir
@@ -38,14 +38,14 @@ def path(tmp_path: Path) -> Path:
 
 
 def write(path: Path, *batches: JournalWriteBatch) -> None:
-    store = SqliteStore(path)
+    store = SqliteJournalStore(path)
     for batch in batches:
         store.write(batch)
     store.close()
 
 
 def indexes(path: Path) -> list[int]:
-    store = SqliteStore(path)
+    store = SqliteJournalStore(path)
     found = [e[1] for e in store.load().entries]
     store.close()
     return found
@@ -53,7 +53,7 @@ def indexes(path: Path) -> list[int]:
 
 def test_entries_and_metadata_round_trip(path):
     write(path, JournalWriteBatch(entries=entries(1, 5, 2), metadata={"term": "2", "vote": "a"}))
-    store = SqliteStore(path)
+    store = SqliteJournalStore(path)
     stored = store.load()
     store.close()
     assert list(stored.entries) == entries(1, 5, 2)
@@ -61,7 +61,7 @@ def test_entries_and_metadata_round_trip(path):
 
 
 def test_write_ahead_log_is_preallocated_and_keeps_its_size(path, tmp_path):
-    store = SqliteStore(path)
+    store = SqliteJournalStore(path)
     log = path.with_name(f"{path.name}-wal")
     assert log.stat().st_size == WAL_BYTES
     for number in range(1, 50):
@@ -93,7 +93,7 @@ def test_a_snapshot_takes_the_place_of_everything(path):
 
 
 def test_a_journal_hands_out_each_change_once(path):
-    store = SqliteStore(path)
+    store = SqliteJournalStore(path)
     journal = Journal(store.load())
     for one in entries(1, 6, 1):
         journal.add(*one)
@@ -132,7 +132,7 @@ def test_gap_is_reported(path):
 def test_non_journal_file_is_reported(path):
     path.write_bytes(b"not a database" * 100)
     with pytest.raises(JournalDamaged, match=naming(path)):
-        SqliteStore(path)
+        SqliteJournalStore(path)
 
 
 def test_unknown_schema_is_reported(path):
@@ -142,14 +142,14 @@ def test_unknown_schema_is_reported(path):
 
 
 def test_a_failed_write_is_final(path):
-    store = SqliteStore(path)
+    store = SqliteJournalStore(path)
     store.close()
     with pytest.raises(DiskFailed, match=naming(path)):
         store.write(JournalWriteBatch(entries=entries(1, 1, 1)))
 
 
 def test_full_disk_is_not_corruption_and_keeps_earlier_writes(path):
-    store = SqliteStore(path)
+    store = SqliteJournalStore(path)
     store.write(JournalWriteBatch(entries=entries(1, 5, 1)))
     store._db.execute("PRAGMA max_page_count = 1")  # simulates a full disk
     with pytest.raises(DiskFailed, match=naming(path)) as caught:
@@ -171,8 +171,8 @@ def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeyp
         raise error
 
     with monkeypatch.context() as patch:
-        patch.setattr(SqliteStore, "_open", refuse)
-        for check in (lambda: SqliteStore(path), lambda: verify_data_dir(path.parent.parent)):
+        patch.setattr(SqliteJournalStore, "_initialize_database", refuse)
+        for check in (lambda: SqliteJournalStore(path), lambda: verify_data_dir(path.parent.parent)):
             with pytest.raises(DiskFailed) as caught:
                 check()
             assert REPAIR_INSTRUCTIONS not in str(caught.value)
@@ -182,7 +182,7 @@ def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeyp
 def test_a_journal_whose_first_start_was_cut_short_is_not_called_damaged(path):
     path.touch()
     with pytest.raises(JournalNeverWritten, match=naming(path)):
-        SqliteStore(path, read_only=True)
+        SqliteJournalStore(path, read_only=True)
     assert indexes(path) == []
 
 

@@ -60,7 +60,7 @@ class TestAnEmptyLog:
         voter = Guarded(tmp_path, join=False)
         voter.greet("b", cluster_id="x1")
         # Both ends dialed, and the second handshake completes before the first connection is reported as closed.
-        voter.node.membership.answered(hello("b", cluster="x1"), HandshakeResponse("", ""))
+        voter.node.membership.on_handshake_response(hello("b", cluster="x1"), HandshakeResponse("", ""))
         voter.node.on_peer_disconnected("b")
         voter.node.on_peer_connected("b")
         voter.greet("c", cluster_id="x1")
@@ -112,7 +112,9 @@ class TestALostDisk:
     def test_voter_that_lost_its_log_stops_with_the_peers_error(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
         with pytest.raises(RaftLogLost, match="explanation-of-b"):
-            voter.node.membership.answered(hello("b", cluster="x1"), HandshakeResponse("other_log", "explanation-of-b"))
+            voter.node.membership.on_handshake_response(
+                hello("b", cluster="x1"), HandshakeResponse("other_log", "explanation-of-b")
+            )
 
 
 class TestGreetings:
@@ -133,7 +135,7 @@ class TestGreetings:
 
     def test_messages_of_non_members_are_dropped(self, tmp_path):
         voter = Guarded(tmp_path)
-        voter.node.deliver("z", RequestVote(9, 9, 1))
+        voter.node.deliver_message("z", RequestVote(9, 9, 1))
         voter.turn()
         assert not voter.take(Vote)
         assert voter.node.counters.refusals["not_a_voter"] == 1

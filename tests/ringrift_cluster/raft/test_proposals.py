@@ -191,20 +191,20 @@ class TestOutcomes:
         voter.node.refuse_commands("2 MiB free")
         voter.node.submit([add("w")], 5.0, answers.append)
         assert isinstance(answers[0], Busy)
-        assert voter.node.proposals.held
+        assert voter.node.proposals.is_paused
         voter.node.refuse_commands(None)
         voter.node.submit([add("w")], 5.0, answers.append)
         assert len(answers) == 1
-        voter.node.proposals.held = False
+        voter.node.proposals.is_paused = False
         voter.node.refuse_commands("1 MiB free")
-        assert voter.node.proposals.held, "a disk that fills up again is a reason of its own"
+        assert voter.node.proposals.is_paused, "a disk that fills up again is a reason of its own"
 
     def test_the_cluster_clock_stands_still_while_the_only_voter_refuses_heartbeats(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.lead()
         voter.node.refuse_commands("2 MiB free")
         proposals, now = voter.node.proposals, voter.node.clock() + 3_600
-        proposals.held = False
+        proposals.is_paused = False
         assert proposals.next_entry(1, now, 1, idle=True) is None
         voter.node.refuse_commands(None)
         assert proposals.next_entry(1, now, 1, idle=True) is not None

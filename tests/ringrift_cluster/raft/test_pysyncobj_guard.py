@@ -116,8 +116,8 @@ class TestARepliesTermCounts:
 
     def test_a_held_reply_keeps_the_term_it_was_made_in(self, tmp_path):
         voter = Guarded(tmp_path)
-        voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
-        voter.node.deliver("c", AppendEntries(2, 1, 1, 0, entries(2, 2, 2)))
+        voter.node.deliver_message("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
+        voter.node.deliver_message("c", AppendEntries(2, 1, 1, 0, entries(2, 2, 2)))
         voter.turn()
         assert voter.take(AppendReply) == [("b", AppendReply(1, 3, True, 2)), ("c", AppendReply(2, 3, True, 2))]
 

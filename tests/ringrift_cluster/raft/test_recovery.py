@@ -19,7 +19,7 @@ from ringrift_cluster.raft.recovery import (
     recover_cluster,
     restore_from_backup,
 )
-from ringrift_cluster.raft.snapshots import load
+from ringrift_cluster.raft.snapshots import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.types import VoterInfo
@@ -155,7 +155,7 @@ class TestRestore:
 
     async def test_a_fresh_cluster_goes_on_from_a_backup(self, tmp_path):
         file = await self._backup(tmp_path)
-        head, machine = load(file)
+        head, machine = load_voter_snapshot(file)
         begun = restore_from_backup(tmp_path / "new" / "n", VoterInfo("n", "x:1"), head, machine)
         assert begun.index == head.index
         assert begun.cluster_id != head.cluster_id
@@ -163,7 +163,7 @@ class TestRestore:
         assert not verify_data_dir(tmp_path / "new" / "n").damages
 
     async def test_a_directory_with_a_voter_is_left_alone(self, tmp_path):
-        head, machine = load(await self._backup(tmp_path))
+        head, machine = load_voter_snapshot(await self._backup(tmp_path))
         with pytest.raises(RecoveryRefused, match=naming(tmp_path / "old" / "a" / "raft", "--data-dir")):
             restore_from_backup(tmp_path / "old" / "a", VoterInfo("a", "x:1"), head, machine)
 

@@ -14,7 +14,7 @@ from executors.storage.durable_files import sha256_of
 from ringrift_cluster.raft.errors import DataDirLocked, DiskFailed, NodeIdMismatch, PortTaken
 from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.recovery import read_state_offline
-from ringrift_cluster.raft.snapshots import load
+from ringrift_cluster.raft.snapshots import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import Signed, encode_command
@@ -156,22 +156,22 @@ async def test_followers_get_a_feed_and_a_snapshot_that_lead_to_the_same_state(t
         assert woken.is_set()
         leader.unsubscribe(ticket)
         machine = StateMachine()
-        feed = leader.feed_since(0)
+        feed = leader.applied_entries_after(0)
         assert feed is not None
         for one in feed:
             machine.apply(one.index, one.term, one.entry)
             assert machine.chain == one.chain
         for i in range(40):
             await leader.propose([add(f"x{i}")])
-        assert leader.feed_since(0) is None
+        assert leader.applied_entries_after(0) is None
         file = await leader.snapshot_file(0)
         assert sha256_of(file.path) == file.sha256
-        head, machine = load(file.path)
+        head, machine = load_voter_snapshot(file.path)
         assert head.cluster_id == leader.status().cluster_id
-        for one in leader.feed_since(head.index) or []:
+        for one in leader.applied_entries_after(head.index) or []:
             machine.apply(one.index, one.term, one.entry)
         assert len(machine.state.work) == 50
-        assert leader.feed_since(10**9) == []
+        assert leader.applied_entries_after(10**9) == []
 
 
 async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path):
@@ -248,10 +248,10 @@ async def test_change_dropped_because_of_a_bug_is_shown_in_the_status(tmp_path, 
     async with Loopback(tmp_path, "a") as cluster:
         await cluster.start()
         leader = await cluster.leader()
-        assert leader.complaints() == ()
+        assert leader.collect_warnings() == ()
         monkeypatch.setitem(HANDLERS, AddWork, fail)
         await leader.propose([add("w")])
-        (said,) = leader.complaints()
+        (said,) = leader.collect_warnings()
         assert mentions(said, 1, "AddWork", "KeyError", "fail")
 
 
@@ -297,10 +297,10 @@ async def test_disk_failure_during_shutdown_does_not_block_waiters(tmp_path, ord
         thread = voter._thread
         if orderly:
             thread._store.write = fail
-            thread.call(lambda: (thread.voter.journal._update_metadata("odd", "1"), thread.stop()))
+            thread.enqueue_call(lambda: (thread.voter.journal._update_metadata("odd", "1"), thread.stop()))
         else:
             thread._calls.extend([fail, fail])
-            thread.call(lambda: None)
+            thread.enqueue_call(lambda: None)
         assert await asyncio.to_thread(thread.ended.wait, 10)
         said = {} if orderly else {"a": "the disk is gone"}
         await wait_until_async(lambda: cluster.halted == said, "whoever must end the process is told")

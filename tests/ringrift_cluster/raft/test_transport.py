@@ -17,13 +17,13 @@ from ringrift_cluster.raft.messages import (
     HandshakeResponse,
     Hello,
     Message,
-    Raft,
+    RaftMessage,
     RequestVote,
     decode,
     encode,
 )
 from ringrift_cluster.raft.status import RaftCounters
-from ringrift_cluster.raft.transport import Transport
+from ringrift_cluster.raft.transport import VoterTransport
 from tests.ringrift_cluster.raft.loopback import free_ports
 from tests.support.waiting import wait_until_async
 
@@ -42,7 +42,7 @@ class House:
     def accept_or_reject_peer(self, hello: Hello) -> HandshakeResponse:
         return HandshakeResponse(self.refuse, self.refuse)
 
-    def answered(self, hello: Hello, answer: HandshakeResponse) -> None:
+    def on_handshake_response(self, hello: Hello, answer: HandshakeResponse) -> None:
         self.seen.append((hello.node_id, answer.reason))
 
     async def wait_until_durable(self) -> None: ...
@@ -53,7 +53,7 @@ class House:
     def on_peer_disconnected(self, peer: str) -> None:
         self.seen.append((peer, "down"))
 
-    def deliver(self, peer: str, message: Raft) -> None:
+    def deliver_message(self, peer: str, message: RaftMessage) -> None:
         self.seen.append((peer, message))
 
 
@@ -67,7 +67,7 @@ class Pair:
         self.houses = (House("a"), House("b", refuse))
         self.counters = (RaftCounters(), RaftCounters())
         self.transports = tuple(
-            Transport(house.name, voters[house.name], VoterAuthSettings(secret), cap, counters, house)
+            VoterTransport(house.name, voters[house.name], VoterAuthSettings(secret), cap, counters, house)
             for house, secret, counters in zip(self.houses, secrets, self.counters, strict=True)
         )
 

@@ -39,7 +39,7 @@ class FakeTunnelFollower:
     def __init__(self, tunnel: TunnelServer, name: str = "n1") -> None:
         self.tunnel = tunnel
         self.channel = tunnel.open_channel(name)
-        self._frames = tunnel.frames(self.channel)
+        self._frames = tunnel.stream_channel_frames(self.channel)
         self.body: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
 
     async def asked(self) -> TunnelRequest:
@@ -65,7 +65,7 @@ async def collected(pieces: AsyncIterator[bytes]) -> bytes:
 
 async def test_response_is_returned_to_the_caller(tunnel: TunnelServer) -> None:
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
     node.says(encode_message(ResponseHead(200, "text/plain")) + encode_frame(b"he") + KEEPALIVE_FRAME)
@@ -75,25 +75,25 @@ async def test_response_is_returned_to_the_caller(tunnel: TunnelServer) -> None:
     node.says(encode_frame(b"llo"), more=False)
     assert await collected(answer.pieces) == b"hello"
     assert not taking.done()
-    answer.leave()
+    answer.release()
     assert await taking is True
     assert tunnel.metrics()["relay_requests_open"] == 0
 
 
 async def test_caller_disconnect_cancels_the_nodes_response(tunnel: TunnelServer) -> None:
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
     node.says(encode_message(ResponseHead(200, "text/plain")))
-    (await asking).leave()
+    (await asking).release()
     assert await asyncio.wait_for(taking, 5) is True
     assert not tunnel.open_requests
 
 
 async def test_a_caller_that_leaves_before_the_answer_leaves_nothing_behind(tunnel: TunnelServer) -> None:
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     asking.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -104,11 +104,11 @@ async def test_a_caller_that_leaves_before_the_answer_leaves_nothing_behind(tunn
 
 async def test_without_a_channel_nothing_is_sent(tunnel: TunnelServer) -> None:
     with pytest.raises(NoChannel):
-        await tunnel.ask("n1", ASK)
+        await tunnel.relay_request("n1", ASK)
     node = FakeTunnelFollower(tunnel)
     tunnel.close_channel(node.channel)
     with pytest.raises(NoChannel):
-        await tunnel.ask("n1", ASK)
+        await tunnel.relay_request("n1", ASK)
 
 
 async def test_a_second_channel_of_a_node_takes_the_place_of_the_first(tunnel: TunnelServer) -> None:
@@ -121,10 +121,10 @@ async def test_a_second_channel_of_a_node_takes_the_place_of_the_first(tunnel: T
 
 async def test_concurrent_requests_per_node_are_limited(tunnel: TunnelServer) -> None:
     FakeTunnelFollower(tunnel)
-    asking = [asyncio.create_task(tunnel.ask("n1", ASK)) for _ in range(server.MAX_OPEN_REQUESTS)]
+    asking = [asyncio.create_task(tunnel.relay_request("n1", ASK)) for _ in range(server.MAX_OPEN_REQUESTS)]
     await asyncio.sleep(0)
     with pytest.raises(TunnelBusy, match=str(server.MAX_OPEN_REQUESTS)):
-        await tunnel.ask("n1", ASK)
+        await tunnel.relay_request("n1", ASK)
     FakeTunnelFollower(tunnel, "n2")
     assert tunnel.open_requests["n2"] == 0, "its neighbour is not held up"
     for task in asking:
@@ -147,7 +147,7 @@ async def test_a_node_that_does_not_answer_loses_its_channel(
     monkeypatch.setattr(server, "RESPONSE_HEADER_TIMEOUT_S", 0.01)
     node = FakeTunnelFollower(tunnel)
     with pytest.raises(NoResponse, match="n1"):
-        await tunnel.ask("n1", ASK)
+        await tunnel.relay_request("n1", ASK)
     assert node.channel.closed
     assert not tunnel.open_requests
 
@@ -159,7 +159,7 @@ async def test_a_node_that_works_on_its_answer_keeps_its_channel(
     now = loop.time()
     monkeypatch.setattr(loop, "time", lambda: now)
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
     node.says(KEEPALIVE_FRAME)
@@ -180,20 +180,20 @@ async def test_a_node_that_works_on_its_answer_keeps_its_channel(
 
 async def test_response_head_may_follow_heartbeats(tunnel: TunnelServer) -> None:
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
     node.says(KEEPALIVE_FRAME + KEEPALIVE_FRAME)
     node.says(KEEPALIVE_FRAME + encode_message(ResponseHead(200, "text/plain")) + encode_frame(b"late"), more=False)
     answer = await asking
     assert await collected(answer.pieces) == b"late"
-    answer.leave()
+    answer.release()
     assert await taking is True
 
 
 async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: TunnelServer) -> None:
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     assert await node.take(ask.id, "n2") is False
     assert await node.take("ffff") is False
@@ -201,7 +201,7 @@ async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: Tun
     node.says(encode_message(ResponseHead(200, "text/plain")), more=False)
     answer = await asking
     assert await node.take(ask.id) is False, "it is answered already"
-    answer.leave()
+    answer.release()
     await taking
 
 
@@ -210,7 +210,7 @@ async def test_an_answer_is_taken_from_the_asked_node_alone_and_once(tunnel: Tun
 )
 async def test_unreadable_response_head_is_rejected(tunnel: TunnelServer, hostile: bytes) -> None:
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     node.says(hostile, more=False)
     with pytest.raises(BrokenFrame):
@@ -225,7 +225,7 @@ async def test_truncated_response_does_not_appear_complete(
     tunnel: TunnelServer, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = FakeTunnelFollower(tunnel)
-    asking = asyncio.create_task(tunnel.ask("n1", ASK))
+    asking = asyncio.create_task(tunnel.relay_request("n1", ASK))
     ask = await node.asked()
     good = True
     taking = asyncio.create_task(tunnel.receive_response(ask.id, "n1", node.body.get, lambda: good))
@@ -245,7 +245,7 @@ async def test_truncated_response_does_not_appear_complete(
     assert await anext(answer.pieces) == b"half"
     with pytest.raises((NoResponse, BrokenFrame)):
         await collected(answer.pieces)
-    answer.leave()
+    answer.release()
     await taking
     assert not tunnel.open_requests
 

@@ -75,11 +75,11 @@ async def test_chain_mismatch_fetches_a_snapshot_from_another_voter(tmp_path: Pa
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
-        bad = replica.voters.current
+        bad = replica.voters.current_voter
         _tamper(cluster, bad)
         cluster.leader.commit([item("w2")])
         await wait_within_deadline(lambda: replica.snapshots_taken == 2 and replica.status().ready)
-        assert replica.voters.current != bad
+        assert replica.voters.current_voter != bad
         good = next(v for n, v in cluster.voters.items() if n != bad)
         assert replica.status().chain == good.machine.chain.hex()
 
@@ -90,7 +90,7 @@ async def test_second_chain_mismatch_halts_the_follower_with_an_error(tmp_path: 
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
         for number in (2, 3):
-            _tamper(cluster, replica.voters.current)
+            _tamper(cluster, replica.voters.current_voter)
             taken = replica.snapshots_taken
             cluster.leader.commit([item(f"w{number}")])
             await wait_within_deadline(

@@ -28,7 +28,7 @@ async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> list[Words]:
 
 
 async def test_stream_sends_existing_entries_and_then_new_ones(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, beat_s=NEVER_S)
+    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S)
     desk.commit("w1", "w2")
     async with desk.listening() as words:
         first = await words.next()
@@ -50,7 +50,7 @@ async def test_individual_and_shared_streams_send_the_same_data(tmp_path: Path) 
 
 
 async def test_burst_is_encoded_once_for_all_followers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    desk = Desk(tmp_path, beat_s=NEVER_S, each_s=0.01, moment_s=0.2)
+    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S, delay_per_follower_s=0.01, max_batch_delay_s=0.2)
     async with AsyncExitStack() as stack:
         followers = await crowd(stack, desk, 20)
         made: list[protocol.StreamBatch] = []
@@ -75,7 +75,7 @@ async def test_updates_are_batched_only_for_many_followers(tmp_path: Path) -> No
         at_least = desk.router.streams
         await wait_within_deadline(lambda: len(desk.router._broadcast._broadcast_group) == at_least)
 
-    desk = Desk(tmp_path, beat_s=NEVER_S, each_s=0.001, moment_s=0.03)
+    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S, delay_per_follower_s=0.001, max_batch_delay_s=0.03)
     async with AsyncExitStack() as stack:
         await crowd(stack, desk, 3)
         desk.commit("w1")
@@ -93,7 +93,7 @@ def _newest(desk: Desk) -> tuple[int, str]:
 
 
 async def test_idle_voter_sends_its_position_in_each_heartbeat(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, beat_s=BEAT_S)
+    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
     desk.commit("w1")
     async with desk.listening() as words:
         await words.next()
@@ -104,7 +104,7 @@ async def test_idle_voter_sends_its_position_in_each_heartbeat(tmp_path: Path) -
 
 
 async def test_an_index_without_an_entry_is_told_before_the_next_beat(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, beat_s=NEVER_S)
+    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S)
     desk.commit("w1")
     async with AsyncExitStack() as stack:
         (words,) = await crowd(stack, desk, 1)
@@ -116,7 +116,7 @@ async def test_an_index_without_an_entry_is_told_before_the_next_beat(tmp_path: 
 
 
 async def test_follower_ahead_of_its_voter_is_notified_until_it_catches_up(tmp_path: Path) -> None:
-    desk, other = Desk(tmp_path, beat_s=BEAT_S), Desk(tmp_path)
+    desk, other = Desk(tmp_path, keepalive_interval_s=BEAT_S), Desk(tmp_path)
     for one in (desk, other):
         one.commit("w1")
     other.commit("w2", "w3")
@@ -136,7 +136,7 @@ async def test_follower_ahead_of_its_voter_is_notified_until_it_catches_up(tmp_p
 
 
 async def test_follower_ahead_with_a_divergent_history_is_disconnected(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, beat_s=BEAT_S)
+    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
     desk.commit("w1")
     async with desk.listening(2, "11" * 32) as words:
         await words.next()
@@ -149,7 +149,7 @@ async def test_slow_reader_receives_all_entries_without_buffering(tmp_path: Path
     async with AsyncExitStack() as stack:
         slow, quick = await crowd(stack, desk, 2)
         count = 0
-        while not slow.pipe.full:
+        while not slow.pipe.is_write_buffer_full:
             desk.commit(*(f"w{n}" for n in range(count, count + 500)))
             assert await quick.entries(500) == list(range(count + 1, count + 501))
             count += 500
@@ -167,7 +167,7 @@ async def test_a_slow_reader_that_fell_out_of_the_window_is_ended(tmp_path: Path
     async with AsyncExitStack() as stack:
         slow, quick = await crowd(stack, desk, 2)
         count = 0
-        while not slow.pipe.full:
+        while not slow.pipe.is_write_buffer_full:
             desk.commit(*(f"w{n}" for n in range(count, count + 50)))
             await quick.entries(50)
             count += 50
@@ -181,7 +181,7 @@ async def test_a_slow_reader_that_fell_out_of_the_window_is_ended(tmp_path: Path
 
 @pytest.mark.parametrize("what", ["token", "time", "halted", "cluster", "history"])
 async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, what: str) -> None:
-    desk = Desk(tmp_path, beat_s=BEAT_S)
+    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
     desk.commit("w1")
     async with AsyncExitStack() as stack:
         chain = desk.chain_at(1)
@@ -209,7 +209,7 @@ def _named(desk: Desk, chain: str, seconds: float) -> Any:
 
 
 async def test_disconnected_follower_is_removed(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, beat_s=BEAT_S)
+    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
     async with desk.listening() as words:
         await words.next()
         async with desk.listening() as other:
@@ -222,7 +222,7 @@ async def test_disconnected_follower_is_removed(tmp_path: Path) -> None:
 
 async def test_a_crowd_is_written_to_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_STREAMS_PER_YIELD", 5)
-    desk = Desk(tmp_path, beat_s=NEVER_S)
+    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S)
     async with AsyncExitStack() as stack:
         followers = await crowd(stack, desk, 23)
         desk.commit("w1")
@@ -234,12 +234,12 @@ async def test_a_crowd_is_written_to_in_slices(tmp_path: Path, monkeypatch: pyte
 
 
 async def test_a_fault_of_the_writer_ends_the_streams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    desk = Desk(tmp_path, beat_s=BEAT_S)
+    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
     async with AsyncExitStack() as stack:
         (words,) = await crowd(stack, desk, 1)
 
         def fails(index: int, limit: int = 1000) -> Any:
             raise ZeroDivisionError
 
-        monkeypatch.setattr(desk.voter, "feed_since", fails)
+        monkeypatch.setattr(desk.voter, "applied_entries_after", fails)
         assert all(not batch.frames for batch in await words.rest())

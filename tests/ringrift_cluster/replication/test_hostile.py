@@ -57,13 +57,13 @@ def asking(answer: Callable[[httpx.Request], httpx.Response]) -> VoterClient:
 
 
 async def streamed(voters: VoterClient, seconds: float = 5.0) -> list[ReceivedBatch]:
-    return [heard async for heard in voters.stream("c", 1, bytes(32), seconds)]
+    return [heard async for heard in voters.stream_entries("c", 1, bytes(32), seconds)]
 
 
 CALLS: dict[str, Callable[[VoterClient], Any]] = {
     "stream": streamed,
     "propose": lambda voters: voters.propose((b"x",), 0.3),
-    "heartbeat": lambda voters: voters.heartbeat(BEAT, 0.3),
+    "heartbeat": lambda voters: voters.send_heartbeat(BEAT, 0.3),
     "transfer": lambda voters: voters.transfer_leadership(None),
 }
 

@@ -121,7 +121,7 @@ async def test_a_follower_feeds_another_follower(tmp_path: Path) -> None:
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f1") as first, cluster.http() as http:
         await caught_up(first, cluster)
-        cluster.net.add("f1", ReplicationApp(first, beat_s=0.05))
+        cluster.net.add("f1", ReplicationApp(first, keepalive_interval_s=0.05))
         second_config = replace(config(cluster, tmp_path / "f2"), node_id="f2", voters={"f1": "http://f1:8770"})
         second = await FollowerReplica.start(second_config, http)
         try:
@@ -138,7 +138,7 @@ async def test_heartbeats_reach_any_voter_and_return_the_index(tmp_path: Path) -
     cluster = Cluster(tmp_path)
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
-        cluster.net.take_down(replica.voters.current)
+        cluster.net.take_down(replica.voters.current_voter)
         index = await replica.record(Beat("f1", 7))
         assert index == cluster.leader.machine.index or index > 0
         assert [b.incarnation for v in cluster.voters.values() for b in v.beats] == [7]

@@ -70,7 +70,7 @@ async def test_invalid_feed_request_is_refused(params: dict[str, str], tmp_path:
 
 
 async def test_followers_beyond_the_bound_are_sent_elsewhere(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, most=2)
+    desk = Desk(tmp_path, max_streams=2)
     desk.commit("w1")
     async with desk.listening(), desk.listening():
         refused = await desk.ask(seconds=10)

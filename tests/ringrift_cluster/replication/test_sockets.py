@@ -57,7 +57,7 @@ async def test_stream_is_a_chunked_response_on_a_reusable_connection(tmp_path: P
             async with http.stream("GET", url, params=query(seconds=0.5)) as response:
                 assert response.headers["transfer-encoding"] == "chunked"
                 async for chunk in response.aiter_raw():
-                    found += [frame.index for batch in messages.take(chunk) for frame in batch.frames]
+                    found += [frame.index for batch in messages.decode_batches(chunk) for frame in batch.frames]
                     if found == list(range(1, life + 2)):
                         voter.commit([item(f"x{life}")])
             assert not messages.unfinished
@@ -83,7 +83,7 @@ async def test_stalled_reader_is_disconnected_and_uses_bounded_memory(tmp_path: 
             for n in range(4_000):
                 voter.commit([item(f"w{n}")])
             async for chunk in response.aiter_raw():
-                count += sum(len(batch.frames) for batch in messages.take(chunk))
+                count += sum(len(batch.frames) for batch in messages.decode_batches(chunk))
                 if count == 4_000:
                     break
             # The other readers received all entries while this reader was stalled. It is then disconnected.

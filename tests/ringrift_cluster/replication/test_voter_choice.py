@@ -92,11 +92,11 @@ async def test_a_dead_voter_is_left_for_another_one(tmp_path: Path) -> None:
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
-        dead = replica.voters.current
+        dead = replica.voters.current_voter
         cluster.net.take_down(dead)
         cluster.leader.commit([item("w2")])
         await caught_up(replica, cluster)
-        assert replica.voters.current != dead
+        assert replica.voters.current_voter != dead
         cluster.net.take_down(*cluster.urls)
         await wait_within_deadline(lambda: replica.status().voters_heard == ())
         await wait_within_deadline(lambda: replica.status().leader_id is None)
@@ -146,9 +146,11 @@ async def test_a_voter_that_lost_its_leader_is_left_for_another_one(tmp_path: Pa
     cluster = Cluster(tmp_path)
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
-        alone = replica.voters.current
+        alone = replica.voters.current_voter
         cluster.voters[alone].pretend(contact_age_ms=60_000)
-        await wait_within_deadline(lambda: replica.voters.current != alone and replica.status().contact_age_ms < 1_000)
+        await wait_within_deadline(
+            lambda: replica.voters.current_voter != alone and replica.status().contact_age_ms < 1_000
+        )
 
 
 async def test_follower_logs_quorum_loss_and_recovery_once_each(
@@ -220,11 +222,11 @@ async def test_out_of_order_entries_switch_voters_without_halting(tmp_path: Path
         cluster.leader.commit([item(f"w{n}")])
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
-        bad = cluster.voters[replica.voters.current]
+        bad = cluster.voters[replica.voters.current_voter]
         old = AppliedEntry(bad.machine.index, 1, b"", bytes(32))
-        bad.feed_since = lambda index, limit=1000: [old]  # type: ignore[method-assign]
+        bad.applied_entries_after = lambda index, limit=1000: [old]  # type: ignore[method-assign]
         bad.window.wake()
-        await wait_within_deadline(lambda: replica.voters.current != bad.says.node_id)
+        await wait_within_deadline(lambda: replica.voters.current_voter != bad.says.node_id)
         cluster.leader.commit([item("w9")])
         await caught_up(replica, cluster)
 
@@ -238,13 +240,13 @@ async def test_garbage_from_a_voter_is_a_reason_to_leave_it(tmp_path: Path) -> N
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
-        bad = replica.voters.current
+        bad = replica.voters.current_voter
         cluster.net.add(bad, garbage)
         cluster.net.take_down(bad)
         cluster.net.down.clear()
         cluster.leader.commit([item("w2")])
         await caught_up(replica, cluster)
-        assert replica.voters.current != bad
+        assert replica.voters.current_voter != bad
 
 
 async def test_unreachable_leader_does_not_delay_every_request() -> None:

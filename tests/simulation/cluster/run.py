@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from unittest.mock import patch
 
-from ringrift_cluster.monitoring.alarms import all_alarms
+from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.query_results import Alarm
 from tests.simulation.cluster.administrator import Administrator
 from tests.simulation.cluster.agents import Agents
@@ -153,7 +153,7 @@ class Run:
         self._scaling.step()
         self._files.check_step()
         if world.is_due_every(minutes=5):
-            self._handle_alerts(all_alarms(world.state))
+            self._handle_alerts(collect_active_alarms(world.state))
         if world.is_due_at_random(mean_minutes=45):
             world.cluster.restart_follower()
         if world.is_due_every(minutes=180):

@@ -114,7 +114,7 @@ class Checks:
             self.world.log(f"{voter.name} no longer leads, term {status.term}, at {status.applied}")
             since = max(self.disturbed_at, voter.unhealthy_at)
             quiet = self.world.now - since > QUIET_S and not self.disturbed_terms[node.raft.term]
-            if quiet and node.proposals.closed is None and self.world.now - voter.led_at < HEALTHY_S:
+            if quiet and node.proposals.rejection_reason is None and self.world.now - voter.led_at < HEALTHY_S:
                 raise Broken(f"{voter.name} was deposed in term {status.term} while a quorum answered it")
         voter.role = status.role
         voter.commit_seen = node.raft.commit

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ringrift_cluster.raft import leadership_transfer
-from ringrift_cluster.raft.messages import Raft
+from ringrift_cluster.raft.messages import RaftMessage
 from tests.simulation.raft.checks import Checks
 from tests.simulation.raft.clients import Client
 from tests.simulation.raft.disk import FAST_S
@@ -70,7 +70,7 @@ class Cluster:
         self.operator = Operator(world, self.voters, job_checks)
         self.progress = Progress(world, self.network, self.voters, self.leader)
 
-    def _deliver(self, sender: str, receiver: str, message: Raft) -> None:
+    def _deliver(self, sender: str, receiver: str, message: RaftMessage) -> None:
         self._machines[receiver].deliver(sender, message)
 
     def start(self) -> None:

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ringrift_cluster.raft.messages import AppendEntries, Message, Raft, decode, encode
+from ringrift_cluster.raft.messages import AppendEntries, Message, RaftMessage, decode, encode
 from tests.simulation.raft.world import World
 
 
@@ -27,7 +27,7 @@ class Connection:
 class Network:
     """All connections of the cluster."""
 
-    def __init__(self, world: World, deliver: Callable[[str, str, Raft], None]) -> None:
+    def __init__(self, world: World, deliver: Callable[[str, str, RaftMessage], None]) -> None:
         self._world = world
         self._deliver = deliver
         self.connections: dict[tuple[str, str], Connection] = {}

@@ -244,12 +244,12 @@ def _open_with_what_is_applied(
 
 def _transfer_at_once(voter: Voter, now: float) -> None:
     """Keep accepting proposals, and transfer leadership only if the target already has the last entry."""
-    voter.proposals.held = False
+    voter.proposals.is_paused = False
     if voter.raft.role != LEADER:
         return
     last = voter.journal.last_index
     for peer, match in voter.raft.match_index.items():
-        if match == last and last == voter.raft.commit and not voter.proposals.waiting:
+        if match == last and last == voter.raft.commit and not voter.proposals.has_queued_proposals:
             voter.links.send(str(peer), TimeoutNow(voter.raft.term))
             return
 
@@ -285,7 +285,10 @@ SWITCHES: dict[str, Switch] = {
     "G9-late": Switch("the library goes by a later time", [(VoterSyncObj, "tick", _tick_whenever)], held_up_s=0.05),
     "G13": Switch(
         "callbacks may never come",
-        [(ProposalQueue, "peer_lost", _never_mind), (ProposalQueue, "expire", _no_deadline)],
+        [
+            (ProposalQueue, "fail_proposals_forwarded_to", _never_mind),
+            (ProposalQueue, "fail_expired_proposals", _no_deadline),
+        ],
     ),
     "G14": Switch(
         "a voter is its name, not its log",

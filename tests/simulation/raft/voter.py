@@ -14,7 +14,7 @@ import httpx
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.raft.errors import DiskFailed, RaftLogLost, VoterRemoved
 from ringrift_cluster.raft.event_loop import ConsensusThread
-from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, Raft
+from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, RaftMessage
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming, VoterConfig
 from ringrift_cluster.raft.pysyncobj_adapter import environment
 from ringrift_cluster.raft.snapshots import SnapshotDir
@@ -199,7 +199,7 @@ class VoterMachine:
         """Process a peer's handshake response and return whether the connection can proceed."""
         assert self.node is not None
         try:
-            self.node.membership.answered(hello, answer)
+            self.node.membership.on_handshake_response(hello, answer)
         except RaftLogLost as error:
             self._end()
             self.on_end(str(error))
@@ -240,9 +240,9 @@ class VoterMachine:
     def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
         """Do nothing, because the simulated cluster establishes the connections."""
 
-    def deliver(self, peer: str, message: Raft) -> None:
+    def deliver(self, peer: str, message: RaftMessage) -> None:
         if self.node is not None:
-            self.node.deliver(peer, message)
+            self.node.deliver_message(peer, message)
             self._heard = True
             self.wake()
 

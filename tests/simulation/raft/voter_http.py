@@ -40,7 +40,7 @@ class VoterHttp:
         self._streams: dict[int, Pipe] = {}
         self._requests = 0
         self._replica = replica
-        self._feed = ReplicationApp(replica, each_s=MOMENT_S, moment_s=MOMENT_S, clock=clock)
+        self._feed = ReplicationApp(replica, delay_per_follower_s=MOMENT_S, max_batch_delay_s=MOMENT_S, clock=clock)
         self.beats = HeartbeatCollector(replica, every_s=0.1, monotonic_s=clock)
 
     def serve(self, scope: dict[str, Any], body: bytes, reply: Callable[[Answer | None], None]) -> None:

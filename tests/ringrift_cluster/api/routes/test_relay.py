@@ -156,7 +156,7 @@ async def test_a_log_comes_through_the_channel_from_its_offset_while_it_is_writt
                 pair.log("three\n", ended=True)
             got += chunk
     assert got == b"two\nthree\n"
-    await wait_for_tunnel(lambda: not pair.channel.answering)
+    await wait_for_tunnel(lambda: not pair.channel.active_response_count)
 
 
 async def test_a_game_is_read_on_the_node_that_has_its_file(pair: Pair) -> None:
@@ -231,8 +231,8 @@ async def test_log_client_disconnect_closes_the_relayed_request(pair: Pair) -> N
     ) as answer:
         chunks = answer.aiter_bytes()
         assert await anext(chunks) == b"one\n"
-        assert pair.channel.answering == 1
-    await wait_for_tunnel(lambda: not pair.channel.answering)
+        assert pair.channel.active_response_count == 1
+    await wait_for_tunnel(lambda: not pair.channel.active_response_count)
     assert pair.voter.links.tunnel_server is not None
     await wait_for_tunnel(lambda: not pair.voter.links.tunnel_server.open_requests)  # type: ignore[union-attr]
 
@@ -412,7 +412,7 @@ async def test_unreadable_error_leaves_the_outcome_unknown(pair: Pair) -> None:
     lying(pair, ResponseHead(500, "text/plain"), b"x" * 200_000)
     answer = await pair.client.post("/admin/restart", json={"node_id": "f1"}, headers=bearer("admin"))
     assert (answer.status_code, answer.json()["code"]) == (504, "outcome_unknown")
-    await wait_for_tunnel(lambda: not pair.channel.answering)
+    await wait_for_tunnel(lambda: not pair.channel.active_response_count)
 
 
 async def test_relayed_response_that_never_ends_times_out(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -424,7 +424,7 @@ async def test_relayed_response_that_never_ends_times_out(pair: Pair, monkeypatc
     lying(pair, ResponseHead(200, "application/json"), b"{", ends=False)
     with pytest.raises(httpx.RemoteProtocolError):
         await pair.client.get("/relay/f1/health", headers=bearer("read"))
-    await wait_for_tunnel(lambda: not pair.channel.answering)
+    await wait_for_tunnel(lambda: not pair.channel.active_response_count)
 
 
 async def test_a_read_of_another_node_waits_for_its_index_a_short_while_only(pair: Pair) -> None:

@@ -12,7 +12,7 @@ from ringrift_cluster.controllers import manager
 from ringrift_cluster.controllers.evaluation.target_elo import collect_rating_inputs, fit_ratings
 from ringrift_cluster.controllers.manager import POLICIES, ControllerManager
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.monitoring.alarms import all_alarms
+from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
@@ -63,7 +63,11 @@ def test_nothing_is_fitted_without_a_target_or_below_level_4():
 def test_no_controller_or_alert_fits_all_ratings_on_the_consensus_thread(monkeypatch):
     state, sizes, fit = aged_state(models=200, files=10).state, [0], elo.fit_elo_ratings
     monkeypatch.setattr(elo, "fit_elo_ratings", lambda size, *arguments: sizes.append(size) or fit(size, *arguments))
-    for controller in (*(controller for controller, _ in POLICIES.values()), collect_rating_inputs, all_alarms):
+    for controller in (
+        *(controller for controller, _ in POLICIES.values()),
+        collect_rating_inputs,
+        collect_active_alarms,
+    ):
         controller(state)
     assert max(sizes) <= 2
 
