@@ -33,7 +33,7 @@ class BadCheckpoint(Exception):  # noqa: N818
     """A checkpoint cannot be packed or unpacked. The message gives the reason."""
 
 
-def entries(directory: Path) -> list[Path]:
+def list_files_and_links(directory: Path) -> list[Path]:
     """List the regular files and symbolic links in a directory tree, sorted. Links to directories are not followed."""
     paths = (Path(parent, name) for parent, folders, files in os.walk(directory) for name in (*folders, *files))
     return sorted(path for path in paths if path.name != SAVED_DIGEST_FILE and (path.is_symlink() or path.is_file()))
@@ -48,7 +48,7 @@ def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) 
 
     Raises OSError, and BadCheckpoint if the checkpoint is too large.
     """
-    members = list(_tar_headers(directory.resolve(), links))
+    members = list(_build_tar_headers(directory.resolve(), links))
     if len(members) > MAX_FILES:
         raise BadCheckpoint(f"the checkpoint has {len(members)} files, but the limit is {MAX_FILES}")
     size_bytes = sum(member.size for member in members)
@@ -66,10 +66,10 @@ def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) 
     return True
 
 
-def _tar_headers(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
+def _build_tar_headers(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
     """Yield a tar header for each entry of a directory. The directory's path must already be resolved."""
     first_names: dict[tuple[int, int], str] = {}
-    for path in entries(directory):
+    for path in list_files_and_links(directory):
         member = tarfile.TarInfo(str(path.relative_to(directory)))
         target = Path(os.path.realpath(path))
         if links and path.is_symlink() and _is_within(target, directory) and path.exists():
@@ -113,9 +113,9 @@ def _is_within(path: Path, directory: Path) -> bool:
     return directory in (path, *path.parents)
 
 
-def newest_file(directory: Path) -> Path | None:
+def find_newest_file(directory: Path) -> Path | None:
     """Return the most recently modified file in a checkpoint directory. Raises OSError."""
-    files = (path for path in entries(directory) if not path.is_symlink())
+    files = (path for path in list_files_and_links(directory) if not path.is_symlink())
     return max(files, key=lambda path: path.stat().st_mtime_ns, default=None)
 
 
@@ -124,7 +124,7 @@ def find_truncated_file(directory: Path) -> Path | None:
 
     Older files are ignored, because the job has saved again since then. Raises OSError.
     """
-    path = newest_file(directory)
+    path = find_newest_file(directory)
     if path is None:
         return None
     with path.open("rb") as file:
@@ -141,8 +141,10 @@ def is_directory_up_to_date(directory: Path, digest: str) -> bool:
 
 def delete_old_checkpoints(checkpoints: Path, used: Collection[str], max_age_s: float) -> list[Path]:
     """Delete the checkpoint directories that are not in `used` and have not been modified for `max_age_s`."""
+    if not checkpoints.is_dir():
+        return []
     now, deleted = time.time(), []
-    for directory in checkpoints.iterdir() if checkpoints.is_dir() else ():
+    for directory in checkpoints.iterdir():
         if directory.name in used:
             continue  # Do not scan it, because its job may be deleting files.
         newest = max((path.lstat().st_mtime for path in (directory, *directory.rglob("*"))), default=now)

@@ -45,11 +45,11 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
     """Archive a job's checkpoint as `SNAPSHOT`, unless it is empty or its fingerprint is `previous`. Blocks."""
     directory, target = (job_dir / "checkpoint").resolve(), job_dir / SNAPSHOT
     try:
-        before = directory_fingerprint(directory)
+        before = compute_directory_fingerprint(directory)
         if before in ("", previous):
             return CheckpointSnapshot(before)
         time.sleep(QUIET_PERIOD_S)  # A program does not announce that its save is complete.
-        _require_complete(directory)
+        _require_finished_save(directory)
         _require_unchanged(directory, before)  # Avoid copying a directory that changes constantly.
         target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.
         with target.open("wb") as file:
@@ -67,26 +67,26 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
     return CheckpointSnapshot(before, size_bytes)
 
 
-def directory_fingerprint(directory: Path) -> str:
+def compute_directory_fingerprint(directory: Path) -> str:
     """Hash the names, sizes and timestamps of a directory's files. Return "" if it has no files. Raises OSError."""
     states = []
-    for path in checkpoint_archive.entries(directory):
+    for path in checkpoint_archive.list_files_and_links(directory):
         status = path.stat() if path.is_file() else path.lstat()
         states.append((str(path), status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
     return hashlib.sha256(ascii(states).encode()).hexdigest() if states else ""
 
 
 def _require_unchanged(directory: Path, before: str) -> None:
-    if directory_fingerprint(directory) != before:
+    if compute_directory_fingerprint(directory) != before:
         raise BadCheckpoint(CHANGED_MESSAGE)
 
 
-def _require_complete(directory: Path) -> None:
+def _require_finished_save(directory: Path) -> None:
     """Raise BadCheckpoint if the job is in the middle of saving a checkpoint."""
-    newest = checkpoint_archive.newest_file(directory)
+    newest = checkpoint_archive.find_newest_file(directory)
     if newest is not None and any(part.endswith(TEMPORARY_SUFFIXES) for part in newest.relative_to(directory).parts):
         raise BadCheckpoint(f"the newest checkpoint file, {newest.relative_to(directory)}, has a temporary name")
-    for path in _open_for_writing(directory):
+    for path in _find_files_open_for_writing(directory):
         if not path.name.endswith(LOG_SUFFIXES) and "tfevents" not in path.name:
             raise BadCheckpoint(f"{path.relative_to(directory)} is open for writing; close it after each save")
     truncated = checkpoint_archive.find_truncated_file(directory)
@@ -94,7 +94,7 @@ def _require_complete(directory: Path) -> None:
         raise BadCheckpoint(f"{truncated.relative_to(directory)} is truncated")
 
 
-def _open_for_writing(directory: Path) -> Iterator[Path]:
+def _find_files_open_for_writing(directory: Path) -> Iterator[Path]:
     """Yield the files in a directory tree that this user's processes have open for writing. Requires /proc."""
     for process in filter(str.isdecimal, _list_dir("/proc")):
         for number in _list_dir(f"/proc/{process}/fd"):

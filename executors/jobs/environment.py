@@ -20,7 +20,7 @@ THREAD_LIMIT_VARIABLES = (
 PYTHON_VARIABLE = "RINGRIFT_PYTHON"
 
 
-def activation_variables(python: Path, search_path: str) -> dict[str, str]:
+def build_python_activation_variables(python: Path, search_path: str) -> dict[str, str]:
     """Return the variables that activate the environment of an interpreter."""
     if not python.is_absolute():
         return {}
@@ -44,7 +44,7 @@ def private_directory_variables(job_dir: Path) -> dict[str, str]:
     }
 
 
-def job_environment(
+def build_job_environment(
     job: Job, job_dir: Path, inherited: Mapping[str, str], variables: Mapping[str, str], *, private: bool
 ) -> dict[str, str]:
     """Build a job's environment from `inherited`, then the template's `variables`, then job-specific variables."""
@@ -55,7 +55,7 @@ def job_environment(
         env |= private_directory_variables(job_dir)
     env |= variables
     if python := variables.get(PYTHON_VARIABLE):
-        env |= activation_variables(Path(python), env.get("PATH", os.defpath))
+        env |= build_python_activation_variables(Path(python), env.get("PATH", os.defpath))
     env |= {
         "RINGRIFT_JOB_DIR": str(job_dir),
         "RINGRIFT_SPEC": str(job_dir / "spec.json"),

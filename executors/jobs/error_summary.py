@@ -32,7 +32,7 @@ def summarize(exit_description: str, output: str) -> str:
     headline = f"{exit_description}: {(find_error_line(lines) or lines[-1].strip())[:MAX_LINE_CHARS]}"
     if len(lines) == 1 and len(lines[0]) <= MAX_LINE_CHARS:
         return headline
-    return headline + "\n" + _text_tail("\n".join(lines), MAX_CHARS - len(headline) - 1)
+    return headline + "\n" + _truncate_to_last_lines("\n".join(lines), MAX_CHARS - len(headline) - 1)
 
 
 def combine_stderr_and_stdout(stderr: str, stdout: str) -> str:
@@ -47,9 +47,8 @@ def find_error_line(lines: list[str]) -> str:
     """Return the exception line of the last traceback, or the last line that looks like an error, or ""."""
     traceback_index = next((n for n in reversed(range(len(lines))) if _TRACEBACK in lines[n]), len(lines))
     if frames := lines[traceback_index + 1 :]:
-        prefix = lines[traceback_index].partition(_TRACEBACK)[
-            0
-        ]  # Some programs prefix every line, for example with [rank0]:
+        # Some programs prefix every line, for example with "[rank0]:".
+        prefix = lines[traceback_index].partition(_TRACEBACK)[0]
         if frames[0].startswith(prefix):
             unprefixed = (line[len(prefix) :] for line in frames)
             if error := next((line for line in unprefixed if line.strip() and not line[0].isspace()), ""):
@@ -59,7 +58,7 @@ def find_error_line(lines: list[str]) -> str:
     return next(errors, "").strip(" |")  # Lines of an exception group start with "|".
 
 
-def _text_tail(text: str, max_chars: int) -> str:
+def _truncate_to_last_lines(text: str, max_chars: int) -> str:
     """Return the end of a text within the length limit, starting at a line boundary if possible."""
     if len(text) <= max_chars:
         return text

@@ -39,10 +39,12 @@ def place_inputs(job_dir: Path, files: Mapping[str, Path], *, state: bool, store
     if state:
         (job_dir / STATE_DIR).mkdir(exist_ok=True)
     if stored:
-        _order_by_age([job_dir / "inputs" / name for name in sorted(files) if name.startswith(_WINDOW_PREFIX)])
+        _set_increasing_modification_times(
+            [job_dir / "inputs" / name for name in sorted(files) if name.startswith(_WINDOW_PREFIX)]
+        )
 
 
-def _order_by_age(paths: list[Path]) -> None:
+def _set_increasing_modification_times(paths: list[Path]) -> None:
     """Give the files increasing modification times, by which shufflers such as KataGo's select the newest games.
 
     The times end at the present, because a hard link shares them with the store, which reads them as the last use.

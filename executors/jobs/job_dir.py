@@ -87,7 +87,7 @@ def check_input_name(name: str) -> str:
     return name
 
 
-def _invalid_progress_message(line: bytes, problem: str) -> str:
+def _describe_invalid_progress_line(line: bytes, problem: str) -> str:
     excerpt = line[:200].decode("utf-8", "replace")
     return f'invalid line {excerpt} in progress.jsonl: {problem}; expected lines like {{"counts": {{"games": 12}}}}'
 
@@ -127,7 +127,7 @@ class JobDir:
         process_control.ensure_private_dir(self.path)
         lists: dict[str, Path] = {}
         for prefix in templates.input_list_prefixes(template):
-            paths = [inputs[name] for name in templates.listed_inputs(inputs, prefix)]
+            paths = [inputs[name] for name in templates.select_inputs_by_prefix(inputs, prefix)]
             name = templates.input_list_file_name(prefix)
             (self.path / name).write_text("".join(f"{p}\n" for p in paths))
             lists[prefix] = program.folder / name
@@ -140,7 +140,7 @@ class JobDir:
             "seed": templates.seed_for_work(job.work),
             "gpus": list(job.gpus),
             "cpu_slots": job.needs.cpu_slots,
-            **templates.launcher_values(job, program.folder),
+            **templates.build_launcher_placeholder_values(job, program.folder),
         }
         (self.path / "spec.json").write_bytes(msgspec.json.format(msgspec.json.encode(spec), indent=1))
         return templates.JobPaths(program.folder, program.python, inputs, lists)
@@ -148,14 +148,16 @@ class JobDir:
     def populate(self, files: Mapping[str, Path], template: Template, stored: bool = False) -> None:
         """Create the job's subdirectories and link its inputs. `files` maps input names to verified files.
 
-        `stored` means that the files belong to the artifact store. Raises NotInstalled, OSError and ValueError.
+        `stored` means that the files belong to the artifact store. Raises ProgramNotInstalled, OSError and ValueError.
         """
         private = environment.private_directory_variables(self.path).values() if template.private else ()
         checkpoint = self._checkpoints / id_to_file_name(self.work)
         self.commit = process_control.create_job_dir(
             self.path, tuple(private), template.tree, checkpoint, template.leave_out
         )
-        place_inputs(self.path, templates.input_files(template, files), state=template.state, stored=stored)
+        place_inputs(
+            self.path, templates.add_input_extension_aliases(template, files), state=template.state, stored=stored
+        )
 
     @property
     def commit(self) -> str:
@@ -181,11 +183,11 @@ class JobDir:
             try:
                 totals = _decode_progress(line)
             except UNDECODABLE as error:
-                problem = problem or _invalid_progress_message(line, decoder_errors.explain(error))
+                problem = problem or _describe_invalid_progress_line(line, decoder_errors.explain(error))
                 continue
             if totals.counts or totals.total:
                 break
-            problem = problem or _invalid_progress_message(line, "no counts")
+            problem = problem or _describe_invalid_progress_line(line, "no counts")
         else:
             if source is not None:
                 source_totals = source.poll()

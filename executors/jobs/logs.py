@@ -43,11 +43,13 @@ class JobLogReader:
         self._hosts = data_dir / "hosts"
 
     def folder(self, job: str) -> Path:
-        """Return the job's latest directory, by fencing token and then restart number. Raises NoLogs."""
+        """Return the job's latest directory, by fencing token and then restart number. Raises JobLogsNotFound."""
         prefix = id_to_file_name(job) + "-"
         candidates: list[tuple[int, int, Path]] = []
         for jobs in (self._jobs, *self._hosts.glob("*/jobs")):
-            for entry in jobs.iterdir() if jobs.is_dir() else ():
+            if not jobs.is_dir():
+                continue
+            for entry in jobs.iterdir():
                 fence, _, restarts = entry.name.removeprefix(prefix).partition(".")
                 if entry.name.startswith(prefix) and fence.isdecimal() and (restarts or "0").isdecimal():
                     candidates.append((int(fence), int(restarts or 0), entry))
@@ -56,7 +58,7 @@ class JobLogReader:
         return max(candidates)[2]
 
     def tail(self, job: str, stream: Stream = "stdout", lines: int = 100) -> str:
-        """Return the last lines of a job's log. Raises NoLogs."""
+        """Return the last lines of a job's log. Raises JobLogsNotFound."""
         return tail_file(self.folder(job), stream, lines)
 
     def search(self, job: str, stream: Stream, text: str, lines: int) -> str:
@@ -66,7 +68,9 @@ class JobLogReader:
         size = 0
         for block in _read_line_blocks(self.folder(job), stream):
             content = block.decode("utf-8", "replace")
-            for line in content.split("\n") if needle in content.casefold() else ():
+            if needle not in content.casefold():
+                continue
+            for line in content.split("\n"):
                 if needle in line.casefold():
                     matches.append(f"{line}\n")
                     size += len(line) + 1
@@ -83,7 +87,7 @@ class JobLogReader:
     async def follow(
         self, job: str, stream: Stream = "stdout", poll_s: float = 0.25, offset: int = 0
     ) -> AsyncIterator[bytes]:
-        """Yield the log from `offset`, and follow new output until the job exits. Raises NoLogs.
+        """Yield the log from `offset`, and follow new output until the job exits. Raises JobLogsNotFound.
 
         If the log is shorter than `offset`, it was rotated after the previous read, and its last REPEAT_BYTES are sent.
         If the log is rotated while it is being followed, reading restarts from the beginning.
@@ -116,7 +120,7 @@ class JobLogReader:
             if entry.name not in active_names and entry.is_dir() and not entry.is_symlink():
                 exit_file = entry / "exit.json"
                 mtime = (exit_file if exit_file.exists() else entry).stat().st_mtime
-                candidates.append((mtime, entry, _size(entry)))
+                candidates.append((mtime, entry, _measure_directory_size(entry)))
         candidates.sort(key=lambda item: item[0])
         total, now, deleted = sum(size for _, _, size in candidates), time.time(), []
         for mtime, entry, size in candidates:
@@ -139,14 +143,14 @@ def tail_file(folder: Path, stream: Stream, lines: int, max_bytes: int = MAX_TAI
     return "\n".join(text.split("\n")[-(lines + text.endswith("\n")) :]) if lines > 0 else ""
 
 
-def last_output(folder: Path, lines: int) -> str:
+def read_last_output_lines(folder: Path, lines: int) -> str:
     """Return the last lines of stderr, combined with those of stdout if stderr contains no error line."""
     return error_summary.combine_stderr_and_stdout(
-        last_lines(folder, "stderr", lines), last_lines(folder, "stdout", lines)
+        read_last_visible_lines(folder, "stderr", lines), read_last_visible_lines(folder, "stdout", lines)
     )
 
 
-def last_lines(folder: Path, stream: Stream, lines: int) -> str:
+def read_last_visible_lines(folder: Path, stream: Stream, lines: int) -> str:
     """Return the last lines of a log without color codes, keeping only the final state of redrawn lines."""
     text = terminal.strip_escape_codes(tail_file(folder, stream, lines, MAX_LAST_BYTES))
     return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n"))
@@ -174,7 +178,7 @@ def _read_log_chunk(path: Path, offset: int, max_bytes: int = CHUNK_BYTES) -> by
         return b""
 
 
-def _size(folder: Path) -> int:
+def _measure_directory_size(folder: Path) -> int:
     total = 0
     for root, _, files in os.walk(folder):
         for name in files:

@@ -54,13 +54,13 @@ def _is_slow_pattern(pattern: str) -> bool:
     return False
 
 
-def lines(pattern: regex.Pattern[str], output: str) -> list[str]:
+def split_output_lines(pattern: regex.Pattern[str], output: str) -> list[str]:
     """Split output into lines as a terminal displays them, or into raw lines if the pattern matches escape codes."""
-    output_lines = output.splitlines() if _ESCAPE_CODE.search(pattern.pattern) else terminal.lines(output)
+    output_lines = output.splitlines() if _ESCAPE_CODE.search(pattern.pattern) else terminal.split_visible_lines(output)
     return [line for line in output_lines if not line.startswith(PROGRESS_WARNING_PREFIX)]
 
 
-def last_match(pattern: regex.Pattern[str], lines: Sequence[str], within_s: float) -> regex.Match[str] | None:
+def find_last_match(pattern: regex.Pattern[str], lines: Sequence[str], within_s: float) -> regex.Match[str] | None:
     """Return the match in the last matching line. Search backwards for at most `within_s` seconds."""
     deadline_s = time.monotonic() + within_s
     for line in reversed(lines):

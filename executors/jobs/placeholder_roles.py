@@ -73,88 +73,88 @@ _Use = tuple[str, Role]
 
 def placeholder_roles(template: Template) -> MappingProxyType[str, Role]:
     """Return the most powerful role of each placeholder. A list of inputs has the key `PREFIX*`."""
-    return _placeholder_roles(template.argv, template.result, tuple(template.env.values()), template.cwd)
+    return _compute_placeholder_roles(template.argv, template.result, tuple(template.env.values()), template.cwd)
 
 
 @lru_cache(1024)
-def _placeholder_roles(
+def _compute_placeholder_roles(
     argv: tuple[str, ...], result: tuple[str, ...], variables: tuple[str, ...], cwd: str
 ) -> MappingProxyType[str, Role]:
     program = engine_modes.find_program(argv)
     arguments = (*argv, *result, *(program.weights if program is not None else ()))
     uses = [
-        *_with_role(arguments, Role.VALUE),
-        *_with_role(map(templates.leading_placeholder, arguments), Role.ARGUMENT),
-        *_with_role(variables, Role.SETUP),
+        *_pair_texts_with_role(arguments, Role.VALUE),
+        *_pair_texts_with_role(map(templates.extract_leading_placeholders, arguments), Role.ARGUMENT),
+        *_pair_texts_with_role(variables, Role.SETUP),
         (cwd, Role.PROGRAM),
-        *_command_uses(argv),
-        *_command_uses(result),
+        *_assign_roles_in_command(argv),
+        *_assign_roles_in_command(result),
     ]
     roles = dict.fromkeys(sorted(NODE_CODE), Role.PROGRAM)
     for text, role in uses:
-        for name in templates.value_sources(text):
+        for name in templates.find_referenced_value_names(text):
             is_program = name in JOB_DIRECTORIES or _PROGRAM_NAME.fullmatch(name.removesuffix("*"))
             roles[name] = Role.PROGRAM if is_program else max(role, roles.get(name, role))
     return MappingProxyType(roles)
 
 
-def _with_role(texts: Iterable[str], role: Role) -> Iterator[_Use]:
+def _pair_texts_with_role(texts: Iterable[str], role: Role) -> Iterator[_Use]:
     return ((text, role) for text in texts)
 
 
-def _program_name(word: str) -> str:
+def _get_program_basename(word: str) -> str:
     return word.rpartition("/")[2]
 
 
-def _command_uses(words: Sequence[str]) -> Iterator[_Use]:
+def _assign_roles_in_command(words: Sequence[str]) -> Iterator[_Use]:
     """Yield the words of a command that are more than arguments of the program that it finally runs."""
     if not words:
         return
     yield words[0], Role.PROGRAM
-    if _program_name(words[0]) in _CODE_COMMANDS:
-        yield from _with_role(words, Role.PROGRAM)
-    elif _LAUNCHER.fullmatch(_program_name(words[0])):
-        yield from _launcher_uses(words[1:])
+    if _get_program_basename(words[0]) in _CODE_COMMANDS:
+        yield from _pair_texts_with_role(words, Role.PROGRAM)
+    elif _LAUNCHER.fullmatch(_get_program_basename(words[0])):
+        yield from _assign_roles_to_launcher_arguments(words[1:])
     # An unknown wrapper may precede a shell or an interpreter, so they are recognized in any position.
     for position, word in enumerate(words):
-        if _SHELL.fullmatch(_program_name(word)):
-            yield from _shell_uses(words[position + 1 :])
+        if _SHELL.fullmatch(_get_program_basename(word)):
+            yield from _assign_roles_to_shell_arguments(words[position + 1 :])
             return
-        if _INTERPRETER.fullmatch(_program_name(word)):
-            yield from _interpreter_uses(words[position + 1 :])
+        if _INTERPRETER.fullmatch(_get_program_basename(word)):
+            yield from _assign_roles_to_interpreter_arguments(words[position + 1 :])
 
 
-def _launcher_uses(arguments: Sequence[str]) -> Iterator[_Use]:
+def _assign_roles_to_launcher_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield a launcher's arguments up to the first that is certainly its program, and the uses of that command."""
     may_be_value = False
     for position, word in enumerate(arguments):
         is_setting = word.startswith("-") or _ASSIGNMENT.match(word)
         is_named = not may_be_value and word[:1].isalpha() and word not in _SUBCOMMANDS
         is_file = _SCRIPT_FILE.fullmatch(word) or (not may_be_value and "/" in word)
-        if not is_setting and (is_named or is_file or _INTERPRETER.fullmatch(_program_name(word))):
-            yield from _command_uses(arguments[position:])
+        if not is_setting and (is_named or is_file or _INTERPRETER.fullmatch(_get_program_basename(word))):
+            yield from _assign_roles_in_command(arguments[position:])
             return
         yield word, Role.PROGRAM if "/" in word and not is_setting else Role.SETUP
         may_be_value = word.startswith("-") and "=" not in word
 
 
-def _interpreter_uses(arguments: Sequence[str]) -> Iterator[_Use]:
+def _assign_roles_to_interpreter_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield an interpreter's options, and its script, module or source code."""
     previous = ""
     for position, word in enumerate(arguments):
         if re.fullmatch(r"-[A-Za-z]*[ce]", previous):
-            yield word, Role.PROGRAM if templates.leading_placeholder(word) else Role.SETUP
+            yield word, Role.PROGRAM if templates.extract_leading_placeholders(word) else Role.SETUP
             return
         if not word.startswith("-") and not _OPTION_WITH_VALUE.fullmatch(previous):
             yield word, Role.PROGRAM
             if _LAUNCHER.fullmatch(word):
-                yield from _launcher_uses(arguments[position + 1 :])
+                yield from _assign_roles_to_launcher_arguments(arguments[position + 1 :])
             return
         yield word, Role.PROGRAM
         previous = word
 
 
-def _shell_uses(arguments: Sequence[str]) -> Iterator[_Use]:
+def _assign_roles_to_shell_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield a shell's options, and its script file or the uses in the script of `-c`."""
     previous, has_script = "", False
     for position, word in enumerate(arguments):
@@ -162,7 +162,7 @@ def _shell_uses(arguments: Sequence[str]) -> Iterator[_Use]:
             yield word, Role.PROGRAM
             has_script = has_script or bool(re.fullmatch(r"-[a-z]*c[a-z]*", word))
         elif has_script:
-            yield from _script_uses(word, arguments[position + 1 :])
+            yield from _assign_roles_in_shell_script(word, arguments[position + 1 :])
             return
         else:
             yield word, Role.PROGRAM
@@ -170,7 +170,7 @@ def _shell_uses(arguments: Sequence[str]) -> Iterator[_Use]:
         previous = word
 
 
-def _script_uses(script: str, arguments: Sequence[str]) -> Iterator[_Use]:
+def _assign_roles_in_shell_script(script: str, arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield the uses in a shell script and in its `arguments`, which start with `$0`."""
     yield script, Role.SHELL_TEXT
     if prelude := _ADOPTED_PRELUDE.match(script):
@@ -183,31 +183,31 @@ def _script_uses(script: str, arguments: Sequence[str]) -> Iterator[_Use]:
             yield script, Role.SHELL_TEXT
     else:
         # The script may expand its arguments without quotes.
-        yield from _with_role(arguments, Role.SHELL_TEXT)
-    for words in _simple_commands(script):
-        for text, role in _shell_command_uses(words):
+        yield from _pair_texts_with_role(arguments, Role.SHELL_TEXT)
+    for words in _split_script_into_commands(script):
+        for text, role in _assign_roles_in_script_command(words):
             yield text, role
             # A variable, or the input of an interpreter, may hold any value that the script receives.
             if "$" in text and role >= Role.SETUP and not _ASSIGNMENT.match(text):
-                yield from _with_role((script, *arguments), Role.SETUP)
+                yield from _pair_texts_with_role((script, *arguments), Role.SETUP)
 
 
-def _shell_command_uses(words: Sequence[str]) -> Iterator[_Use]:
+def _assign_roles_in_script_command(words: Sequence[str]) -> Iterator[_Use]:
     """Yield the uses in one command of a script. `$stdin` stands for code that an interpreter reads from its input."""
     while words and (words[0] in _KEYWORDS or _ASSIGNMENT.match(words[0])):
         yield words[0], Role.SETUP
         words = words[1:]
     if words and words[0] in _ASSIGNING_COMMANDS:
-        yield from _with_role((word for word in words if "=" in word or "$" not in word), Role.SETUP)
+        yield from _pair_texts_with_role((word for word in words if "=" in word or "$" not in word), Role.SETUP)
         return
-    yield from _command_uses(words)
-    name = _program_name(words[0]) if words else ""
+    yield from _assign_roles_in_command(words)
+    name = _get_program_basename(words[0]) if words else ""
     is_interpreter = _SHELL.fullmatch(name) or _INTERPRETER.fullmatch(name)
     if name == "xargs" or (is_interpreter and ("-" in words[1:2] or all(word.startswith("-") for word in words[1:]))):
         yield "$stdin", Role.SETUP
 
 
-def _simple_commands(script: str) -> Iterator[list[str]]:
+def _split_script_into_commands(script: str) -> Iterator[list[str]]:
     """Yield the words of each command of a script, without quotes, comments and redirections."""
     words: list[str] = []
     for part in _SHELL_TOKEN.findall(script):
@@ -217,5 +217,5 @@ def _simple_commands(script: str) -> Iterator[list[str]]:
         elif not re.match(r"\\\n|#|[0-9]*[<>]", part):
             words.append(_QUOTATION.sub(lambda match: match[0][1:-1], part))
             for substitution in re.findall(r"(?:\$\(|`)(.*)", part, re.DOTALL):
-                yield from _simple_commands(substitution.replace('"', ""))
+                yield from _split_script_into_commands(substitution.replace('"', ""))
     yield words

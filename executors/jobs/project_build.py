@@ -48,7 +48,7 @@ def run_build_commands(folder: Path, commands: Sequence[str], log: Path, environ
         raise BuildFailed(error_summary.summarize(f"{subject} failed with {exit_description}", output_tail))
 
 
-def _environment_dir(python: str) -> str:
+def _get_python_environment_dir(python: str) -> str:
     """Return the environment directory whose bin/ contains the given Python interpreter."""
     return str(PurePosixPath(python).parent.parent)
 
@@ -60,7 +60,7 @@ def bind_template_to_build(program: Template, version: ProjectVersion, tree: Pat
     if not version.python:
         return replace(program, project="", tree=str(tree))
     # Exclude the environment from each job's copy of the tree, because it works only at the path where it was built.
-    excluded = (*program.leave_out, _environment_dir(version.python))
+    excluded = (*program.leave_out, _get_python_environment_dir(version.python))
     defaults = {**program.defaults, "python": str(tree / version.python)}
     return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded)
 
@@ -70,7 +70,7 @@ def _precompile_bytecode(tree: Path, built_python: str, template_python: str) ->
     faster. Tests are skipped, because jobs do not import them.
     """
     python = str(tree / built_python) if built_python else template_python or sys.executable
-    excluded = r"/tests?/" + (rf"|^\./{re.escape(_environment_dir(built_python))}/" if built_python else "")
+    excluded = r"/tests?/" + (rf"|^\./{re.escape(_get_python_environment_dir(built_python))}/" if built_python else "")
     command = [python, "-m", "compileall", "-q", "-x", excluded, "."]
     with contextlib.suppress(OSError):  # The job reports a missing interpreter.
         subprocess.run(command, cwd=tree, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

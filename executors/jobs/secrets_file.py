@@ -23,7 +23,7 @@ _QUOTED = re.compile(r"[“”„](.*)[“”]|[‘’‚](.*)[‘’]", re.DOTA
 
 
 def read(path: Path) -> dict[str, str]:
-    """Return the variables in a secrets file. Raises BadText if it is invalid or other users can read it."""
+    """Return the variables in a secrets file. Raises InvalidTextError if it is invalid or other users can read it."""
     try:
         with path.open("rb") as file:
             mode, data = path.stat().st_mode, file.read(MAX_BYTES + 1)
@@ -38,7 +38,7 @@ def read(path: Path) -> dict[str, str]:
 
 
 def parse(text: str) -> dict[str, str]:
-    """Parse NAME=value lines into a dictionary. Raises BadText."""
+    """Parse NAME=value lines into a dictionary. Raises InvalidTextError."""
     variables: dict[str, str] = {}
     for line in parse_stream(io.StringIO(text)):
         location = f"line {line.original.line}"

@@ -15,20 +15,25 @@ DATA = "data"
 TOTALS = ("games_seen", "positions_seen")
 
 
-def output_kinds(template: Template) -> list[str]:
+def list_declared_output_kinds(template: Template) -> list[str]:
     """Return the kinds of outputs that a template declares."""
     return list(dict.fromkeys((*(rule.kind for rule in template.outputs), *template.require_outputs)))
 
 
-def upstream_takes(template: Template, params: Collection[str], work: str, producer: Template) -> list[Take]:
+def select_previous_stage_outputs(
+    template: Template, params: Collection[str], work: str, producer: Template
+) -> list[Take]:
     """Return the outputs that a stage reads from the work item `work` of the previous stage.
 
     `{data}` is the first output, and `{KIND}` the first of that kind. `{each:NAME}` and `{inputs:NAME}` are all of
     them. A command without such a placeholder gets `data`, which it can find in its job directory.
     """
-    single, listed = templates.input_placeholders(template)
+    single, listed = templates.find_single_and_list_placeholders(template)
     overridden = {*params, *template.defaults, *templates.BUILT_IN, "init"}
-    selectors = {DATA: "", **{kind: kind for kind in output_kinds(producer) if kind not in (DATA, *overridden)}}
+    selectors = {
+        DATA: "",
+        **{kind: kind for kind in list_declared_output_kinds(producer) if kind not in (DATA, *overridden)},
+    }
     takes = []
     for name, selector in selectors.items():
         if name in single:

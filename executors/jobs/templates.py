@@ -20,7 +20,7 @@ from pathlib import Path, PurePosixPath
 import regex
 
 from executors.engines import modes as engine_modes
-from executors.jobs.environment import job_environment
+from executors.jobs.environment import build_job_environment
 from executors.jobs.input_files import STATE_DIR
 from executors.process.shim_client import ShimOrder
 from statemachine.commands.work import AddWork
@@ -82,7 +82,7 @@ def seed_for_work(work: str) -> int:
     return int.from_bytes(hashlib.sha256(work.encode()).digest()[:4], "big") & 0x7FFFFFFF
 
 
-def launcher_values(job: Job, job_dir: Path) -> dict[str, int | str]:
+def build_launcher_placeholder_values(job: Job, job_dir: Path) -> dict[str, int | str]:
     """Return the values of the `LAUNCHER` placeholders. A job without a gang is rank 0 of one node, on loopback."""
     if job.gang:
         nodes, address, port = job.needs.nodes, job.gang.address, job.gang.port
@@ -103,7 +103,7 @@ def input_list_prefixes(template: Template) -> tuple[str, ...]:
     """Return the prefix of each `{inputs:PREFIX}` placeholder. The list files must exist before `render` is called."""
     prefixes = {
         name.removeprefix("inputs:")
-        for _, text in _template_fields(template)
+        for _, text in _list_fields_with_placeholders(template)
         for name in _BRACES.findall(text)
         if name.startswith("inputs:")
     }
@@ -112,21 +112,23 @@ def input_list_prefixes(template: Template) -> tuple[str, ...]:
 
 def used_parameter_names(template: Template) -> set[str]:
     """Return the names of the work item parameters that a template uses."""
-    names = {_strip_placeholder_modifiers(name) for name in _template_placeholders(template)} - {*BUILT_IN} | {
-        *template.defaults
-    }
-    return names | {"engine"} if engine_modes.find_program(template.argv) else names
+    names = {_strip_placeholder_modifiers(name) for name in _list_template_placeholders(template)}
+    names.difference_update(BUILT_IN)
+    names.update(template.defaults)
+    if engine_modes.find_program(template.argv):
+        names.add("engine")
+    return names
 
 
-def input_placeholders(template: Template) -> tuple[set[str], set[str]]:
+def find_single_and_list_placeholders(template: Template) -> tuple[set[str], set[str]]:
     """Return the names that a template uses for single values, and the prefixes that it uses for lists of inputs."""
-    names = _template_placeholders(template)
+    names = _list_template_placeholders(template)
     single = {_strip_placeholder_modifiers(name) for name in names if not name.startswith("each:")}
     listed = {_strip_placeholder_modifiers(name) for name in names if name.startswith("each:")}
     return single, listed | {*input_list_prefixes(template)}
 
 
-def value_sources(text: str) -> list[str]:
+def find_referenced_value_names(text: str) -> list[str]:
     """Return the names of the values that a text uses. A list of inputs is returned as `PREFIX*`."""
     sources = []
     for placeholder in filter(None, _BRACES.findall(text)):
@@ -135,12 +137,12 @@ def value_sources(text: str) -> list[str]:
     return sources
 
 
-def leading_placeholder(text: str) -> str:
+def extract_leading_placeholders(text: str) -> str:
     """Return the placeholders at the start of a text, with their braces. Any of them may be empty when rendered."""
     return "".join(re.findall(r"^(?:\{[^{}]+\})+", text))
 
 
-def listed_inputs(inputs: Collection[str], prefix: str) -> list[str]:
+def select_inputs_by_prefix(inputs: Collection[str], prefix: str) -> list[str]:
     """Return the sorted names of the inputs that `{each:PREFIX}` and `{inputs:PREFIX}` select.
 
     A stage may get its first file twice, as `data` and as `data-0000-NAME`. The list has it once.
@@ -151,22 +153,24 @@ def listed_inputs(inputs: Collection[str], prefix: str) -> list[str]:
 
 def missing_placeholders(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
     """Return the template's placeholders that have no value for a work item with the given inputs."""
-    unavailable = {
-        *(() if template.tree or template.project else ("tree", *PLAYER_TREES)),
-        *(() if template.private else ("home", "tmp")),
-        *(() if parse_config_key(work.config) else ("board", "players")),
-    }
-    available = {*BUILT_IN, *LATER} - unavailable
+    available = {*BUILT_IN, *LATER}
+    if not (template.tree or template.project):
+        available -= {"tree", *PLAYER_TREES}
+    if not template.private:
+        available -= {"home", "tmp"}
+    if not parse_config_key(work.config):
+        available -= {"board", "players"}
     available |= {*work.params, *inputs, *template.defaults}
-    available |= {"state"} if template.state else set()
-    if all(_strip_placeholder_modifiers(name) in available for name in _template_placeholders(template)):
+    if template.state:
+        available.add("state")
+    if all(_strip_placeholder_modifiers(name) in available for name in _list_template_placeholders(template)):
         return []
     texts = [
         expanded
-        for _, text in _template_fields(template)
+        for _, text in _list_fields_with_placeholders(template)
         for expanded in _expand_each_placeholder(text, inputs, work.params)
     ]
-    required = dict.fromkeys(_strip_placeholder_modifiers(name) for name in _placeholder_names(tuple(texts)))
+    required = dict.fromkeys(_strip_placeholder_modifiers(name) for name in _extract_placeholder_names(tuple(texts)))
     return [name for name in required if name not in available]
 
 
@@ -174,15 +178,15 @@ def later_placeholders(template: Template, provided: Collection[str], level: int
     """Return the placeholders that an older node at this feature level could not fill in, except those `provided`."""
     if level >= AUTOMATIC_PLACEHOLDERS:
         return []
-    return sorted((input_placeholders(template)[0] & LATER).difference(provided, template.defaults))
+    return sorted((find_single_and_list_placeholders(template)[0] & LATER).difference(provided, template.defaults))
 
 
-def _template_placeholders(template: Template) -> tuple[str, ...]:
-    return _placeholder_names((*template.argv, *template.result, *template.env.values(), template.cwd))
+def _list_template_placeholders(template: Template) -> tuple[str, ...]:
+    return _extract_placeholder_names((*template.argv, *template.result, *template.env.values(), template.cwd))
 
 
 @lru_cache(1024)
-def _placeholder_names(texts: tuple[str, ...]) -> tuple[str, ...]:
+def _extract_placeholder_names(texts: tuple[str, ...]) -> tuple[str, ...]:
     """Return the placeholder names in the texts, except `{inputs:PREFIX}`, which always has a value."""
     names = dict.fromkeys(name for text in texts for name in _BRACES.findall(text))
     return tuple(name for name in names if name and not name.startswith("inputs:"))
@@ -195,9 +199,13 @@ def _strip_placeholder_modifiers(name: str) -> str:
     return (extension_match[1] if extension_match else name).removeprefix("each:")
 
 
-def input_files(template: Template, files: Mapping[str, Path]) -> dict[str, Path]:
+def add_input_extension_aliases(template: Template, files: Mapping[str, Path]) -> dict[str, Path]:
     """Return the contents of `inputs/`: each input by name, plus an alias for each `{NAME:.EXT}` placeholder."""
-    texts = [expanded for _, text in _template_fields(template) for expanded in _expand_each_placeholder(text, files)]
+    texts = [
+        expanded
+        for _, text in _list_fields_with_placeholders(template)
+        for expanded in _expand_each_placeholder(text, files)
+    ]
     placeholders = {name for text in texts for name in _BRACES.findall(text)}
     extension_matches = (match for name in sorted(placeholders) if (match := _EXTENSION.fullmatch(name)))
     return {**files, **{match[1] + match[2]: files[match[1]] for match in extension_matches if match[1] in files}}
@@ -214,7 +222,7 @@ def validate(template: Template) -> list[str]:
     The template is rendered as if every parameter and input were available, and its patterns are compiled.
     """
     problems = []
-    for location, text in _template_fields(template):
+    for location, text in _list_fields_with_placeholders(template):
         try:
             _substitute_placeholders(
                 location, text, lambda name: "" if name.startswith("inputs:") or _NAME.fullmatch(name) else None, ()
@@ -330,7 +338,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
         if name in paths.inputs:
             return str(paths.inputs[name])
         if name in LAUNCHER and name not in template.defaults:
-            return str(launcher_values(job, paths.job_dir)[name])
+            return str(build_launcher_placeholder_values(job, paths.job_dir)[name])
         return built_in.get(name, template.defaults.get(name, fallbacks.get(name)))
 
     available_names = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN, *LAUNCHER)
@@ -342,14 +350,17 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
         return filled
 
     weight_args = engine_modes.weight_arguments(template.argv, {**template.defaults, **work.params})
+    arguments = template.argv
+    if WEIGHTS in paths.inputs:
+        arguments = (*arguments, *weight_args)
     argv = tuple(
         fill(f"argv[{i}]", expanded)
-        for i, text in enumerate((*template.argv, *(weight_args if WEIGHTS in paths.inputs else ())))
+        for i, text in enumerate(arguments)
         for expanded in _expand_each_placeholder(text, paths.inputs, work.params)
     )
     result = tuple(fill(f"result[{i}]", text) for i, text in enumerate(template.result))
     variables = {name: fill(f"env {name}", text) for name, text in template.env.items()}
-    env = job_environment(job, paths.job_dir, inherited, variables, private=template.private)
+    env = build_job_environment(job, paths.job_dir, inherited, variables, private=template.private)
     cwd = fill("cwd", template.cwd) if template.cwd else str(paths.job_dir)
     return ShimOrder(argv, env, cwd, template.nice, result=result)
 
@@ -359,12 +370,12 @@ def _expand_each_placeholder(text: str, inputs: Collection[str], params: Collect
     match = _EACH.search(text)
     if not match:
         return [text]
-    names = listed_inputs(inputs, match[1])
+    names = select_inputs_by_prefix(inputs, match[1])
     names = names or [name for name in params if name == match[1]]
     return [text.replace(match[0], f"{{{name}{match[2]}}}") for name in names]
 
 
-def _template_fields(template: Template) -> list[tuple[str, str]]:
+def _list_fields_with_placeholders(template: Template) -> list[tuple[str, str]]:
     places = [(f"argv[{i}]", text) for i, text in enumerate(template.argv)]
     places += [(f"result[{i}]", text) for i, text in enumerate(template.result)]
     places += [(f"env {name}", text) for name, text in template.env.items()]

@@ -88,7 +88,11 @@ def determine_job_outcome(
     `run_command` runs the template's result command.
     """
     exit_record = shim_client.read_exit_record(folder.path)
-    if exit_record is None and not stop_cause and (trace := logs.last_lines(folder.path, "shim", LAST_LINES).strip()):
+    if (
+        exit_record is None
+        and not stop_cause
+        and (trace := logs.read_last_visible_lines(folder.path, "shim", LAST_LINES).strip())
+    ):
         # The shim can fail on a full disk, for example.
         return Failure("infrastructure", error_summary.summarize("the job's shim process failed", trace))
     result, no_result_error = folder.result(), outcome.NO_RESULT
@@ -98,8 +102,8 @@ def determine_job_outcome(
             result = collect_result(folder.path, template, exit_record, stop_cause, run_command, required_counts)
         except NoUsableResult as error:
             no_result_error = str(error)
-    last_output = logs.last_output(folder.path, LAST_LINES)
-    stdout_tail = logs.last_lines(folder.path, "stdout", LAST_LINES)
+    last_output = logs.read_last_output_lines(folder.path, LAST_LINES)
+    stdout_tail = logs.read_last_visible_lines(folder.path, "stdout", LAST_LINES)
     no_result_error = error_summary.summarize(no_result_error, last_output)
     return outcome.classify_job_outcome(
         exit_record, result, work, template, stop_cause, last_output, no_result_error, stdout_tail, notice
@@ -316,7 +320,7 @@ def _last_summary_match(folder: Path, template: Template) -> tuple[SummaryValues
         pattern = regex.compile(template.summary)
         for stream in ("stdout", "stderr"):
             lines = output_patterns.lines(pattern, logs.tail_file(folder, stream, 100_000))
-            if match := output_patterns.last_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S):
+            if match := output_patterns.find_last_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S):
                 groups = {name: text for name, text in match.groupdict().items() if text is not None}
                 return summary.parse_summary(groups, template.require_counts), match.string
     return SummaryValues({}, {}), ""

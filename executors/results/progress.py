@@ -91,7 +91,7 @@ class ProgressReader:
             lines = output_patterns.lines(
                 pattern, self._read_new_output(self._folder / name).decode("utf-8", "replace")
             )
-            if match := output_patterns.last_match(pattern, lines, SEARCH_TIMEOUT_S):
+            if match := output_patterns.find_last_match(pattern, lines, SEARCH_TIMEOUT_S):
                 groups = {name: text for name, text in match.groupdict().items() if text}
                 counts = {
                     name: count for name, text in groups.items() if (count := numbers.parse_count(text)) is not None
@@ -105,7 +105,7 @@ class ProgressReader:
     def _read_new_output(self, path: Path) -> bytes:
         """Return the most recent new output, up to the last complete line or progress bar update."""
         data, start = self._tail(path, newest=True)
-        end = terminal.complete_lines_length(data)
+        end = terminal.count_bytes_of_complete_lines(data)
         self._read_offsets[path] = start + end
         return data[:end]
 

@@ -37,7 +37,7 @@ def size_bytes(path: Path) -> int:
     """Return the size of a file, or the total size of the files in a directory. Raises OSError."""
     if not path.is_dir():
         return path.stat().st_size
-    return sum((path / name).lstat().st_size for name in _entries(path) if not (path / name).is_dir())
+    return sum((path / name).lstat().st_size for name in _walk_relative_paths(path) if not (path / name).is_dir())
 
 
 def pack(directory: Path, file: IO[bytes]) -> None:
@@ -49,7 +49,7 @@ def pack(directory: Path, file: IO[bytes]) -> None:
     with tarfile.open(
         fileobj=file, mode="w|", format=tarfile.PAX_FORMAT, pax_headers=marker, bufsize=_BUFFER_BYTES
     ) as tar:
-        for name in sorted(_entries(directory)):
+        for name in sorted(_walk_relative_paths(directory)):
             if (directory / name).is_dir() and not (directory / name).is_symlink():
                 member = tarfile.TarInfo(name)
                 member.type, member.mode = tarfile.DIRTYPE, 0o755
@@ -58,12 +58,12 @@ def pack(directory: Path, file: IO[bytes]) -> None:
                 packed_tree.add_archive_entry(tar, directory, name)
 
 
-def _entries(directory: Path) -> Iterator[str]:
+def _walk_relative_paths(directory: Path) -> Iterator[str]:
     """Yield the relative path of everything in a directory. Raises OSError if a subdirectory cannot be read."""
     for path in directory.iterdir():
         yield path.name
         if path.is_dir() and not path.is_symlink():
-            yield from (f"{path.name}/{name}" for name in _entries(path))
+            yield from (f"{path.name}/{name}" for name in _walk_relative_paths(path))
 
 
 def unpack(archive: Path, directory: Path) -> None:

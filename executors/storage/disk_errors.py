@@ -69,14 +69,14 @@ class DiskError(Exception):
 
 def is_corruption(error: Exception) -> bool:
     """Return whether a SQLite error means that the database file is corrupt."""
-    return _sqlite_code(error) & 0xFF in _SQLITE_CORRUPTION_CODES
+    return _get_sqlite_error_code(error) & 0xFF in _SQLITE_CORRUPTION_CODES
 
 
 def diagnose_error(path: Path, error: Exception) -> DiskError:
     """Diagnose why a file could not be used, given an OSError or a sqlite3.Error other than corruption."""
     if isinstance(error, OSError):
         return DiskError(error.errno or 0, Path(str(error.filename or path)), error.strerror or str(error))
-    code = _sqlite_code(error)
+    code = _get_sqlite_error_code(error)
     for candidate_code in (code, code & 0xFF):
         if candidate_code in _SQLITE_ERRNOS:
             return DiskError(_SQLITE_ERRNOS[candidate_code], path, str(error))
@@ -124,5 +124,5 @@ def find_disk_cause(error: BaseException, path: Path) -> DiskError | None:
     return None
 
 
-def _sqlite_code(error: Exception) -> int:
+def _get_sqlite_error_code(error: Exception) -> int:
     return int(getattr(error, "sqlite_errorcode", 0) or 0)

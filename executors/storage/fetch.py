@@ -53,7 +53,7 @@ class HolderBusyError(BlobError):
         self.retry_after_s = retry_after_s
 
 
-def _retry_after_s(response: httpx.Response) -> float:
+def _parse_retry_after_seconds(response: httpx.Response) -> float:
     with contextlib.suppress(ValueError):
         return min(max(float(response.headers.get("retry-after", "1")), 0.05), 30.0)
     return 1.0
@@ -81,7 +81,7 @@ class ObjectStore(Protocol):
     name: str
 
     def open(self, digest: str, have: int) -> AbstractAsyncContextManager[OffsetStream]:
-        """Open a file as a download `Source`, skipping its first `have` bytes. Raises NotStored."""
+        """Open a file as a download `Source`, skipping its first `have` bytes. Raises NotInObjectStore."""
         ...
 
     async def put(self, digest: str, source: Path) -> None:
@@ -201,7 +201,7 @@ class ArtifactDownloader:
                         partial_path, size_bytes, self.blobs.run, self.limiter
                     )
                     try:
-                        path = await self._from_any_source(digest, holders, store_nodes)
+                        path = await self._fetch_from_any_source(digest, holders, store_nodes)
                     finally:
                         self.fetched_bytes += download.received_bytes
                         del self.active_downloads[digest]
@@ -209,7 +209,9 @@ class ArtifactDownloader:
                 self.to_report.set()
             return path
 
-    async def _from_any_source(self, digest: str, holders: Sequence[Holder], store_nodes: Sequence[Holder]) -> Path:
+    async def _fetch_from_any_source(
+        self, digest: str, holders: Sequence[Holder], store_nodes: Sequence[Holder]
+    ) -> Path:
         errors: list[str] = []
         try:
             return await self._fetch_from_holders(digest, self._order(digest, holders), errors)
@@ -219,11 +221,11 @@ class ArtifactDownloader:
                 raise
             unreachable = error.unreachable
         if self.object_store is not None and any(name == self.peer for name, _ in store_nodes):
-            if path := await self._from_object_store(self.object_store, digest, errors):
+            if path := await self._fetch_from_object_store(self.object_store, digest, errors):
                 return path
         elif others := self._order(digest, store_nodes):
             return await self._fetch_from_holders(digest, others, errors)
-        raise FetchFailed(_failure_message(digest, errors), unreachable=unreachable)
+        raise FetchFailed(_format_fetch_failure(digest, errors), unreachable=unreachable)
 
     async def _fetch_from_holders(self, digest: str, holders: Sequence[Holder], errors: list[str]) -> Path:
         retry_delays_s: list[float] = []
@@ -260,7 +262,7 @@ class ArtifactDownloader:
                 pass
             except (httpx.HTTPError, BlobError) as error:
                 errors.append(f"{name}: {str(error) or type(error).__name__}")
-        raise FetchFailed(_failure_message(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
+        raise FetchFailed(_format_fetch_failure(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
 
     def _order(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
         def rank(holder: Holder) -> bytes:
@@ -272,11 +274,11 @@ class ArtifactDownloader:
     async def _ask(
         self, digest: str, address: str, headers: Mapping[str, str], offset: int
     ) -> AsyncIterator[OffsetStream]:
-        """Request a file from a holder, as a download `Source`. Raises BlobError, BusyError and httpx.HTTPError."""
+        """Open a holder's file as a download `Source`. Raises BlobError, HolderBusyError and httpx.HTTPError."""
         url = f"{address.rstrip('/')}/artifacts/{digest}"
         async with self.http.stream("GET", url, headers={**resume_headers(offset), **headers}) as response:
             if response.status_code in (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS):
-                raise HolderBusyError(_retry_after_s(response))
+                raise HolderBusyError(_parse_retry_after_seconds(response))
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):
                 raise BlobError(f"GET {url} returned HTTP {response.status_code}")
             yield response_stream(response, offset)
@@ -296,7 +298,7 @@ class ArtifactDownloader:
         self.fetched_files += 1
         return self.blobs.path_for_digest(digest)
 
-    async def _from_object_store(self, object_store: ObjectStore, digest: str, errors: list[str]) -> Path | None:
+    async def _fetch_from_object_store(self, object_store: ObjectStore, digest: str, errors: list[str]) -> Path | None:
         try:
             return await self._download_from_source(digest, object_store.name, partial(object_store.open, digest))
         except NotInObjectStore as error:
@@ -310,5 +312,5 @@ class ArtifactDownloader:
         return None
 
 
-def _failure_message(digest: str, errors: Sequence[str]) -> str:
+def _format_fetch_failure(digest: str, errors: Sequence[str]) -> str:
     return f"cannot fetch artifact {digest}: " + ("; ".join(errors) or "no live node has a copy")

@@ -29,7 +29,7 @@ class ProgramNotInstalled(Exception):  # noqa: N818
 
 
 def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
-    """Copy a directory, excluding .git and paths that match `leave_out`. Raises NotInstalled and OSError.
+    """Copy a directory, excluding .git and paths that match `leave_out`. Raises ProgramNotInstalled and OSError.
 
     Python bytecode is copied, because recompiling a large project would add seconds to every start. Temporary bytecode
     files such as `x.pyc.1234` are skipped, because another process may rename them during the copy. A Python

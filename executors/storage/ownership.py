@@ -106,8 +106,9 @@ class StoreOwnership:
     def orphans(self) -> set[str]:
         """Return the digests of all orphans."""
         directory = self._blobs.orphans
-        names = (path.name for path in directory.iterdir()) if directory.is_dir() else ()
-        return set(filter(_DIGEST.fullmatch, names))
+        if not directory.is_dir():
+            return set()
+        return {path.name for path in directory.iterdir() if _DIGEST.fullmatch(path.name)}
 
     def describe(self, digests: Iterable[str]) -> list[OrphanedCopy]:
         """Return the size and metadata of each given orphan that still exists."""

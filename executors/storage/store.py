@@ -378,7 +378,9 @@ class BlobStore:
             (self.partial, max(min_age_s, PARTIAL_RETENTION_S)),
             (self._quarantine, QUARANTINE_RETENTION_S),
         ):
-            for path in folder.iterdir() if folder.is_dir() else ():
+            if not folder.is_dir():
+                continue
+            for path in folder.iterdir():
                 with contextlib.suppress(FileNotFoundError):
                     if now - path.stat().st_mtime >= age_s:
                         path.unlink()

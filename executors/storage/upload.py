@@ -88,7 +88,7 @@ class Uploader:
         if response.status_code not in (200, 201, 202):
             raise UploadFailed(
                 f"{response.request.method} {url} returned HTTP {response.status_code}: "
-                f"{_response_error_detail(response)}"
+                f"{_extract_error_detail(response)}"
             )
         if response.status_code == 201:
             return UploadProgress(0, True)
@@ -106,7 +106,7 @@ class Uploader:
         return await self._transfers.blobs.run(read)
 
 
-def _response_error_detail(response: httpx.Response) -> str:
+def _extract_error_detail(response: httpx.Response) -> str:
     try:
         return str(msgspec.json.decode(response.content).get("detail", ""))[:300]
     except (*UNDECODABLE, AttributeError):
@@ -160,7 +160,7 @@ class UploadReceiver:
         FileTooLarge, WrongDigest and OSError.
         """
         path = self._partial_file_path(digest, sender)
-        active_uploads = self._writing | await self._blobs.run(self._recent_uploads)
+        active_uploads = self._writing | await self._blobs.run(self._find_recently_active_uploads)
         if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
             raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
         self._writing.add(path)
@@ -177,7 +177,7 @@ class UploadReceiver:
         finally:
             self._writing.discard(path)
 
-    def _recent_uploads(self) -> set[Path]:
+    def _find_recently_active_uploads(self) -> set[Path]:
         """Return the partial uploads that have grown within the last `ABANDONED_S` seconds. Blocks."""
         paths, since_s = set(), time.time() - ABANDONED_S
         for path in self._blobs.partial.glob("push-*"):

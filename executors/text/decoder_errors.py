@@ -36,13 +36,16 @@ def explain(error: Exception, root: str = "$") -> str:
     Field paths start with `root`: JSONPath's `$` by default, or the name of the enclosing TOML table, or nothing.
     """
     text = str(error)
-    problem, is_key, path, suffix = match.groups() if (match := _LOCATED.fullmatch(text)) else (text, "", "", "")
-    field = (root.removesuffix("$") + path).lstrip(".") if root != "$" or not path else root + path
+    problem, is_key, path, suffix = text, "", "", ""
+    if match := _LOCATED.fullmatch(text):
+        problem, is_key, path, suffix = match.groups()
+    is_json_path = root == "$" and bool(path)
+    field = root + path if is_json_path else (root.removesuffix("$") + path).lstrip(".")
     subject = f"{'each key of ' if is_key else ''}field `{field}`" if field else "the value"
     location = f" in `{field}`" if field else ""
     if expected := _EXPECTED.fullmatch(problem):
-        actual = f", not {_type_names(expected[3])}" if expected[3] else ""
-        return f"{subject} must be {_requirement(expected[1], expected[2])}{actual}{suffix}"
+        actual = f", not {_describe_type_union(expected[3])}" if expected[3] else ""
+        return f"{subject} must be {_describe_constrained_type(expected[1], expected[2])}{actual}{suffix}"
     if problem.startswith("Object missing required field "):
         return f"{problem.removeprefix('Object ')}{location}{suffix}"
     if problem.startswith("Object contains unknown field "):
@@ -52,7 +55,7 @@ def explain(error: Exception, root: str = "$") -> str:
     return f"{subject}: {problem}{suffix}" if field else text
 
 
-def name_map_key(message: str, error: Exception, data: Any, convert: Callable[[Any], object]) -> str:
+def add_map_key_to_error(message: str, error: Exception, data: Any, convert: Callable[[Any], object]) -> str:
     """Replace the first `[...]` in the message for `error` with the key of the map entry that `convert` rejects.
 
     msgspec does not report map keys, so each entry is converted separately.
@@ -75,15 +78,15 @@ def name_map_key(message: str, error: Exception, data: Any, convert: Callable[[A
     return message
 
 
-def _type_names(union: str) -> str:
+def _describe_type_union(union: str) -> str:
     return " or ".join(_TYPE_NAMES.get(name, name) for name in union.split(" | "))
 
 
-def _requirement(union: str, constraint: str) -> str:
+def _describe_constrained_type(union: str, constraint: str) -> str:
     """Describe a type with its constraint, such as `int` and ` >= 1`."""
     for pattern, description in PATTERN_DESCRIPTIONS.items():
         if constraint == f" matching regex {pattern!r}":
             return description
     if bound := _BOUND.fullmatch(constraint):
         constraint = f" {'with a length ' if bound[1] else ''}of {_BOUNDS[bound[2]]} {bound[3]}"
-    return _type_names(union) + constraint
+    return _describe_type_union(union) + constraint

@@ -1,6 +1,6 @@
 """Reads user-written text, JSON and TOML files, with errors that give the location and the fix.
 
-    decode, read               convert bytes or a file to text, handling byte order marks, UTF-16 and line endings
+    decode_text, read          convert bytes or a file to text, handling byte order marks, UTF-16 and line endings
     parse_json, parse_toml     parse text into a value; parse_json_lines parses several values
 
 Files in a legacy code page are rejected, because the code page cannot be detected. Errors never quote the file's text,
@@ -72,7 +72,7 @@ class InvalidTextError(ValueError):
 
 
 def read(path: Path) -> str:
-    """Read and decode a text file. Raises OSError and BadText."""
+    """Read and decode a text file. Raises OSError and InvalidTextError."""
     return decode_text(path.read_bytes())
 
 
@@ -83,7 +83,7 @@ def detect_encoding(data: bytes) -> str:
 
 
 def decode_text(data: bytes, errors: str = "strict") -> str:
-    """Decode bytes and normalize line endings. Raises BadText on invalid bytes unless `errors` tolerates them."""
+    """Decode bytes and normalize line endings. Raises InvalidTextError unless `errors` tolerates invalid bytes."""
     encoding = detect_encoding(data)
     try:
         text = data.decode(encoding, errors)
@@ -97,12 +97,12 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
 
 
 def parse_json(text: str) -> Any:
-    """Parse a single JSON value. Raises BadText."""
+    """Parse a single JSON value. Raises InvalidTextError."""
     return parse_json_lines(text, most=1)[0]
 
 
 def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
-    """Parse a sequence of JSON values, which need not be one per line. Raises BadText."""
+    """Parse a sequence of JSON values, which need not be one per line. Raises InvalidTextError."""
     try:
         return list(_parse_json_values(text, most))
     except json.JSONDecodeError as error:
@@ -146,20 +146,23 @@ def _reject_constant(word: str) -> NoReturn:
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """Parse a TOML document. Raises BadText."""
+    """Parse a TOML document. Raises InvalidTextError."""
     try:
         return tomllib.loads(text)
     except RecursionError:
         raise InvalidTextError("brackets are nested too deeply") from None
     except tomllib.TOMLDecodeError as error:
         message, _, location = str(error).removesuffix(")").rpartition(" (at ")
-        line, column = map(int, match.groups()) if (match := _TOML_PLACE.fullmatch(location)) else (0, 0)
-        line_starts = [0, *(end.end() for end in re.finditer("\n", text))]
-        _raise_parse_error(text, line_starts[line - 1] + column - 1 if line else len(text.rstrip()), message, "TOML")
+        position = len(text.rstrip())  # An error at the end of the document has no line number.
+        if match := _TOML_PLACE.fullmatch(location):
+            line, column = map(int, match.groups())
+            line_starts = [0, *(end.end() for end in re.finditer("\n", text))]
+            position = line_starts[line - 1] + column - 1
+        _raise_parse_error(text, position, message, "TOML")
 
 
 def _raise_parse_error(text: str, position: int, message: str, file_format: str) -> NoReturn:
-    """Raise BadText with the location and the likely cause of a parser error."""
+    """Raise InvalidTextError with the location and the likely cause of a parser error."""
     if not text.strip():
         raise InvalidTextError("the input is empty")
     cause = _explain_syntax_mistake(text, position, file_format)

@@ -43,7 +43,7 @@ def create_lenient_decoder(kind: type[T]) -> Callable[[bytes], T]:
         try:
             return decode(dumps(value, whole=True))
         except msgspec.ValidationError as error:
-            raise msgspec.ValidationError(f"{error}{_invalid_count_detail(value)}") from None
+            raise msgspec.ValidationError(f"{error}{_describe_invalid_count(value)}") from None
 
     return read
 
@@ -54,12 +54,13 @@ def _convert_counts(value: Any) -> Any:
         return [_convert_counts(item) for item in value]
     if not isinstance(value, dict):
         return value
-    return {
-        key: {name: _parse_count_or_keep(text) for name, text in inner.items()}
-        if key in COUNTS and isinstance(inner, dict)
-        else _convert_counts(inner)
-        for key, inner in value.items()
-    }
+    converted = {}
+    for key, inner in value.items():
+        if key in COUNTS and isinstance(inner, dict):
+            converted[key] = {name: _parse_count_or_keep(text) for name, text in inner.items()}
+        else:
+            converted[key] = _convert_counts(inner)
+    return converted
 
 
 def _parse_count_or_keep(value: Any) -> Any:
@@ -67,10 +68,12 @@ def _parse_count_or_keep(value: Any) -> Any:
     return value if count is None else count
 
 
-def _invalid_count_detail(value: Any) -> str:
+def _describe_invalid_count(value: Any) -> str:
     """Return an error suffix that identifies the first non-integer count, because msgspec names only the field."""
     counts = value.get("counts") if isinstance(value, dict) else None
-    for name, count in counts.items() if isinstance(counts, dict) else ():
+    if not isinstance(counts, dict):
+        return ""
+    for name, count in counts.items():
         if not isinstance(count, int) and not (isinstance(count, float) and count.is_integer()):
             return f": {name} is {count!r}"
     return ""

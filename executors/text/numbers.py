@@ -91,12 +91,10 @@ def parse_count(text: str) -> int | None:
     A percentage is never a count, because 55 % of the games does not mean 55 games.
     """
     number = read(text)
-    if (
-        number is None
-        or number.unit == "%"
-        or not (exact := number.exact_value).is_finite()
-        or not 0 <= exact <= MAX_COUNT
-    ):
+    if number is None or number.unit == "%":
+        return None
+    exact = number.exact_value
+    if not exact.is_finite() or not 0 <= exact <= MAX_COUNT:
         return None
     return int(exact) if exact == exact.to_integral_value() else None
 

@@ -23,12 +23,12 @@ def strip_escape_codes(text: str) -> str:
     return _apply_backspaces(plain) if "\b" in plain else plain
 
 
-def lines(text: str) -> list[str]:
+def split_visible_lines(text: str) -> list[str]:
     """Split output into visible lines, including every state of a redrawn line such as a progress bar."""
     return _LINE_ENDING.split(strip_escape_codes(text))
 
 
-def complete_lines_length(output: bytes) -> int:
+def count_bytes_of_complete_lines(output: bytes) -> int:
     """Return the number of leading bytes that form complete lines or complete states of a redrawn line."""
     return max((match.end() for match in _REDRAWN.finditer(output)), default=0)
 

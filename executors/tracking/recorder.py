@@ -244,7 +244,7 @@ class LossRecorder:
             return
         reports: Iterator[LossReport | None]
         if source in OUTPUT_LOGS:
-            lines = losses.join_blocks(terminal.lines(data.decode("utf-8", "replace")))
+            lines = losses.join_blocks(terminal.split_visible_lines(data.decode("utf-8", "replace")))
             reports = map(self._parse_printed_line, _sample_lines(list(filter(self._may_contain_loss, lines))))
         else:
             rows = data.decode("utf-8-sig", "replace").splitlines()
@@ -320,7 +320,9 @@ class LossRecorder:
         except OSError:
             return b""
         if not ended:
-            data = data[: terminal.complete_lines_length(data) if source in OUTPUT_LOGS else data.rfind(b"\n") + 1]
+            data = data[
+                : terminal.count_bytes_of_complete_lines(data) if source in OUTPUT_LOGS else data.rfind(b"\n") + 1
+            ]
         self._state.read_to[source] = offset + len(data)
         return data
 

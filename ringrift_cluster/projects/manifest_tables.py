@@ -17,7 +17,7 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
-from executors.text.decoder_errors import name_map_key
+from executors.text.decoder_errors import add_map_key_to_error
 from ringrift_cluster.protocol.decoding import describe_error
 from statemachine.settings.templates import Template
 from statemachine.types import NAME
@@ -119,4 +119,4 @@ def convert_table(table: Mapping[str, Any], kind: type[T], name: str) -> T:
     try:
         return convert(table)
     except msgspec.ValidationError as error:
-        raise ValueError(name_map_key(describe_error(error, kind, root=name), error, table, convert)) from error
+        raise ValueError(add_map_key_to_error(describe_error(error, kind, root=name), error, table, convert)) from error

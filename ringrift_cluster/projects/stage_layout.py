@@ -88,7 +88,7 @@ def find_stage_input_placeholders(name: str, programs: Mapping[str, Template]) -
     previous = names[names.index(name) - 1]
     if previous == "selfplay":
         return "games", own
-    return stage_inputs.DATA, own | {*stage_inputs.output_kinds(programs[previous])}
+    return stage_inputs.DATA, own | {*stage_inputs.list_declared_output_kinds(programs[previous])}
 
 
 def find_feature_requiring_level_4(programs: Mapping[str, Template], gate: Mapping[str, Any]) -> str:
@@ -110,7 +110,7 @@ def find_feature_requiring_level_4(programs: Mapping[str, Template], gate: Mappi
             return f"a directory output in [{name}]"
         if names.index("selfplay") + 1 < names.index(name) <= names.index("training"):
             producer = programs[names[names.index(name) - 1]]
-            for take in stage_inputs.upstream_takes(program, (), "previous", producer):
+            for take in stage_inputs.select_previous_stage_outputs(program, (), "previous", producer):
                 if take.name.rstrip("-") != stage_inputs.DATA:
                     return f"{{{take.name.rstrip('-')}}} in [{name}]"
     return "`promote` in [loop.gate]" if gate.get("promote") == "always" else ""
@@ -138,10 +138,10 @@ def build_feature_level_notes(
         if (
             level < MULTIPLE_OUTPUT_INPUTS
             and reads_data
-            and stage_inputs.DATA in templates.input_placeholders(program)[1]
+            and stage_inputs.DATA in templates.find_single_and_list_placeholders(program)[1]
         ):
             yield f"warning: until the cluster has feature level 4, [{name}] gets only the first file of its data"
-    if "games" not in (*stage_inputs.output_kinds(programs["evaluation"]), *evaluation_kinds):
+    if "games" not in (*stage_inputs.list_declared_output_kinds(programs["evaluation"]), *evaluation_kinds):
         return
     if level < GAME_RECORDS:
         yield "warning: until the cluster has feature level 4, the games of [evaluation] enter the training window"

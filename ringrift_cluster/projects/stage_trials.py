@@ -192,7 +192,9 @@ def _decode_earlier_result(record: bytes | None) -> StageResult | None:
 def _list_expected_output_kinds(stage: ProjectStage) -> list[str]:
     """Return the kinds of outputs that a stage would produce if it ran."""
     required = REQUIRED_OUTPUTS.get(stage.name, {}).get("require_outputs", [])
-    return list(dict.fromkeys((*stage_inputs.output_kinds(stage.program), *required))) or [stage_inputs.DATA]
+    return list(dict.fromkeys((*stage_inputs.list_declared_output_kinds(stage.program), *required))) or [
+        stage_inputs.DATA
+    ]
 
 
 def _try_show_stage(

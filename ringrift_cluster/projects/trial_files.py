@@ -70,7 +70,7 @@ def select_stage_input_files(stage: ProjectStage, project: Project, outputs: Out
         games = enumerate(select_paths_by_kind(files, "games"))
         inputs = {f"games-{number:04d}{path.suffix or '.npz'}": path for number, path in games}
     else:
-        takes = stage_inputs.upstream_takes(stage.program, stage.params, previous.name, previous.program)
+        takes = stage_inputs.select_previous_stage_outputs(stage.program, stage.params, previous.name, previous.program)
         inputs = {name: Path(file.path) for take in takes for name, file in chains.select_outputs(take, files).items()}
     if stage.name == "training":
         inputs["init"] = model

@@ -286,7 +286,9 @@ class SshDriver:
                 checkpoint=id_to_file_name(folder.work),
                 packed=checkpoint.name if checkpoint else "",
                 texts=await run_in_thread_pool(self._limits.disk, _read_spec_files, folder.path),
-                links={name: path.name for name, path in templates.input_files(template, files).items()},
+                links={
+                    name: path.name for name, path in templates.add_input_extension_aliases(template, files).items()
+                },
             )
         except RemoteError as error:
             # These errors are permanent: retrying the work item would fail in the same way.

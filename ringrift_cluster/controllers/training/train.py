@@ -186,7 +186,7 @@ def _select_upstream_outputs(state: State, previous: AddWork, stage: Stage) -> l
     template, producer = state.template(stage.template), state.template(previous.template)
     if template is None or producer is None or not state.cluster.supports(MULTIPLE_OUTPUT_INPUTS):
         return [Take(stage_inputs.DATA, previous.work)]
-    return stage_inputs.upstream_takes(template, stage.params, previous.work, producer)
+    return stage_inputs.select_previous_stage_outputs(template, stage.params, previous.work, producer)
 
 
 def _select_params_used_by_stage(state: State, stage: Stage, offered: dict[str, str]) -> dict[str, str]:

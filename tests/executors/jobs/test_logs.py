@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.logs import REPEAT_BYTES, JobLogReader, JobLogsNotFound, last_output
+from executors.jobs.logs import REPEAT_BYTES, JobLogReader, JobLogsNotFound, read_last_output_lines
 
 
 def folder(data: Path, name: str, stdout: str = "", ended_s: float | None = None) -> Path:
@@ -87,5 +87,5 @@ def test_final_output_has_no_colors_and_one_line_per_progress_bar(tmp_path: Path
     path = folder(tmp_path, "a.1-3")
     bar = "".join(f"\r\x1b[32m{n}%\x1b[0m |###" for n in range(100))
     (path / "stderr.log").write_bytes(f"begun\r\n{bar}\n\x1b]0;title\x07\x1b[1;31mKeyError\x1b[0m: \0'x'\n".encode())
-    assert last_output(path, 3) == "begun\n99% |###\nKeyError: 'x'\n"
-    assert last_output(path, 2) == "99% |###\nKeyError: 'x'\n"
+    assert read_last_output_lines(path, 3) == "begun\n99% |###\nKeyError: 'x'\n"
+    assert read_last_output_lines(path, 2) == "99% |###\nKeyError: 'x'\n"

@@ -10,7 +10,7 @@ import regex
 from executors.jobs.output_patterns import (
     MAX_LINE_CHARS,
     any_line_matches,
-    last_match,
+    find_last_match,
     search_line_with_timeout,
     slow_pattern_errors,
 )
@@ -71,14 +71,14 @@ def msgspec_template(path: Path) -> Template:
 
 def test_the_newest_line_is_found_in_its_first_characters_only() -> None:
     pattern = regex.compile(r"n=(?P<n>\d)")
-    found = last_match(pattern, ["n=1", "n=2 and more", "nothing", " " * MAX_LINE_CHARS + "n=3"], 10)
+    found = find_last_match(pattern, ["n=1", "n=2 and more", "nothing", " " * MAX_LINE_CHARS + "n=3"], 10)
     assert found is not None
     assert found["n"] == "2"
 
 
 def test_scan_of_nonmatching_lines_is_bounded() -> None:
-    assert last_match(regex.compile("a"), ["a", "b", "b"], -1.0) is None
-    assert last_match(regex.compile("a"), ["a", "b", "b"], 10.0) is not None
+    assert find_last_match(regex.compile("a"), ["a", "b", "b"], -1.0) is None
+    assert find_last_match(regex.compile("a"), ["a", "b", "b"], 10.0) is not None
 
 
 def test_text_matches_if_any_line_matches() -> None:

@@ -178,7 +178,10 @@ def test_an_argument_is_given_once_for_each_input_with_a_prefix() -> None:
 def test_input_gets_the_file_extension_that_the_program_requires() -> None:
     template = Template(argv=("p", "{each:a:.pth}", "{b:.pth}"))
     files = {"a": Path("/store/12")}
-    assert templates.input_files(template, files) == {"a": Path("/store/12"), "a.pth": Path("/store/12")}
+    assert templates.add_input_extension_aliases(template, files) == {
+        "a": Path("/store/12"),
+        "a.pth": Path("/store/12"),
+    }
     paths = JobPaths(Path("/j"), "py", {"a": Path("/j/inputs/a")})
     argv = templates.render(template, AddWork("w", "t", params={"b": "heuristic"}), job(), paths, {}).argv
     assert argv == ("p", "/j/inputs/a.pth", "heuristic")

@@ -163,7 +163,7 @@ def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, li
     ],
 )
 def test_terminal_codes_are_removed(written, seen):
-    assert terminal.lines(written) == seen
+    assert terminal.split_visible_lines(written) == seen
 
 
 @given(st.text(st.sampled_from("ab5 \t\n\x1b[]()0;1mKGAH\b\r\x07\\")))
@@ -175,6 +175,6 @@ def test_pattern_with_color_codes_still_matches():
     output = "played \x1b[32m5\x1b[0m games"
     for pattern in (r"played (?P<n>\d+) games", r"\x1b\[32m(?P<n>\d+)", r"\[32m(?P<n>\d+)", "\x1b.32m(?P<n>[0-9]+)"):
         compiled = regex.compile(pattern)
-        found = output_patterns.last_match(compiled, output_patterns.lines(compiled, output), 1.0)
+        found = output_patterns.find_last_match(compiled, output_patterns.lines(compiled, output), 1.0)
         assert found is not None, pattern
         assert found["n"] == "5"

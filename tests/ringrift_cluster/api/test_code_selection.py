@@ -84,7 +84,7 @@ def item(work: str = "w", **fields: Any) -> AddWork:
 
 def rendered(replica: MemoryReplica, template: Template, work: AddWork) -> ShimOrder:
     """Return what a node would start for an item. The placeholders that it leaves out get the value 1."""
-    single, _ = templates.input_placeholders(template)
+    single, _ = templates.find_single_and_list_placeholders(template)
     defaults = dict.fromkeys(single - {*BUILT_IN_NAMES}, "1") | {"machine_speed": "1"} | template.defaults
     lists = dict.fromkeys(templates.input_list_prefixes(template), Path("/job/list"))
     inputs = {source.name: Path("/job/inputs", source.name) for source in work.inputs}
@@ -123,7 +123,7 @@ def test_only_administrators_change_the_program_of_a_shipped_template(
     install(replica, template)
     original = rendered(replica, template, item())
     code_names = {*BUILT_IN_NAMES, *SHIPPED_CODE_PARAMETERS} - PLAIN_VALUES
-    used_names = templates.input_placeholders(template)[0]
+    used_names = templates.find_single_and_list_placeholders(template)[0]
     for placeholder in sorted({*BUILT_IN_NAMES, *used_names}):
         attempts = [item(params={placeholder: value}) for value in ("chosen", "7", "/outside", "../outside")]
         for work in (*attempts, item(inputs=(Input(placeholder, CHAMPION),))):
