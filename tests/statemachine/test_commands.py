@@ -28,7 +28,7 @@ from statemachine.errors import Code
 from statemachine.machine import HANDLERS
 from statemachine.settings import codec as settings_codec
 from statemachine.types import NAME, Evidence, MatchResult, Output, Tally, is_valid_id
-from tests.support.state_machine import Cluster, claimed, digest_of, given, item, node
+from tests.support.state_machine import StateMachineCluster, claimed, digest_of, given, item, node
 
 
 def refused_at_the_door(command: object, *words: str) -> None:
@@ -127,7 +127,7 @@ def test_a_request_id_cannot_wrap_another_request_id():
 
 def test_counts_are_small_enough_that_their_sums_stay_integers_of_the_wire():
     refused_at_the_door(CompleteJob("j", 1, counts={"games": 2**40 + 1}), "$.counts")
-    cluster = Cluster()
+    cluster = StateMachineCluster()
     for n in range(3):
         cluster.apply_steps(item(f"w{n}"), claimed(f"c{n}"))
         job = cluster.job(f"w{n}")

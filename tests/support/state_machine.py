@@ -179,9 +179,6 @@ class StateMachineCluster:
         return twin
 
 
-Cluster = StateMachineCluster
-
-
 def given(*steps: Step) -> StateMachineCluster:
     """Return a cluster in which these steps have succeeded."""
     cluster = StateMachineCluster()

@@ -96,7 +96,7 @@ def test_a_node_that_restarts_as_permanent_is_kept_and_cannot_be_reclaimed():
 def test_an_id_is_reclaimed_without_a_use_once_its_node_is_gone(token, end: str):
     cluster = with_pod(token)
     cluster.assert_refused(redeem("second"), Code.INELIGIBLE, "'pod'")
-    cluster.advance_time(60_000).refuses(redeem("second"), Code.INELIGIBLE, "'pod'")
+    cluster.advance_time(60_000).assert_refused(redeem("second"), Code.INELIGIBLE, "'pod'")
     if end == "left":
         cluster.apply_steps(LeavePeer("pod", 1))
     else:
@@ -105,7 +105,7 @@ def test_an_id_is_reclaimed_without_a_use_once_its_node_is_gone(token, end: str)
     assert cluster.state.tokens["value"].used == 1
     assert digest_of("first") not in cluster.state.index.tokens
     # The successor has its token but is not listed as alive yet.
-    cluster.advance_time(2_000).refuses(redeem("third"), Code.INELIGIBLE, "'pod'")
+    cluster.advance_time(2_000).assert_refused(redeem("third"), Code.INELIGIBLE, "'pod'")
     cluster.advance_time(DEAD_MS).apply_steps(redeem("third"))
 
 
@@ -136,7 +136,7 @@ def test_a_join_value_never_takes_the_id_of_a_permanent_node():
 def test_a_node_that_an_operator_expelled_needs_another_use(command):
     cluster = with_pod().advance_time(DEAD_MS)
     cluster.apply_steps(command)
-    cluster.advance_time(EPHEMERAL_RETENTION_MS).refuses(redeem("second"), Code.ILLEGAL_TRANSITION, "'value'")
+    cluster.advance_time(EPHEMERAL_RETENTION_MS).assert_refused(redeem("second"), Code.ILLEGAL_TRANSITION, "'value'")
 
 
 def test_revoking_a_join_token_with_its_nodes_spares_other_nodes():
