@@ -319,7 +319,7 @@ def _last_summary_match(folder: Path, template: Template) -> tuple[SummaryValues
     if template.summary:
         pattern = regex.compile(template.summary)
         for stream in ("stdout", "stderr"):
-            lines = output_patterns.lines(pattern, logs.tail_file(folder, stream, 100_000))
+            lines = output_patterns.split_output_lines(pattern, logs.tail_file(folder, stream, 100_000))
             if match := output_patterns.find_last_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S):
                 groups = {name: text for name, text in match.groupdict().items() if text is not None}
                 return summary.parse_summary(groups, template.require_counts), match.string

@@ -88,7 +88,7 @@ class ProgressReader:
 
     def _latest_counts(self, pattern: regex.Pattern[str]) -> dict[str, int]:
         for name in ("stdout.log", "stderr.log"):
-            lines = output_patterns.lines(
+            lines = output_patterns.split_output_lines(
                 pattern, self._read_new_output(self._folder / name).decode("utf-8", "replace")
             )
             if match := output_patterns.find_last_match(pattern, lines, SEARCH_TIMEOUT_S):

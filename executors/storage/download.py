@@ -134,13 +134,13 @@ async def write_stream_chunks(
             await run(write, buffer)
 
 
-def resume_headers(offset: int) -> dict[str, str]:
+def build_resume_headers(offset: int) -> dict[str, str]:
     """Return the HTTP headers that request a file uncompressed, starting at the given byte offset."""
     return {"accept-encoding": "identity"} | ({"range": f"bytes={offset}-"} if offset else {})
 
 
-def response_stream(response: httpx.Response, offset: int) -> OffsetStream:
-    """Return the start offset and byte stream of a successful response to `resume_headers`. Raises BlobError."""
+def get_response_offset_and_stream(response: httpx.Response, offset: int) -> OffsetStream:
+    """Return the start offset and byte stream of a successful response to `build_resume_headers`. Raises BlobError."""
     if response.status_code != httpx.codes.PARTIAL_CONTENT:
         offset = 0
     elif not response.headers.get("content-range", "").startswith(f"bytes {offset}-"):

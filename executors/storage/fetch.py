@@ -26,7 +26,13 @@ import httpx
 
 from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
-from executors.storage.download import Download, OffsetStream, Source, response_stream, resume_headers
+from executors.storage.download import (
+    Download,
+    OffsetStream,
+    Source,
+    build_resume_headers,
+    get_response_offset_and_stream,
+)
 from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDigest
@@ -276,12 +282,12 @@ class ArtifactDownloader:
     ) -> AsyncIterator[OffsetStream]:
         """Open a holder's file as a download `Source`. Raises BlobError, HolderBusyError and httpx.HTTPError."""
         url = f"{address.rstrip('/')}/artifacts/{digest}"
-        async with self.http.stream("GET", url, headers={**resume_headers(offset), **headers}) as response:
+        async with self.http.stream("GET", url, headers={**build_resume_headers(offset), **headers}) as response:
             if response.status_code in (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS):
                 raise HolderBusyError(_parse_retry_after_seconds(response))
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):
                 raise BlobError(f"GET {url} returned HTTP {response.status_code}")
-            yield response_stream(response, offset)
+            yield get_response_offset_and_stream(response, offset)
 
     async def _download_from_source(self, digest: str, name: str, source: Source) -> Path:
         download = self.active_downloads[digest]

@@ -10,7 +10,13 @@ from pathlib import Path
 
 import httpx
 
-from executors.storage.download import Download, OffsetStream, TransferInterrupted, response_stream, resume_headers
+from executors.storage.download import (
+    Download,
+    OffsetStream,
+    TransferInterrupted,
+    build_resume_headers,
+    get_response_offset_and_stream,
+)
 from executors.storage.store import BlobError, FileTooLarge
 from ringrift_cluster.connections.voters import (
     CONNECT_TIMEOUT_S,
@@ -131,7 +137,7 @@ class VoterClient(VoterConnection):
         @asynccontextmanager
         async def request_remainder(offset: int) -> AsyncGenerator[OffsetStream, None]:
             nonlocal etag
-            headers = resume_headers(offset) | {"if-range": etag} if etag else resume_headers(0)
+            headers = build_resume_headers(offset) | {"if-range": etag} if etag else build_resume_headers(0)
             url, timeout = self._urls[voter] + protocol.SNAPSHOT, httpx.Timeout(30.0, connect=CONNECT_TIMEOUT_S)
             try:
                 async with self._http.stream("GET", url, headers=headers, timeout=timeout) as response:
@@ -139,7 +145,7 @@ class VoterClient(VoterConnection):
                         problem = await _read_error_response(response)
                         raise _build_request_error(voter, response.status_code, problem)
                     etag = response.headers.get("etag", "")
-                    yield response_stream(response, offset)
+                    yield get_response_offset_and_stream(response, offset)
             except httpx.HTTPError as error:
                 raise TransferInterrupted(describe_error(error)) from error
 

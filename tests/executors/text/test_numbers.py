@@ -175,6 +175,6 @@ def test_pattern_with_color_codes_still_matches():
     output = "played \x1b[32m5\x1b[0m games"
     for pattern in (r"played (?P<n>\d+) games", r"\x1b\[32m(?P<n>\d+)", r"\[32m(?P<n>\d+)", "\x1b.32m(?P<n>[0-9]+)"):
         compiled = regex.compile(pattern)
-        found = output_patterns.find_last_match(compiled, output_patterns.lines(compiled, output), 1.0)
+        found = output_patterns.find_last_match(compiled, output_patterns.split_output_lines(compiled, output), 1.0)
         assert found is not None, pattern
         assert found["n"] == "5"
