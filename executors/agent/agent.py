@@ -22,24 +22,21 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-import httpx
 from msgspec.structs import replace
 
 from executors.agent.artifacts.replication import SshHostStorage
 from executors.agent.artifacts.service import StorageService
 from executors.agent.clones import check_data_directory
 from executors.agent.concurrency import run_until_first_done
-from executors.agent.context import AgentContext, AgentOptions
 from executors.agent.departure import Departure, require_ephemeral_support
+from executors.agent.events import AgentEvents
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
 from executors.agent.node_facts import NodeFactsCollector
 from executors.agent.node_programs import ProgramFailureTracker
-from executors.agent.project_builds import ProjectBuildCache
 from executors.agent.reconcile import (
     ActionKind,
     JobAction,
@@ -48,26 +45,20 @@ from executors.agent.reconcile import (
     plan_job_actions,
     read_agent_view,
 )
+from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runners import JobRunnerRegistry
 from executors.agent.runner.steps.losses import record_losses
+from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.self_check import SelfCheck
-from executors.agent.state_db import StateDb, StateDbError
-from executors.drivers.base import Driver
-from executors.drivers.local import LocalDriver
+from executors.agent.state_db import StateDbError
 from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
-from executors.machine import host
 from executors.machine.gpu.grant import AllowedGpuScanner
 from executors.machine.gpu.idle import GpuIdleTracker
 from executors.machine.gpu.nvml import NvmlScanner, Scanner, TimeLimitedScanner
-from executors.machine.host import Clock
-from executors.storage.fetch import ArtifactDownloader, ObjectStore
-from executors.storage.limits import RateLimiter
-from executors.storage.ownership import StoreOwnership
-from executors.storage.store import BlobStore
 from executors.tracking import recorder
 from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
-from statemachine.replica import Replica, ReplicaError
+from statemachine.replica import ReplicaError
 from statemachine.schema.peers import STOPPING
 
 log = logging.getLogger(__name__)
@@ -110,106 +101,43 @@ class AgentStats:
 class Agent:
     """Runs the jobs of one node or SSH host. Use an agent only from the event loop that calls `run`."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        send_heartbeat: SendHeartbeat,
-        *,
-        peer: str,
-        address: str,
-        role: str,
-        data_dir: Path,
-        clock: Clock | None = None,
-        cluster_id: str = "",
-        blobs: BlobStore | None = None,
-        http: httpx.AsyncClient | None = None,
-        gpus: Scanner | None = None,
-        boot_id: str = "",
-        driver: Driver | None = None,
-        store_peer: str = "",
-        object_store: ObjectStore | None = None,
-        options: AgentOptions | None = None,
-    ) -> None:
-        """Create an agent. Raises StateDbError and OSError.
+    def __init__(self, resources: NodeResources, send_heartbeat: SendHeartbeat, gpus: Scanner | None = None) -> None:
+        """Create an agent, which takes ownership of `resources`. Raises StateDbError.
 
-        `blobs` is the artifact store, shared with the handler of GET /artifacts/DIGEST. `http` must carry the node's
-        credentials. Jobs run on this machine unless `driver` runs them elsewhere. If `blobs` belongs to another node,
-        `store_peer` is the name of that node. `object_store` is an object store that this node can access.
+        `gpus` scans the GPUs of the machine that runs the jobs. The default scans this machine.
         """
-        self.options = options or AgentOptions()
+        self.events = events = AgentEvents()
+        self.resources = resources
+        self.runtime = runtime = AgentRuntimeState(ProgramFailureTracker(events.program_failed.emit))
+        self.options = resources.options
         self.gpus: Scanner = TimeLimitedScanner(gpus or AllowedGpuScanner(NvmlScanner(), self.options.gpu_grant))
+        self.logs = JobLogReader(resources.data_dir)
         self._idle_gpus = GpuIdleTracker()
-        self.logs = JobLogReader(data_dir)
-        self._replica = replica
-        self._clock = clock or host.HostClock()
-        self._owns_http_client = http is None
-        self._http = http or httpx.AsyncClient(timeout=httpx.Timeout(30.0, connect=5.0), trust_env=False)
-        blobs = blobs or BlobStore(data_dir / "artifacts")
-        disk, starts = ThreadPoolExecutor(4, "agent-disk"), ThreadPoolExecutor(2, "agent-starts")
-        state_db = StateDb(data_dir / "ledger.sqlite")
-        if cluster_id:
-            if not store_peer:
-                # `belong_to` overwrites the only record of which cluster an earlier release stored its files for.
-                StoreOwnership(blobs).record_owner_before_join(state_db.cluster_id, cluster_id)
-            state_db.set_cluster(cluster_id)
-        (data_dir / "jobs").mkdir(parents=True, exist_ok=True)
-        self.context = AgentContext(
-            peer=peer,
-            options=self.options,
-            replica=replica,
-            clock=self._clock,
-            state_db=state_db,
-            blobs=blobs,
-            disk=disk,
-            starts=starts,
-            data_dir=data_dir,
-            driver=driver or LocalDriver(data_dir, disk, starts, boot_id),
-            wake=lambda: self._wake.set(),
-            transfers=ArtifactDownloader(
-                blobs,
-                self._http,
-                peer,
-                RateLimiter(self.options.transfer_bytes_per_s),
-                object_store=object_store,
-                timeouts=self.options.patience,
-            ),
-            saved=lambda: self.departure.on_checkpoint_saved(),
-            freed=lambda gpus: self.runners.freed(gpus),
-            programs=ProgramFailureTracker(lambda: self.heartbeat.tell(self.heartbeat.facts, self._program_status())),
-            cpus=host.cores_for_jobs(self.options.reserve_cpus),
-        )
-        if driver is None:
-            self.context.projects = ProjectBuildCache(
-                data_dir / "projects",
-                lambda: self.runners.versions(),
-                disk=self.context.disk,
-                clock=self.context.clock,
-                boot_id=self.context.boot_id,
-                disk_floor=self.options.disk_floor,
-                program_env_file=self.options.program_env_file,
-            )
-        self._shares_disk_pool = self.context.blobs.pool is None
-        if self._shares_disk_pool:
-            self.context.blobs.pool = disk
-        self._wake = asyncio.Event()
+        self._replica = resources.replica
+        self._clock = resources.clock
         self._halt = asyncio.Event()
         self._adopted = asyncio.Event()
         self._ended = asyncio.Event()
         self._started = False
-        self._index = state_db.index
+        self._index = resources.state_db.index
         self._last_pass_at_ms = 0
-        self._start_limits = JobStartLimiter(self.context)
-        self.node = NodeFactsCollector(self.context, self.gpus, lambda: self.runners.job_ids_by_gpu())
-        self.self_check = SelfCheck(self.context)
-        self.runners = JobRunnerRegistry(self.context, self.node, self._start_limits, self._halt)
-        self.heartbeat = HeartbeatSender(
-            self.context, address, role, self.runners.runners_with_renewable_leases, send_heartbeat
-        )
-        self.storage: StorageService | SshHostStorage = StorageService(self.context, cluster_id=cluster_id)
-        if store_peer:
-            self.storage = SshHostStorage(self.context, store_peer)
-            self.context.made = self.storage.made
-        self.departure = Departure(self.context, self.heartbeat, self.runners, self.storage, self._start_limits)
+        self._start_limits = JobStartLimiter(resources, runtime)
+        self.node = NodeFactsCollector(resources, runtime, self.gpus)
+        self.self_check = SelfCheck(resources, runtime)
+        self.runners = JobRunnerRegistry(resources, runtime, events, self.node, self._start_limits, self._halt)
+        self.heartbeat = HeartbeatSender(resources, runtime, self.runners.runners_with_renewable_leases, send_heartbeat)
+        self.storage = _create_storage_service(resources)
+        self.departure = Departure(resources, runtime, self.heartbeat, self.runners, self.storage, self._start_limits)
+        self._subscribe_to_events()
+        if resources.store.projects is not None:
+            resources.store.projects.protect_versions_in_use(self.runners.versions)
+
+    def _subscribe_to_events(self) -> None:
+        self.events.checkpoint_saved.subscribe(self.departure.on_checkpoint_saved)
+        self.events.gpus_freed.subscribe(self.runners.freed)
+        self.events.program_failed.subscribe(self._report_program_status)
+        if isinstance(self.storage, SshHostStorage):
+            self.events.files_registered.subscribe(self.storage.made)
 
     # --- Lifecycle ---
 
@@ -220,12 +148,12 @@ class Agent:
         """
         self._started = True
         try:
-            facts = await self.context.run_in_disk_pool(self.node.measure_initial_facts)
-            if self.context.projects is not None:
-                await self.context.run_in_disk_pool(self.context.projects.find)
+            facts = await self.resources.run_in_disk_pool(self.node.measure_initial_facts)
+            if self.resources.store.projects is not None:
+                await self.resources.run_in_disk_pool(self.resources.store.projects.find)
             self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.departure.refusal())
-            self.heartbeat.incarnation = self.context.state_db.next_incarnation(self._clock.wall_ms())
-            await run_until_first_done(check_data_directory(self.context), self._halt.wait())
+            self.heartbeat.incarnation = self.resources.state_db.next_incarnation(self._clock.wall_ms())
+            await run_until_first_done(check_data_directory(self.resources), self._halt.wait())
             if self._halt.is_set():
                 return
             await self.runners.adopt()
@@ -237,11 +165,11 @@ class Agent:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            if self.context.projects is not None:
-                await self.context.projects.close()
+            if self.resources.store.projects is not None:
+                await self.resources.store.projects.close()
             await self._close_in_thread()
-            if self._owns_http_client:
-                await self._http.aclose()
+            if self.resources.owned_http_client is not None:
+                await self.resources.owned_http_client.aclose()
             self._ended.set()
 
     async def _close_in_thread(self) -> None:
@@ -253,13 +181,10 @@ class Agent:
 
     def _close(self) -> None:
         """Wait for the thread pools to finish, then close open files. Blocking."""
-        if self._shares_disk_pool:
-            self.context.blobs.pool = None  # The artifact store may outlive the agent.
         self.heartbeat.close()
-        self.context.starts.shutdown()
-        self.context.disk.shutdown()
+        self.resources.shut_down_thread_pools()
         self.gpus.close()
-        self.context.state_db.close()
+        self.resources.state_db.close()
 
     async def stop(self, *, stop_jobs: bool = False, leave: bool = False, within_s: float | None = None) -> bool:
         """Stop the agent and wait for it to finish. Return False if a handover was incomplete.
@@ -273,7 +198,7 @@ class Agent:
             return True
         if stop_jobs:
             # Also stop the jobs of an earlier agent. A new data directory has none, but its check may take minutes.
-            if within_s is None or self.context.state_db.entries():
+            if within_s is None or self.resources.state_db.entries():
                 await run_until_first_done(self._adopted.wait(), self._ended.wait())
             steps = self.departure.stop_jobs(leave=leave) if within_s is None else self.departure.hand_over(within_s)
             await run_until_first_done(steps, self._ended.wait())
@@ -292,17 +217,17 @@ class Agent:
             stopping=phases.count(LocalJobPhase.STOPPING),
             waiting=phases.count(LocalJobPhase.WAITING),
             reporting=phases.count(LocalJobPhase.ENDED),
-            started=self.context.started,
-            restarted=self.context.restarted,
-            completed=self.context.completed,
-            failed=self.context.failed,
+            started=self.runtime.started_jobs,
+            restarted=self.runtime.restarted_jobs,
+            completed=self.runtime.completed_jobs,
+            failed=self.runtime.failed_jobs,
             last_pass_at_ms=self._last_pass_at_ms,
             not_ready=self.heartbeat.facts.not_ready,
         )
 
     async def _serve(self) -> None:
         if self.options.ephemeral:
-            await require_ephemeral_support(self.context)
+            await require_ephemeral_support(self.resources)
         await self.heartbeat.join()
         await self._kill_leftover_processes()
         self._start_limits.record_assignments_read()
@@ -318,14 +243,14 @@ class Agent:
 
     async def _kill_leftover_processes(self) -> None:
         """Kill processes left by earlier agents. Call this after joining, so that a rejected agent kills nothing."""
-        records = await self.context.run_in_disk_pool(self.context.state_db.entries)
-        boot_id = self.context.boot_id
+        records = await self.resources.run_in_disk_pool(self.resources.state_db.entries)
+        boot_id = self.resources.boot_id
         active_dirs = [
             Path(record.folder)
             for record in records
             if not record.mark_job_reported and record.process.boot_id == boot_id
         ]
-        await self.context.driver.claim(self.heartbeat.incarnation, active_dirs)
+        await self.resources.driver.claim(self.heartbeat.incarnation, active_dirs)
 
     # --- Reconciliation ---
 
@@ -333,14 +258,14 @@ class Agent:
         index = 0
         while True:
             try:
-                applied_index = await self._replica.wait_for(index + 1, self.options.tick_s)
+                applied_index = await self._replica.wait_for_index(index + 1, self.options.tick_s)
             except ReplicaError as error:
                 log.info("event=follow_waits error=%s", error)
                 await asyncio.sleep(self.options.tick_s)
                 continue
             if applied_index > index:
                 index = applied_index
-                self._wake.set()
+                self.events.reconcile_requested.set()
 
     async def _check_and_reconcile(self) -> None:
         await self.self_check.first(self.heartbeat.facts)
@@ -351,31 +276,30 @@ class Agent:
     async def _run_reconcile_loop(self) -> None:
         while True:
             start_s = self._clock.boot_s()
-            self._wake.clear()
+            self.events.reconcile_requested.clear()
             await self._reconcile_once()
             duration_s = self._clock.boot_s() - start_s
             self._last_pass_at_ms = self._clock.wall_ms()
             await asyncio.sleep(max(MIN_PAUSE_S, duration_s * PAUSE_FACTOR))
             try:
                 async with asyncio.timeout(self.options.tick_s):
-                    await self._wake.wait()
+                    await self.events.reconcile_requested.wait()
             except TimeoutError:
                 continue
 
     async def _reconcile_once(self) -> None:
         """Run one reconciliation pass: read the assignments, plan and perform actions, and log them in one line."""
         try:
-            read_result = await self._replica.read(partial(read_agent_view, peer=self.context.peer))
+            view, index = await self._replica.read_with_index(partial(read_agent_view, peer=self.resources.peer))
         except ReplicaError as error:
             log.info("event=pass_skipped error=%s", error)
             return
-        view, index = read_result.value, read_result.index
         is_stale = index < self._index
         if is_stale and not self._start_limits.stale_view_reason():
             return
         if view.incarnation is None or view.incarnation != self.heartbeat.incarnation:
             if view.incarnation is not None and view.incarnation > self.heartbeat.incarnation:
-                newer_process = f"a newer process of {self.context.peer} (incarnation {view.incarnation})"
+                newer_process = f"a newer process of {self.resources.peer} (incarnation {view.incarnation})"
                 raise AgentRefused(f"{newer_process} has joined the cluster, so this process must stop")
             # Either the join is not yet applied locally, or the next heartbeat will detect that the node was removed.
             return
@@ -383,8 +307,8 @@ class Agent:
         if not is_stale:
             self._index = index
             self._start_limits.record_assignments_read()
-            if view.timing != self.context.timing:
-                self.context.timing = view.timing
+            if view.timing != self.runtime.timing:
+                self.runtime.timing = view.timing
                 self.heartbeat.reschedule()
             self.runners.assigned = frozenset(assigned)
             self.runners.remove_finished_runners(assigned.keys())
@@ -400,7 +324,7 @@ class Agent:
         if not actions:
             return
         try:
-            self.context.state_db.record_log_index(index)
+            self.resources.state_db.record_log_index(index)
         except StateDbError as error:
             # Running jobs continue, but no job starts without a record.
             log.error("event=pass_skipped error=%s", error)
@@ -416,16 +340,16 @@ class Agent:
     async def _run_maintenance_loop(self) -> None:
         while True:
             await asyncio.sleep(self.options.upkeep_every_s)
-            facts = await self.node.facts()
+            facts = await self.node.facts(self.runners.job_ids_by_gpu())
             self.heartbeat.load = self.node.load
             self._check_idle_gpus()
-            secrets_error = await self.context.run_in_disk_pool(
+            secrets_error = await self.resources.run_in_disk_pool(
                 secrets_file.validation_error, self.options.program_env_file
             )
             leaving_reason = STOPPING if self._start_limits.leaving else ""
             not_ready_reason = (
                 leaving_reason
-                or self.context.notice
+                or self.runtime.preemption_notice
                 or facts.not_ready
                 or self.departure.refusal()
                 or secrets_error[:256]
@@ -434,41 +358,51 @@ class Agent:
                 facts, not_ready=not_ready_reason or self.self_check.refusal or self._start_limits.stale_view_reason()
             )
             if (state := self._replica.live_state()) is not None:
-                self.context.programs.retry_fetches(state)
-                await self.context.run_in_disk_pool(self.context.programs.look, state.templates())
+                self.runtime.program_failures.retry_fetches(state)
+                await self.resources.run_in_disk_pool(self.runtime.program_failures.look, state.templates())
             self.heartbeat.tell(reported_facts, self._program_status())
             active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
             await self.node.sweep(self.logs, active_jobs)
-            self._wake.set()
+            self.events.reconcile_requested.set()
 
     def _check_idle_gpus(self) -> None:
         running = {
             runner.job.job: runner.job.gpus for runner in self.runners.values() if runner.phase is LocalJobPhase.RUNNING
         }
-        limit_s = self.context.timing.gpu_idle_ms / 1000
+        limit_s = self.runtime.timing.gpu_idle_ms / 1000
         self._idle_gpus.update(self.node.telemetry, running, self._clock.boot_s(), limit_s)
-        if self.context.feature_level >= IDLE_GPU_REPORTS:  # Earlier releases cannot decode this report.
+        if self._replica.feature_level >= IDLE_GPU_REPORTS:  # Earlier releases cannot decode this report.
             self.heartbeat.idle_gpus = self._idle_gpus.overdue
 
     async def _record_losses(self) -> None:
         """Record the loss values of running training jobs, and repair old loss files one at a time."""
-        context, last_repair_s = self.context, self._clock.boot_s()
-        repair_steps = recorder.repair_idle_files(context.data_dir / recorder.FOLDER, self._clock.wall_ms)
+        last_repair_s = self._clock.boot_s()
+        repair_steps = recorder.repair_idle_files(self.resources.data_dir / recorder.FOLDER, self._clock.wall_ms)
         while True:
             await asyncio.sleep(LOSS_POLL_INTERVAL_S)
             for runner in [runner for runner in self.runners.values() if runner.is_alive]:
                 await record_losses(runner)
             if self._clock.boot_s() - last_repair_s >= LOSS_REPAIR_INTERVAL_S:
                 last_repair_s = self._clock.boot_s()
-                await context.run_in_disk_pool(next, repair_steps)
+                await self.resources.run_in_disk_pool(next, repair_steps)
+
+    def _report_program_status(self) -> None:
+        self.heartbeat.tell(self.heartbeat.facts, self._program_status())
 
     def _program_status(self) -> dict[str, str]:
         """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
-        context = self.context
-        if context.feature_level < PROGRAM_STATUS:
+        if self._replica.feature_level < PROGRAM_STATUS:
             return {}
-        ready = context.projects.ready if context.projects is not None else ()
-        return context.programs.told(self._clock.boot_s()) | dict.fromkeys(sorted(ready), "")
+        projects = self.resources.store.projects
+        ready = projects.ready if projects is not None else ()
+        return self.runtime.program_failures.told(self._clock.boot_s()) | dict.fromkeys(sorted(ready), "")
+
+
+def _create_storage_service(resources: NodeResources) -> StorageService | SshHostStorage:
+    identity = resources.identity
+    if identity.store_peer:
+        return SshHostStorage(resources.store, resources.replica, identity.store_peer)
+    return StorageService(resources.store, resources.replica, resources.clock, cluster_id=identity.cluster_id)
 
 
 def _summarize_actions(actions: Sequence[JobAction]) -> str:

@@ -10,8 +10,8 @@ import asyncio
 import logging
 from pathlib import Path
 
-from executors.agent.context import AgentContext
-from statemachine.replica import Consistency, ReplicaError
+from executors.agent.resources import NodeResources
+from statemachine.replica import ReplicaError
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
 
@@ -27,28 +27,27 @@ class AgentRefused(Exception):  # noqa: N818
     """The cluster rejected this process under its node ID. The message explains what to do."""
 
 
-async def wait_for_predecessor(context: AgentContext) -> None:
+async def wait_for_predecessor(resources: NodeResources) -> None:
     """Wait until no live node has this node's ID. Raises AgentRefused if such a node sends another heartbeat."""
 
     def read_peer_and_heartbeat_interval(state: State) -> tuple[Peer | None, int]:
-        return state.peers.get(context.peer), state.timing.heartbeat_ms
+        return state.peers.get(resources.peer), state.timing.heartbeat_ms
 
     first_heartbeat_ms = None
     while True:
         try:
             # A local read could mistake the replay of old heartbeats for new ones.
-            result = await context.replica.read(read_peer_and_heartbeat_interval, consistency=Consistency.LINEARIZABLE)
+            predecessor, heartbeat_ms = await resources.replica.read_linearizable(read_peer_and_heartbeat_interval)
         except ReplicaError as error:
-            log.info("event=join_waits peer=%s retry_s=%.1f error=%s", context.peer, POLL_S, error)
+            log.info("event=join_waits peer=%s retry_s=%.1f error=%s", resources.peer, POLL_S, error)
             await asyncio.sleep(POLL_S)
             continue
-        predecessor, heartbeat_ms = result.value
         if predecessor is None or predecessor.status is not PeerStatus.ALIVE:
             return
         if first_heartbeat_ms is None:
             first_heartbeat_ms = predecessor.heard_at_ms
             log.info(
-                "event=join_waits peer=%s error=%s", context.peer, "checking if the previous node process is running"
+                "event=join_waits peer=%s error=%s", resources.peer, "checking if the previous node process is running"
             )
         elif predecessor.heard_at_ms > first_heartbeat_ms:
             raise AgentRefused(
@@ -60,20 +59,20 @@ async def wait_for_predecessor(context: AgentContext) -> None:
         await asyncio.sleep(min(POLL_S, heartbeat_ms / 1000))
 
 
-async def check_data_directory(context: AgentContext) -> None:
+async def check_data_directory(resources: NodeResources) -> None:
     """If the data directory is a copy, wait until the original node is no longer alive. Raises AgentRefused.
 
     The state machine recognizes another machine by its boot ID, but containers and processes on one host share a boot
     ID. This check runs before the agent reattaches to jobs, because a copied directory lists the original node's
     processes as its own.
     """
-    record = context.data_dir / LOCATION_FILE
-    recorded, actual = await context.run_in_disk_pool(_read_recorded_and_actual_locations, record)
+    record = resources.data_dir / LOCATION_FILE
+    recorded, actual = await resources.run_in_disk_pool(_read_recorded_and_actual_locations, record)
     if recorded == actual:
         return
-    if recorded or context.options.ephemeral:  # An ephemeral node with an empty disk may be a duplicate too.
-        await wait_for_predecessor(context)
-    await context.run_in_disk_pool(record.write_bytes, actual)
+    if recorded or resources.options.ephemeral:  # An ephemeral node with an empty disk may be a duplicate too.
+        await wait_for_predecessor(resources)
+    await resources.run_in_disk_pool(record.write_bytes, actual)
 
 
 def _read_recorded_and_actual_locations(record: Path) -> tuple[bytes, bytes]:

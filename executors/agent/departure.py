@@ -19,15 +19,16 @@ from msgspec.structs import replace
 from executors.agent.artifacts.durable_copies import upload_to_durable_node
 from executors.agent.artifacts.replication import SshHostStorage
 from executors.agent.artifacts.service import StorageService
-from executors.agent.context import AgentContext
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender
 from executors.agent.reconcile import JobStartLimiter
+from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runners import JobRunnerRegistry
+from executors.agent.runtime_state import AgentRuntimeState
 from executors.storage.upload import UploadFailed
 from statemachine.artifacts import last_copies
 from statemachine.commands.peers import LeavePeer
 from statemachine.feature_levels import EPHEMERAL_NODES
-from statemachine.replica import Consistency, Halted, ReplicaError
+from statemachine.replica import Halted, ReplicaError
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import STOPPING
 
@@ -46,14 +47,14 @@ RETRY_S = 0.2
 LEVEL_WAIT_S = 10.0
 
 
-async def require_ephemeral_support(context: AgentContext) -> None:
+async def require_ephemeral_support(resources: NodeResources) -> None:
     """Raise AgentRefused unless the cluster's feature level supports ephemeral nodes."""
     required, deadline_s = EPHEMERAL_NODES, None
-    while (level := context.feature_level) < required:
+    while (level := resources.replica.feature_level) < required:
         with contextlib.suppress(ReplicaError):
-            await context.replica.read(lambda state: None, consistency=Consistency.LINEARIZABLE)
-            deadline_s = deadline_s or context.clock.boot_s() + LEVEL_WAIT_S
-            if context.feature_level < required and context.clock.boot_s() > deadline_s:
+            await resources.replica.read_linearizable(lambda state: None)
+            deadline_s = deadline_s or resources.clock.boot_s() + LEVEL_WAIT_S
+            if resources.replica.feature_level < required and resources.clock.boot_s() > deadline_s:
                 raise AgentRefused(
                     f"an ephemeral node requires feature level {required}, but the cluster is at level {level}; "
                     "raise it with `ringrift-node feature-level`, or start this node without --ephemeral"
@@ -66,13 +67,15 @@ class Departure:
 
     def __init__(
         self,
-        context: AgentContext,
+        resources: NodeResources,
+        runtime: AgentRuntimeState,
         heartbeat: HeartbeatSender,
         runners: JobRunnerRegistry,
         storage: StorageService | SshHostStorage,
         limits: JobStartLimiter,
     ) -> None:
-        self._context = context
+        self._resources = resources
+        self._runtime = runtime
         self._heartbeat = heartbeat
         self._runners = runners
         self._storage = storage
@@ -86,53 +89,55 @@ class Departure:
 
     def refusal(self) -> str:
         """Return why the time limit or the owner's schedule blocks new jobs, or an empty string."""
-        options = self._context.options
-        if 0 < options.last_start_ms <= self._context.clock.wall_ms():
+        options = self._resources.options
+        if 0 < options.last_start_ms <= self._resources.clock.wall_ms():
             return f"{STOPPING} soon, because of its time limit"
         return options.notice.refusal()
 
     async def watch_notice(self) -> None:
         """Poll for a preemption notice until cancelled. On notice, stop the jobs and copy artifacts to other nodes."""
-        context, notice = self._context, self._context.options.notice
+        resources, notice = self._resources, self._resources.options.notice
         while notice.has_sources:
             notice_text = await notice.poll()
             if self._is_handing_over:
                 break
-            if notice_text != context.notice:
+            if notice_text != self._runtime.preemption_notice:
                 log.warning("event=notice detail=%s", notice_text or "the preemption notice was withdrawn")
-                context.notice = notice_text
+                self._runtime.preemption_notice = notice_text
                 # After a withdrawal, the maintenance loop updates `not_ready`, since other reasons may apply.
                 if notice_text:
                     self._heartbeat.tell(replace(self._heartbeat.facts, not_ready=notice_text))
             if notice_text:
                 self._runners.stop_all(notice_text)
                 self._storage.replicate_now()
-            await asyncio.sleep(context.options.notice_every_s)
+            await asyncio.sleep(resources.options.notice_every_s)
         await asyncio.Event().wait()
 
     async def is_taken_away(self) -> bool:
         """Return whether the machine is being preempted. Poll again: some providers give notice only at shutdown."""
-        context = self._context
+        resources = self._resources
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(FINAL_NOTICE_TIMEOUT_S):
-                context.notice = await context.options.notice.poll() or context.notice
-        return bool(context.notice)
+                self._runtime.preemption_notice = (
+                    await resources.options.notice.poll() or self._runtime.preemption_notice
+                )
+        return bool(self._runtime.preemption_notice)
 
     def on_checkpoint_saved(self) -> None:
         """Replicate a new checkpoint immediately during preemption. A shutdown replicates it after all jobs end."""
         self._saved_while_leaving |= self._limits.leaving
-        if self._context.notice and not self._is_handing_over:
+        if self._runtime.preemption_notice and not self._is_handing_over:
             self._storage.replicate_now()
 
     async def stop_jobs(self, *, leave: bool) -> None:
         """Stop the jobs with their full grace period. With `leave`, also leave unless a last copy is here."""
-        context, runners = self._context, self._runners
+        resources, runners = self._resources, self._runners
         is_connected = await self._refuse_new_jobs(ACK_TIMEOUT_S)
         runners.stop_all("the node is stopping")
         grace_s = max((runner.grace_s for runner in runners.values()), default=0.0)
         if runners.tasks:
-            await asyncio.wait(runners.tasks.values(), timeout=grace_s + context.options.margin_s + 5.0)
-        if context.notice or self._saved_while_leaving:
+            await asyncio.wait(runners.tasks.values(), timeout=grace_s + resources.options.margin_s + 5.0)
+        if self._runtime.preemption_notice or self._saved_while_leaving:
             await self._storage.replicate_within(EVACUATION_TIMEOUT_S)
         if leave and is_connected and not runners.tasks:
             with contextlib.suppress(TimeoutError, ReplicaError):
@@ -142,12 +147,12 @@ class Departure:
 
     async def hand_over(self, within_s: float) -> None:
         """Stop the jobs, upload the files that only this node has, and leave the cluster, within `within_s` seconds."""
-        context, runners, loop = self._context, self._runners, asyncio.get_running_loop()
-        if context.notice and context.options.notice.left_s is not None:
-            within_s = min(within_s, max(context.options.notice.left_s, ACK_TIMEOUT_S))
+        runners, loop = self._runners, asyncio.get_running_loop()
+        if self._runtime.preemption_notice and self._resources.options.notice.left_s is not None:
+            within_s = min(within_s, max(self._resources.options.notice.left_s, ACK_TIMEOUT_S))
         start_s, self._is_handing_over = loop.time(), True
         # Slurm signals every process of an allocation. With a notice, a job that dies from this is not at fault.
-        context.notice = context.notice or STOPPING
+        self._runtime.preemption_notice = self._runtime.preemption_notice or STOPPING
         await self._refuse_new_jobs(min(ACK_TIMEOUT_S, within_s * NOT_READY_BY))
         runners.stop_all("the node is leaving the cluster")
         if runners.tasks:
@@ -186,9 +191,9 @@ class Departure:
 
     async def _last_copies(self) -> list[Artifact]:
         """Return the files that only this node has, the most valuable and newest first. Raises ReplicaError."""
-        query = partial(last_copies.last_copies_on_node, node=self._context.peer)
+        query = partial(last_copies.last_copies_on_node, node=self._resources.peer)
         # A lagging replica may not list the checkpoint that this node has just registered.
-        rows = (await self._context.replica.read(query, consistency=Consistency.LINEARIZABLE)).value
+        rows = await self._resources.replica.read_linearizable(query)
         pending = (row for row in rows if row.digest not in self._uploaded)
         return sorted(pending, key=lambda row: (last_copies.copy_priority(row.kind), -row.created_at_ms))
 
@@ -208,7 +213,7 @@ class Departure:
 
     async def _upload(self, row: Artifact) -> bool:
         try:
-            await upload_to_durable_node(self._context, row.digest)
+            await upload_to_durable_node(self._resources.store, self._resources.replica, row.digest)
         except (UploadFailed, ReplicaError, OSError) as error:
             log.info("event=handover_waits digest=%s error=%s", row.digest, error)
             return False
@@ -220,7 +225,9 @@ class Departure:
         self._heartbeat.is_leaving = True
         while True:
             try:
-                await self._context.propose([LeavePeer(self._context.peer, self._heartbeat.incarnation, reason)])
+                await self._resources.replica.propose(
+                    [LeavePeer(self._resources.peer, self._heartbeat.incarnation, reason)]
+                )
             except Halted:
                 return  # Leaving ends the node's token, so the replica can be disconnected before the response arrives.
             except ReplicaError as error:

@@ -15,8 +15,9 @@ from itertools import islice
 
 from executors.agent.clones import AgentRefused as AgentRefused
 from executors.agent.clones import wait_for_predecessor
-from executors.agent.context import AgentContext
+from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
+from executors.agent.runtime_state import AgentRuntimeState
 from executors.backoff import Backoff
 from executors.threads import run_in_thread_pool
 from statemachine.commands.peers import JoinEphemeralPeer, JoinPeer
@@ -41,9 +42,8 @@ class HeartbeatSender:
 
     def __init__(
         self,
-        context: AgentContext,
-        address: str,
-        role: str,
+        resources: NodeResources,
+        runtime: AgentRuntimeState,
         renewable: Callable[[], list[JobRunner]],
         send: SendHeartbeat,
     ) -> None:
@@ -52,9 +52,8 @@ class HeartbeatSender:
         #: Once set, a refused heartbeat no longer makes the node join again.
         self.is_leaving = False
         self.facts = PeerFacts()
-        self._context = context
-        self._address = address
-        self._role = role
+        self._resources = resources
+        self._runtime = runtime
         self._renewable = renewable
         self._send = send
         self._facts_sent: PeerFacts | None = None
@@ -96,52 +95,58 @@ class HeartbeatSender:
 
     async def join(self) -> None:
         """Register this process with the cluster. Raises AgentRefused if another process uses its node name."""
-        context, clock = self._context, self._context.clock
-        join_command = JoinEphemeralPeer if context.options.ephemeral else JoinPeer
+        resources, clock = self._resources, self._resources.clock
+        join_command = JoinEphemeralPeer if resources.options.ephemeral else JoinPeer
         for pause_s in Backoff(0.1, 5.0).retry_delays():
             sent_s, facts = clock.boot_s(), self.facts
             command = join_command(
-                context.peer, self.incarnation, context.boot_id, self._role, self._address, facts, clock.wall_ms()
+                resources.peer,
+                self.incarnation,
+                resources.boot_id,
+                resources.identity.role,
+                resources.identity.address,
+                facts,
+                clock.wall_ms(),
             )
             try:
-                (result,) = await context.propose([command])
+                (result,) = await resources.replica.propose([command])
             except ReplicaError as error:
-                log.info("event=join_waits peer=%s retry_s=%.1f error=%s", context.peer, pause_s, error)
+                log.info("event=join_waits peer=%s retry_s=%.1f error=%s", resources.peer, pause_s, error)
             else:
                 if isinstance(result, Done):
                     self.joined = True
                     self._facts_sent, self._load_sent, self._programs_sent = facts, None, {}
                     self._idle_gpus_sent = ()
-                    context.last_heartbeat_s = sent_s
-                    log.info("event=joined peer=%s incarnation=%d", context.peer, self.incarnation)
+                    self._runtime.last_heartbeat_s = sent_s
+                    log.info("event=joined peer=%s incarnation=%d", resources.peer, self.incarnation)
                     return
                 if result.code == Code.CONFLICT:
                     # After a reboot or a move, the previous process still counts as alive for a while.
-                    await wait_for_predecessor(context)
+                    await wait_for_predecessor(resources)
                 elif result.code == Code.LIMIT:
-                    log.warning("event=join_refused peer=%s detail=%s", context.peer, result.detail)
+                    log.warning("event=join_refused peer=%s detail=%s", resources.peer, result.detail)
                 else:
                     raise AgentRefused(result.detail)
             await asyncio.sleep(pause_s)
 
     async def run(self) -> None:
         """Send heartbeats periodically, and early if job progress or node facts change. Raises AgentRefused."""
-        context, retry_s = self._context, 0.0
-        woken_s = context.last_heartbeat_s
+        resources, retry_s = self._resources, 0.0
+        woken_s = self._runtime.last_heartbeat_s
         while True:
-            interval_s = context.timing.heartbeat_ms / 1000
-            next_s = woken_s + (retry_s or min(interval_s, context.options.progress_every_s))
+            interval_s = self._runtime.timing.heartbeat_ms / 1000
+            next_s = woken_s + (retry_s or min(interval_s, resources.options.progress_every_s))
             await self._sleep_until(next_s)
-            if not context.driver.is_reachable():
-                woken_s, retry_s = context.clock.boot_s(), 1.0
+            if not resources.driver.is_reachable():
+                woken_s, retry_s = resources.clock.boot_s(), 1.0
                 continue  # The SSH host is unreachable, so do not report it as alive.
             progress_runners = await run_in_thread_pool(
                 self._thread, self._find_runners_with_progress_to_send, self._renewable()
             )
-            woken_s = context.clock.boot_s()
+            woken_s = resources.clock.boot_s()
             last_sent = self._facts_sent, self._load_sent, self._programs_sent, self._idle_gpus_sent
             has_changes = bool(progress_runners) or (self.facts, self.load, self.programs, self.idle_gpus) != last_sent
-            if not has_changes and not retry_s and woken_s - context.last_heartbeat_s < interval_s * DUE_FRACTION:
+            if not has_changes and not retry_s and woken_s - self._runtime.last_heartbeat_s < interval_s * DUE_FRACTION:
                 continue
             is_acknowledged = await self._send_heartbeat_once(progress_runners, woken_s)
             retry_s = 0.0 if is_acknowledged else min(interval_s / 4, 2.0)
@@ -149,36 +154,36 @@ class HeartbeatSender:
     async def _sleep_until(self, at_s: float) -> None:
         self._wakeup.clear()
         try:
-            async with asyncio.timeout(max(at_s - self._context.clock.boot_s(), 0.0)):
+            async with asyncio.timeout(max(at_s - self._resources.clock.boot_s(), 0.0)):
                 await self._wakeup.wait()
         except TimeoutError:
             return
 
     async def _send_heartbeat_once(self, reported: list[JobRunner], sent_s: float) -> bool:
         """Send one heartbeat. If it is acknowledged, extend the job leases and return True."""
-        context, facts, load, programs = self._context, self.facts, self.load, self.programs
+        resources, facts, load, programs = self._resources, self.facts, self.load, self.programs
         new_facts = facts if facts != self._facts_sent else None
         new_load = load if load != self._load_sent else None
         new_programs = programs if programs != self._programs_sent else None
         idle_gpus = self.idle_gpus
         new_idle_gpus = idle_gpus if idle_gpus != self._idle_gpus_sent else None
         progress = tuple(_build_job_progress(runner) for runner in reported)
-        beat = Beat(context.peer, self.incarnation, new_facts, progress, new_load, new_programs, new_idle_gpus)
+        beat = Beat(resources.peer, self.incarnation, new_facts, progress, new_load, new_programs, new_idle_gpus)
         try:
-            async with asyncio.timeout(context.options.request_timeout_s):
+            async with asyncio.timeout(resources.options.request_timeout_s):
                 await self._send(beat)
         except Refused as error:
             if self.is_leaving:
                 return False
-            log.warning("event=heartbeat_refused peer=%s error=%s", context.peer, error)
+            log.warning("event=heartbeat_refused peer=%s error=%s", resources.peer, error)
             await self.join()
         except (ReplicaError, TimeoutError) as error:
-            log.info("event=heartbeat_unanswered peer=%s error=%s", context.peer, error)
+            log.info("event=heartbeat_unanswered peer=%s error=%s", resources.peer, error)
             for runner in reported:
                 runner.progress.sent_s = 0.0
             return False
         else:
-            context.last_heartbeat_s = sent_s
+            self._runtime.last_heartbeat_s = sent_s
             self._facts_sent, self._load_sent, self._programs_sent = facts, load, programs
             self._idle_gpus_sent = idle_gpus
             async with self._sent:
@@ -188,14 +193,14 @@ class HeartbeatSender:
 
     def _find_runners_with_progress_to_send(self, runners: list[JobRunner]) -> list[JobRunner]:
         """Read the progress files of `runners`, and return the runners whose new progress is due to be sent."""
-        now_s, every_s = self._context.clock.boot_s(), self._context.options.progress_every_s * DUE_FRACTION
+        now_s, every_s = self._resources.clock.boot_s(), self._resources.options.progress_every_s * DUE_FRACTION
         due_runners = (runner for runner in runners if runner.progress.is_due(now_s, every_s))
         return list(islice(due_runners, MAX_PROGRESS_PER_HEARTBEAT))
 
     def _renew_leases(self, runners: list[JobRunner]) -> None:
         for runner in runners:
             if not runner.orders.disowned:
-                runner.renew(self._context.last_heartbeat_s + runner.job.lease_ms / 1000)
+                runner.renew(self._runtime.last_heartbeat_s + runner.job.lease_ms / 1000)
 
 
 def _build_job_progress(runner: JobRunner) -> JobProgress:

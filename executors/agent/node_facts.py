@@ -8,13 +8,14 @@ pending.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from executors.agent.context import AgentContext
+from executors.agent.resources import NodeResources
+from executors.agent.runtime_state import AgentRuntimeState
 from executors.jobs.job_dir import delete_stale_checkpoints
 from executors.jobs.logs import JobLogReader
 from executors.machine import host
@@ -42,14 +43,10 @@ CPU_STEP_PERCENT = 20
 class NodeFactsCollector:
     """Measures the resources of one agent's machine. The agent calls `facts` and `sweep` every few seconds."""
 
-    def __init__(
-        self, context: AgentContext, gpus: Scanner, held_gpus: Callable[[], Mapping[str, Collection[str]]]
-    ) -> None:
-        """Create the monitor. `held_gpus` returns the jobs on each GPU that is in use on this node."""
+    def __init__(self, resources: NodeResources, runtime: AgentRuntimeState, gpus: Scanner) -> None:
         self.suspects = SuspectGpuTracker()
         #: Telemetry of all GPUs as of the last scan, for /metrics.
         self.telemetry: tuple[GpuTelemetry, ...] = ()
-        self._held_gpus = held_gpus
         #: The GPU of an Apple machine, which NVML does not detect.
         self._metal: tuple[Gpu, ...] = ()
         #: The last reported state of each GPU, by UUID.
@@ -58,7 +55,8 @@ class NodeFactsCollector:
         #: The last reported CPU and RAM load, and the time at which it was measured.
         self.load: MachineLoad | None = None
         self._load_measured_s = 0.0
-        self._context = context
+        self._resources = resources
+        self._runtime = runtime
         self._gpus = gpus
         self._low_disk = ""
         self._has_gang_address = True
@@ -85,7 +83,7 @@ class NodeFactsCollector:
 
     def measure_initial_facts(self) -> PeerFacts:
         """Scan the GPUs for the first time, and return the node facts to send when joining the cluster. Blocking."""
-        facts, options = self._context.driver.facts(), self._context.options
+        facts, options = self._resources.driver.facts(), self._resources.options
         self._base = PeerFacts(
             hostname=facts.hostname,
             platform=facts.platform,
@@ -95,7 +93,7 @@ class NodeFactsCollector:
             ram_bytes=facts.ram_bytes,
             disk_bytes=facts.disk_bytes,
             labels=options.labels,
-            store_bytes=self._context.blobs.quota_bytes,
+            store_bytes=self._resources.store.blobs.quota_bytes,
             feature_level=options.feature_level,
         )
         self._metal = () if options.gpu_grant.is_empty else facts.metal
@@ -105,32 +103,32 @@ class NodeFactsCollector:
         return self._build_node_facts()
 
     def _cpu_slot_count(self, cores: int) -> int:
-        options = self._context.options
+        options = self._resources.options
         if options.cpu_slots is not None:
             return options.cpu_slots
         # The cores reserved for the node count against its CPU quota.
-        return max(cores - options.reserve_cpus, 1) if self._context.cpus else cores
+        return max(cores - options.reserve_cpus, 1) if self._resources.cpus else cores
 
-    async def facts(self) -> PeerFacts:
+    async def facts(self, jobs_by_gpu: Mapping[str, Collection[str]]) -> PeerFacts:
         """Return the current node facts. Scan the GPUs if a scan is due or a GPU's memory has yet to be freed."""
-        now, settling = self._context.clock.boot_s(), dict(self._settling)
+        now, settling = self._resources.clock.boot_s(), dict(self._settling)
         self._overdue = frozenset(uuid for uuid, since in settling.items() if now - since >= GPU_SETTLE_S)
-        if settling or now - self._scanned_s >= self._context.options.gpu_scan_every_s:
-            await self._context.run_in_disk_pool(self._scan_gpus, frozenset(settling), self._held_gpus())
-        return await self._context.run_in_disk_pool(self._build_node_facts)
+        if settling or now - self._scanned_s >= self._resources.options.gpu_scan_every_s:
+            await self._resources.run_in_disk_pool(self._scan_gpus, frozenset(settling), jobs_by_gpu)
+        return await self._resources.run_in_disk_pool(self._build_node_facts)
 
     def ended(self, gpus: Collection[str]) -> None:
         """Record that the last job on these GPUs has finished. The GPUs are reused once their memory is free."""
         for uuid in gpus:
-            self._settling.setdefault(uuid, self._context.clock.boot_s())
+            self._settling.setdefault(uuid, self._resources.clock.boot_s())
 
     def _build_node_facts(self) -> PeerFacts:
-        floor, disks, was_low = self._context.options.disk_floor, self._context.driver.disks(), bool(self._low_disk)
+        floor, disks, was_low = self._resources.options.disk_floor, self._resources.driver.disks(), bool(self._low_disk)
         shortages = (floor.low_disk_message(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
         self._low_disk = next(filter(None, shortages), "")
         if bool(self._low_disk) != was_low:
             log.warning(
-                "event=disk_low peer=%s detail=%s", self._context.peer, self._low_disk or "disk space recovered"
+                "event=disk_low peer=%s detail=%s", self._resources.peer, self._low_disk or "disk space recovered"
             )
         # Omit the byte counts, because every change in free space would otherwise have to be sent to the cluster.
         not_ready = self._low_disk.partition(":")[0]
@@ -151,7 +149,7 @@ class NodeFactsCollector:
 
     def _gang_labels(self) -> tuple[str, ...]:
         """Announce the gang network only while its interface has an address. An overlay network may come up late."""
-        options = self._context.options
+        options = self._resources.options
         if not options.gang_network:
             return ()
         had_address, self._has_gang_address = self._has_gang_address, bool(interface_address(options.gang_interface))
@@ -165,11 +163,11 @@ class NodeFactsCollector:
 
     def _measure_load(self) -> None:
         """Measure the CPU and RAM load if due. Nodes cannot decode these values below feature level 2."""
-        now, state = self._context.clock.boot_s(), self._context.replica.live_state()
+        now, state = self._resources.clock.boot_s(), self._resources.replica.live_state()
         if now - self._load_measured_s < LOAD_EVERY_S or state is None or not state.cluster.supports(LOAD_REPORTS):
             return
         self._load_measured_s = now
-        load = self._context.driver.load()
+        load = self._resources.driver.load()
         if load is not None:
             cpu_percent, ram_free_bytes, step = (
                 round(load.cpu_busy_percent),
@@ -192,7 +190,7 @@ class NodeFactsCollector:
         scan = self._gpus.scan()
         if not scan.gpus:
             scan = GpuScanResult(self._metal, absent=scan.absent)
-        self._scan, self._scanned_s = scan, self._context.clock.boot_s()
+        self._scan, self._scanned_s = scan, self._resources.clock.boot_s()
         readings = scan.readings or {}
         telemetry = []
         for gpu in scan.gpus:
@@ -225,7 +223,7 @@ class NodeFactsCollector:
         """Return the GPU memory used by each job. The GPU driver's PIDs are ignored in a container, where they are
         invalid.
         """
-        jobs_dir, pids_are_valid = self._context.data_dir / "jobs", self._foreign_programs is None
+        jobs_dir, pids_are_valid = self._resources.data_dir / "jobs", self._foreign_programs is None
         return health.memory_of_jobs(
             reading,
             foreign,
@@ -235,7 +233,7 @@ class NodeFactsCollector:
 
     def _external_gpu_memory_bytes(self, uuid: str, reading: GpuReading, busy: bool) -> int:
         """Return the GPU memory used by other processes. `busy` means that a job uses the GPU or has yet to free it."""
-        jobs_dir = self._context.data_dir / "jobs"
+        jobs_dir = self._resources.data_dir / "jobs"
         if self._foreign_programs is None:
             return health.external_gpu_memory(
                 reading, lambda pid: bool(health.find_job_of_process(pid, jobs_dir)), busy
@@ -261,20 +259,22 @@ class NodeFactsCollector:
 
         `held` lists the work ID and directory of each unfinished job.
         """
-        context, options = self._context, self._context.options
-        now = context.clock.boot_s()
+        resources, options = self._resources, self._resources.options
+        now = resources.clock.boot_s()
         try:
             await self._drain_suspect_gpus()
             if now - self._swept_s < SWEEP_EVERY_S:
                 return
             self._swept_s = now
             work_ids, folders = [work for work, _ in held], [folder for _, folder in held]
-            deleted = await context.run_in_disk_pool(logs.sweep, folders, options.logs_kept_s, options.logs_kept_bytes)
-            deleted += await context.run_in_disk_pool(
-                delete_stale_checkpoints, context.data_dir, work_ids, options.checkpoints_kept_s
+            deleted = await resources.run_in_disk_pool(
+                logs.sweep, folders, options.logs_kept_s, options.logs_kept_bytes
             )
-            if context.projects is not None:
-                await context.projects.delete_unused(0.0 if self._low_disk else options.checkpoints_kept_s)
+            deleted += await resources.run_in_disk_pool(
+                delete_stale_checkpoints, resources.data_dir, work_ids, options.checkpoints_kept_s
+            )
+            if resources.store.projects is not None:
+                await resources.store.projects.delete_unused(0.0 if self._low_disk else options.checkpoints_kept_s)
         except (ReplicaError, OSError) as error:
             log.warning("event=maintenance_waits error=%s", error)
             return
@@ -284,16 +284,18 @@ class NodeFactsCollector:
     async def _drain_suspect_gpus(self) -> None:
         """Ask the cluster to drain suspect GPUs."""
         if failed := self.suspects.failures_to_check():
-            blamed = await self._context.read(partial(devices_to_blame, peer=self._context.peer, failed=failed))
+            blamed = await self._resources.replica.read(
+                partial(devices_to_blame, peer=self._resources.peer, failed=failed)
+            )
             self.suspects.mark_gpus_suspect(blamed)
         if not self.suspects.suspicions:
             return
-        duration_ms = self._context.timing.gpu_suspect_ms
+        duration_ms = self._runtime.timing.gpu_suspect_ms
         drains = [
-            DrainGpu(self._context.peer, uuid, True, doubt.reason, 0 if doubt.until_lifted else duration_ms)
+            DrainGpu(self._resources.peer, uuid, True, doubt.reason, 0 if doubt.until_lifted else duration_ms)
             for uuid, doubt in self.suspects.suspicions.items()
         ]
-        await self._context.propose(drains)
+        await self._resources.replica.propose(drains)
         for drain in drains:
             log.warning("event=gpu_drained gpu=%s for_ms=%d reason=%s", drain.gpu, drain.for_ms, drain.reason)
             self.suspects.drained(drain.gpu)

@@ -58,15 +58,11 @@ class ReadyMarker(Struct, frozen=True):
 
 
 class ProjectBuildCache:
-    """Builds and caches code versions. Use it only from the agent's event loop.
-
-    `in_use` returns the digests, or digest prefixes, of the versions that unfinished jobs use.
-    """
+    """Builds and caches code versions. Use it only from the agent's event loop."""
 
     def __init__(
         self,
         root: Path,
-        in_use: Callable[[], Collection[str]],
         *,
         disk: Executor,
         clock: Clock,
@@ -80,7 +76,7 @@ class ProjectBuildCache:
         self._boot_id = boot_id
         self._disk_floor = disk_floor
         self._program_env_file = program_env_file
-        self._in_use = in_use
+        self._list_versions_in_use: Callable[[], Collection[str]] = frozenset
         self._build_lock = asyncio.Lock()
         self._build_tasks: dict[str, asyncio.Task[Path]] = {}
         #: Completed builds, by directory name.
@@ -94,6 +90,10 @@ class ProjectBuildCache:
     @property
     def size_bytes(self) -> int:
         return sum(build.size_bytes for build in self._ready.values())
+
+    def protect_versions_in_use(self, list_versions: Callable[[], Collection[str]]) -> None:
+        """Never delete the versions whose digests, or digest prefixes, `list_versions` returns."""
+        self._list_versions_in_use = list_versions
 
     def find(self) -> None:
         """Load the builds that earlier processes of this node completed. Blocking."""
@@ -214,7 +214,7 @@ class ProjectBuildCache:
         if not self._root.exists():
             return 0
         to_delete = []
-        in_use = self._in_use()
+        in_use = self._list_versions_in_use()
         cutoff_s = self._clock.wall_ms() / 1000 - unused_s
         for path in list(self._root.iterdir()):
             build = self._ready.get(path.name)

@@ -25,7 +25,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from executors.agent.context import AgentContext
+from executors.agent.resources import NodeResources
+from executors.agent.runtime_state import AgentRuntimeState
 from statemachine import queries
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual, Desired, Job
@@ -255,31 +256,32 @@ def read_agent_view(state: State, peer: str) -> AgentClusterView:
 class JobStartLimiter:
     """Limits job starts on this machine by the age of its cluster view, the start rate and the number of processes."""
 
-    def __init__(self, context: AgentContext) -> None:
+    def __init__(self, resources: NodeResources, runtime: AgentRuntimeState) -> None:
         self.leaving = False
-        self._context = context
-        self._allowance = context.options.starts_per_s
+        self._resources = resources
+        self._runtime = runtime
+        self._allowance = resources.options.starts_per_s
         self._allowed_at_s = 0.0
         self._seen_s = 0.0
 
     def record_assignments_read(self) -> None:
         """Record that a reconciliation pass has just read this node's assignments."""
-        self._seen_s = self._context.clock.boot_s()
+        self._seen_s = self._resources.clock.boot_s()
 
     def started(self) -> None:
         self._allowance -= 1
 
     def stale_view_reason(self) -> str:
         """Return why this node would not see new assignments and so should receive none, or an empty string."""
-        context = self._context
-        limit_s = max(STALE_VIEW_S, 3 * context.timing.heartbeat_ms / 1000)
-        if context.clock.boot_s() - self._seen_s > limit_s:
+        resources = self._resources
+        limit_s = max(STALE_VIEW_S, 3 * self._runtime.timing.heartbeat_ms / 1000)
+        if resources.clock.boot_s() - self._seen_s > limit_s:
             return STALE_VIEW
-        return context.replica.status().unschedulable_reason[:MAX_REASON_CHARS]
+        return resources.replica.status().unschedulable_reason[:MAX_REASON_CHARS]
 
     def capacity(self, facts: PeerFacts, unsettled: frozenset[str], view: AgentClusterView) -> StartCapacity:
         """Return the start limits for one pass. `unsettled` lists the GPUs whose memory has not been freed yet."""
-        context, options, now = self._context, self._context.options, self._context.clock.boot_s()
+        resources, options, now = self._resources, self._resources.options, self._resources.clock.boot_s()
         rate = options.starts_per_s
         self._allowance = min(self._allowance + (now - self._allowed_at_s) * rate, max(rate, 1.0))
         self._allowed_at_s = now
@@ -287,12 +289,12 @@ class JobStartLimiter:
         wait_reason = ""
         if self.leaving:
             wait_reason = "the node is stopping"
-        elif now - context.last_heartbeat_s > 2 * context.timing.heartbeat_ms / 1000:
+        elif now - self._runtime.last_heartbeat_s > 2 * self._runtime.timing.heartbeat_ms / 1000:
             wait_reason = "no heartbeat has been acknowledged recently"
         return StartCapacity(
             processes=max_processes,
             starts=int(self._allowance),
-            fresh=context.driver.free_jobs(),
+            fresh=resources.driver.free_jobs(),
             wait=wait_reason,
             refusal=facts.not_ready or self.stale_view_reason(),
             unsettled_gpus=unsettled,

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from executors.agent.context import AgentContext
 from executors.agent.probe_jobs import ProbeError, ProbeRunner
+from executors.agent.resources import NodeResources
+from executors.agent.runtime_state import AgentRuntimeState
 from statemachine.types import PeerFacts
 
 log = logging.getLogger(__name__)
@@ -35,11 +36,14 @@ async def run_test_job(probes: ProbeRunner) -> str:
 class SelfCheck:
     """Runs the self-check of one agent. Use it only from the agent's event loop."""
 
-    def __init__(self, context: AgentContext) -> None:
-        self.probes = ProbeRunner(context.driver, context.data_dir, context.cpus, context.options.program_env_file)
+    def __init__(self, resources: NodeResources, runtime: AgentRuntimeState) -> None:
+        self.probes = ProbeRunner(
+            resources.driver, resources.data_dir, resources.cpus, resources.options.program_env_file
+        )
         #: Reason why the node accepts no jobs, or empty unless the last check failed.
         self.refusal = ""
-        self._context = context
+        self._resources = resources
+        self._runtime = runtime
         self._is_enabled = False
         #: The agent's count of failed jobs when the last check started, or None before the first result.
         self._failed_jobs: int | None = None
@@ -47,7 +51,7 @@ class SelfCheck:
 
     async def first(self, facts: PeerFacts) -> None:
         """Run the first check, unless the node offers neither slots nor GPUs and therefore runs no jobs."""
-        self._is_enabled = self._context.options.self_check_every_s > 0 and bool(facts.cpu_slots or facts.gpus)
+        self._is_enabled = self._resources.options.self_check_every_s > 0 and bool(facts.cpu_slots or facts.gpus)
         await self._check_if_due()
 
     async def run(self) -> None:
@@ -55,11 +59,11 @@ class SelfCheck:
         if not self._is_enabled:
             await asyncio.Future()
         while True:
-            await asyncio.sleep(self._context.options.self_check_every_s)
+            await asyncio.sleep(self._resources.options.self_check_every_s)
             await self._check_if_due()
 
     async def _check_if_due(self) -> None:
-        if self._is_enabled and (self.refusal or self._failed_jobs != self._context.failed):
+        if self._is_enabled and (self.refusal or self._failed_jobs != self._runtime.failed_jobs):
             try:
                 await self.check()
             except ProbeError:
@@ -68,11 +72,11 @@ class SelfCheck:
     async def check(self) -> str:
         """Run the test job now, update `refusal`, and return the version of the interpreter. Raises ProbeError."""
         async with self._lock:
-            failed_jobs = self._context.failed
+            failed_jobs = self._runtime.failed_jobs
             try:
                 version = await run_test_job(self.probes)
             except ProbeError as error:
-                if self._context.driver.is_reachable():  # A lost connection does not mean that an SSH host is faulty.
+                if self._resources.driver.is_reachable():  # A lost connection does not mean that an SSH host is faulty.
                     self._record_check_result(str(error), failed_jobs)
                 raise
             self._record_check_result("", failed_jobs)
@@ -82,7 +86,7 @@ class SelfCheck:
         self._failed_jobs = failed_jobs
         if not self._is_enabled:
             return
-        peer, refusal = self._context.peer, ""
+        peer, refusal = self._resources.peer, ""
         if cause:
             advice = f"; run `ringrift-node doctor {peer}`"
             refusal = f"{FAILURE_PREFIX}: {cause}"[: MAX_REASON_CHARS - len(advice)] + advice

@@ -25,9 +25,10 @@ from pathlib import Path
 import httpx
 
 from executors.agent.agent import Agent
-from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused, SendHeartbeat
+from executors.agent.options import AgentOptions
 from executors.agent.reconcile import LocalJobPhase
+from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.agent.state_db import StateDbError
 from executors.drivers.ssh import known_hosts
 from executors.drivers.ssh.address import host_address
@@ -262,29 +263,20 @@ class Gateway:
             await asyncio.gather(running, polling, return_exceptions=True)
 
     def _agent(self, name: str, setting: Host, data_dir: Path, driver: SshDriver) -> Agent:
-        return Agent(
-            self._replica,
-            self._send_heartbeat,
-            peer=name,
-            address=self._address,
-            role=SSH,
-            data_dir=data_dir,
-            cluster_id=self._cluster_id(),
-            blobs=self._blobs,
-            http=self._http,
-            gpus=driver,
-            driver=driver,
-            store_peer=self._node,
-            options=replace(
-                self._options,
-                cpu_slots=setting.slots,
-                labels=(SSH, *setting.labels),
-                gang_network="",
-                reserve_cpus=0,
-                gpu_grant=GpuAllowlist(),
-                notice=PreemptionNoticePoller(),
-            ),
+        identity = NodeIdentity(name, self._address, SSH, self._cluster_id(), store_peer=self._node)
+        options = replace(
+            self._options,
+            cpu_slots=setting.slots,
+            labels=(SSH, *setting.labels),
+            gang_network="",
+            reserve_cpus=0,
+            gpu_grant=GpuAllowlist(),
+            notice=PreemptionNoticePoller(),
         )
+        resources = open_node_resources(
+            identity, self._replica, data_dir, options, blobs=self._blobs, http=self._http, driver=driver
+        )
+        return Agent(resources, self._send_heartbeat, gpus=driver)
 
     def _build_ssh_target(self, name: str, setting: Host) -> SshTarget:
         """Return the connection parameters of a host. Raises HostUnreachable if its address is invalid."""

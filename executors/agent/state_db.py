@@ -11,8 +11,11 @@ releases use.
 
 from __future__ import annotations
 
+import logging
 import sqlite3
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
@@ -20,6 +23,8 @@ from typing import Any, NoReturn
 from executors.process import control as process_control
 from executors.process.control import ProcessIdentity
 from executors.storage.disk_errors import diagnose_error, is_corruption
+
+log = logging.getLogger(__name__)
 
 SCHEMA = 1
 
@@ -46,6 +51,15 @@ _ADDED_COLUMNS = {
 
 class StateDbError(Exception):
     """The state database cannot be read or written. The message explains what to do."""
+
+
+@contextmanager
+def tolerate_write_failure(job: str, fence: int) -> Iterator[None]:
+    """Log a StateDbError instead of raising it. Use this for records that only save work after a restart."""
+    try:
+        yield
+    except StateDbError as error:
+        log.error("event=state_db_write_failed job=%s fence=%d error=%s", job, fence, error)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,10 +16,11 @@ from executors.agent.agent import Agent
 from executors.agent.artifacts.object_store import S3ObjectStore
 from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.service import StorageService
-from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.interactive.play import PlayEnginePool
 from executors.agent.interactive.show import GameDisplayError, GameViewCache
+from executors.agent.options import AgentOptions
+from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.agent.state_db import StateDbError
 from executors.engines.positions import Position
@@ -85,7 +86,9 @@ class LocalAgent:
             await asyncio.sleep(CLUSTER_POLL_S)
 
     async def _run_agent(self, agent: Agent) -> None:
-        self.agent, self._games, self._play_engines = agent, GameViewCache(agent.context), PlayEnginePool(agent.context)
+        games = GameViewCache(agent.resources)
+        play_engines = PlayEnginePool(agent.resources)
+        self.agent, self._games, self._play_engines = agent, games, play_engines
         try:
             await agent.run()
         finally:
@@ -100,12 +103,12 @@ class LocalAgent:
 
     def give_notice(self, source: str) -> None:
         """Treat the machine as being preempted."""
-        if self.agent is not None:
-            self.agent.context.notice = self.agent.context.notice or f"{PREEMPTED}: {source}"
+        if self.agent is not None and not self.agent.runtime.preemption_notice:
+            self.agent.runtime.preemption_notice = f"{PREEMPTED}: {source}"
 
     def job_activity(self) -> tuple[int, int]:
         """Return the number of unfinished jobs and the number of jobs that the current agent has started."""
-        return (len(self.agent.runners.tasks), self.agent.context.started) if self.agent is not None else (0, 0)
+        return (len(self.agent.runners.tasks), self.agent.runtime.started_jobs) if self.agent is not None else (0, 0)
 
     async def hand_over(self, within_s: float) -> bool:
         """Stop the jobs, upload the files and leave the cluster. Return whether all of this succeeded in time."""
@@ -247,19 +250,16 @@ def make_agents(
     bucket = config.bucket
 
     def new_agent(cluster_id: str) -> Agent:
-        return Agent(
+        resources = open_node_resources(
+            NodeIdentity(config.node_id, config.url, "voter" if votes else "follower", cluster_id),
             replica,
-            record,
-            peer=config.node_id,
-            address=config.url,
-            role="voter" if votes else "follower",
-            data_dir=config.data_dir,
-            cluster_id=cluster_id,
+            config.data_dir,
+            replace(options, labels=(*options.labels, bucket.name)) if bucket is not None else options,
             blobs=blobs,
             http=http,
             object_store=S3ObjectStore(bucket, cluster_id) if bucket is not None else None,
-            options=replace(options, labels=(*options.labels, bucket.name)) if bucket is not None else options,
         )
+        return Agent(resources, record)
 
     local = LocalAgent(replica, new_agent)
     gateway = Gateway(

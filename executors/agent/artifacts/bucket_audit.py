@@ -14,8 +14,10 @@ from typing import TypeVar
 
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import artifact_digests
-from executors.agent.context import AgentContext
+from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.replica_client import ReplicaClient
 from executors.backoff import Backoff
+from executors.machine.host import Clock
 from executors.storage.bucket_contents import BucketContents
 from executors.storage.fetch import ObjectStore
 from executors.storage.limits import PeerBackoff
@@ -40,9 +42,18 @@ CONCURRENT_REQUESTS = 16
 class BucketAudit:
     """Periodically audits one bucket. Use it from a single event loop."""
 
-    def __init__(self, context: AgentContext, object_store: ObjectStore, cluster: ClusterArtifactQueries) -> None:
-        self._context = context
-        self._store = object_store
+    def __init__(
+        self,
+        store: NodeStore,
+        replica: ReplicaClient,
+        clock: Clock,
+        object_store: ObjectStore,
+        cluster: ClusterArtifactQueries,
+    ) -> None:
+        self._store = store
+        self._replica = replica
+        self._clock = clock
+        self._object_store = object_store
         self._cluster = cluster
         self.name = object_store.name
         #: ID of the other cluster that owned the bucket at the last audit, or empty.
@@ -57,11 +68,11 @@ class BucketAudit:
         #: Model metadata that this process last wrote to the bucket, by digest.
         self._models: dict[str, ArtifactMetadata] = {}
         self._audited_s = float("-inf")
-        self._retries = PeerBackoff(context.clock.boot_s, backoff=AUDIT_BACKOFF)
+        self._retries = PeerBackoff(self._clock.boot_s, backoff=AUDIT_BACKOFF)
 
     async def run_if_due(self, every_s: float, *, skip_backoff: bool) -> None:
         """Update metadata, and audit the bucket every `every_s` seconds, or after the backoff of a failed audit."""
-        now = self._context.clock.boot_s()
+        now = self._clock.boot_s()
         self.is_requested = False
         if skip_backoff:
             self._retries.clear()
@@ -89,20 +100,20 @@ class BucketAudit:
 
     def _is_auditing_node(self, state: State) -> bool:
         nodes = [peer for peer in availability.nodes_with_store(state, self.name) if not peer.draining]
-        return bool(nodes) and nodes[0].peer == self._context.peer
+        return bool(nodes) and nodes[0].peer == self._store.peer
 
     async def _audit_bucket(self) -> None:
         # Read the cluster state before listing the bucket, because a file is uploaded before it is reported.
         digests = await self._cluster.read(partial(artifact_digests, holder=self.name))
-        contents = await self._store.contents()
+        contents = await self._object_store.contents()
         unlisted = contents.files.keys() - digests.known
         self.contents = contents
         self._orphans = {digest for digest in unlisted if not contents.belongs_to_this_cluster(digest)}
         self.other_owner = contents.owner if contents.owner != contents.cluster_id else ""
         # Report missing files first, because other nodes rely on these copies and a later deletion may fail.
         missing = sorted(digests.held - contents.files.keys())
-        await self._context.propose_all([DropHolder(digest, self.name) for digest in missing])
-        await self._store.check_owner()
+        await self._replica.propose_all([DropHolder(digest, self.name) for digest in missing])
+        await self._object_store.check_owner()
         await self._write_metadata(
             [d for d in contents.files if d in digests.known and not contents.has_own_metadata(d)]
         )
@@ -112,7 +123,7 @@ class BucketAudit:
         leftovers = [d for d in contents.metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
         await self._delete_objects([*garbage, *leftovers], contents)
         if contents.inherited and not self._orphans:
-            await self._store.finish_takeover()
+            await self._object_store.finish_takeover()
         log.info(
             "event=store_listed store=%s files=%d deleted=%d missing=%d orphans=%d",
             *(self.name, len(contents.files), len(garbage), len(missing), len(self._orphans)),
@@ -125,16 +136,16 @@ class BucketAudit:
         self._forget_orphans(listed)
         models = await self._cluster.metadata(await self._cluster.models(self.name))
         changed_records = [record for digest, record in models.items() if self._models.get(digest) != record]
-        await _send_concurrent_requests(self._store.put_metadata, changed_records)
+        await _send_concurrent_requests(self._object_store.put_metadata, changed_records)
         self._models = models
 
     async def _write_metadata(self, digests: Sequence[str]) -> None:
         records = await self._cluster.metadata(digests)
-        await _send_concurrent_requests(self._store.put_metadata, list(records.values()))
+        await _send_concurrent_requests(self._object_store.put_metadata, list(records.values()))
 
     async def _delete_objects(self, digests: Sequence[str], contents: BucketContents) -> None:
         await _send_concurrent_requests(
-            lambda digest: self._store.delete(digest, contents.metadata.get(digest, ())), digests
+            lambda digest: self._object_store.delete(digest, contents.metadata.get(digest, ())), digests
         )
 
     def _forget_orphans(self, digests: set[str]) -> None:
@@ -155,14 +166,14 @@ class BucketAudit:
         contents = self.contents
         if not contents:
             return []
-        return await _send_concurrent_requests(partial(self._store.describe, contents), digests)
+        return await _send_concurrent_requests(partial(self._object_store.describe, contents), digests)
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises BlobError and ReplicaError."""
         contents = self.contents
         if contents is None:
             return []
-        await self._store.check_owner()
+        await self._object_store.check_owner()
         orphans = await self._cluster.register_and_find_unlisted(
             [digest for digest in digests if digest in self._orphans], self.name
         )
@@ -172,12 +183,12 @@ class BucketAudit:
 
     async def take_over(self) -> None:
         """Make this cluster the owner of the bucket, and audit it at the next check. Raises BlobError."""
-        await self._store.take_over()
+        await self._object_store.take_over()
         self._retries.clear()
         self._audited_s = float("-inf")
         self.other_owner = ""
         self.is_requested = True
-        self._context.transfers.backoff.answered(self.name)
+        self._store.transfers.backoff.answered(self.name)
 
 
 async def _send_concurrent_requests(request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:

@@ -14,7 +14,8 @@ from typing import TypeVar
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from executors.agent.context import AgentContext
+from executors.agent.replica_client import ReplicaClient
+from executors.machine.host import Clock
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.commands.artifacts import AddHolder
 from statemachine.errors import Code, Rejected
@@ -47,14 +48,16 @@ def metadata_from_state(cluster_id: str, digests: Sequence[str], state: State) -
 class ClusterArtifactQueries:
     """Queries one cluster about artifacts. Use it from a single event loop. All methods can raise ReplicaError."""
 
-    def __init__(self, context: AgentContext, cluster_id: str) -> None:
-        self._context = context
-        self.cluster_id = cluster_id or context.replica.status().cluster_id
+    def __init__(self, replica: ReplicaClient, clock: Clock, cluster_id: str, contact_timeout_s: float) -> None:
+        self._replica = replica
+        self._clock = clock
+        self._contact_timeout_s = contact_timeout_s
+        self.cluster_id = cluster_id or self._replica.status().cluster_id
 
     async def read(self, query: Callable[[State], T]) -> T:
         """Run a query on the local state, provided that it is still the state of this cluster."""
-        value = await self._context.read(query)
-        current_id = self._context.replica.status().cluster_id
+        value = await self._replica.read(query)
+        current_id = self._replica.status().cluster_id
         if current_id != self.cluster_id:
             raise Stale(f"the voters now belong to cluster {current_id}, not {self.cluster_id}")
         return value
@@ -68,7 +71,7 @@ class ClusterArtifactQueries:
 
         The local state may be stale, for example on a partitioned node, so the check goes through the Raft log.
         """
-        results = await self._context.propose_all([AddHolder(digest, holder) for digest in digests])
+        results = await self._replica.propose_all([AddHolder(digest, holder) for digest in digests])
         unknown = [
             digest
             for digest, result in zip(digests, results, strict=True)
@@ -82,13 +85,12 @@ class ClusterArtifactQueries:
 
     async def _wait_for_leader_contact(self) -> None:
         """Wait for the next contact with this cluster's leader, which shows that the cluster still exists."""
-        context = self._context
-        start_s = context.clock.boot_s()
+        start_s = self._clock.boot_s()
         while True:
-            waited_s = context.clock.boot_s() - start_s
-            if context.replica.status().contact_age_ms <= waited_s * 1000:
+            waited_s = self._clock.boot_s() - start_s
+            if self._replica.status().contact_age_ms <= waited_s * 1000:
                 return
-            if waited_s > context.options.request_timeout_s:
+            if waited_s > self._contact_timeout_s:
                 raise Stale(f"no contact with the leader of cluster {self.cluster_id}; unlisted files are kept")
             await asyncio.sleep(POLL_S)
 

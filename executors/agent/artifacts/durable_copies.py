@@ -7,7 +7,8 @@ import logging
 from collections.abc import Sequence
 from functools import partial
 
-from executors.agent.context import AgentContext
+from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.replica_client import ReplicaClient
 from executors.backoff import Backoff
 from executors.storage.upload import Uploader, UploadFailed
 from statemachine.artifacts import last_copies
@@ -20,23 +21,25 @@ log = logging.getLogger(__name__)
 STAGING_PATIENCE_S = 600.0
 
 
-async def upload_to_durable_node(context: AgentContext, digest: str, *, staged: bool = False) -> None:
+async def upload_to_durable_node(
+    store: NodeStore, replica: ReplicaClient, digest: str, *, staged: bool = False
+) -> None:
     """Upload a file to the first node that accepts it. `staged` means that the cluster does not list the file yet.
 
     Raises UploadFailed, ReplicaError and OSError.
     """
-    targets = await context.read(partial(last_copies.durable_targets, digest=digest))
-    targets.sort(key=lambda peer: context.transfers.backoff.remaining_backoff_s(peer.peer) > 0)
+    targets = await replica.read(partial(last_copies.durable_targets, digest=digest))
+    targets.sort(key=lambda peer: store.transfers.backoff.remaining_backoff_s(peer.peer) > 0)
     errors = []
-    with context.blobs.pin_files([digest]):
-        path = await context.run_in_disk_pool(context.blobs.path, digest)
+    with store.blobs.pin_files([digest]):
+        path = await store.run_in_disk_pool(store.blobs.path, digest)
         if path is None:
             return  # The cluster lists a copy from an earlier disk of this node.
-        size_bytes = (await context.run_in_disk_pool(path.stat)).st_size
+        size_bytes = (await store.run_in_disk_pool(path.stat)).st_size
         for target in targets:
             copy = PlannedCopy(digest, size_bytes, "", target.peer, target.address, sources=())
             try:
-                await Uploader(context.transfers).send(path, copy, staged=staged)
+                await Uploader(store.transfers).send(path, copy, staged=staged)
             except UploadFailed as error:
                 errors.append(str(error))
             else:
@@ -44,7 +47,7 @@ async def upload_to_durable_node(context: AgentContext, digest: str, *, staged: 
     raise UploadFailed(f"no storage node or voter accepted the upload: {'; '.join(errors) or 'none is alive'}")
 
 
-async def stage_outputs(context: AgentContext, digests: Sequence[str]) -> None:
+async def stage_outputs(store: NodeStore, replica: ReplicaClient, digests: Sequence[str]) -> None:
     """Upload a job's outputs before its result is reported, so that a counted result survives the loss of this disk.
 
     Raises UploadFailed if the uploads keep failing.
@@ -54,7 +57,7 @@ async def stage_outputs(context: AgentContext, digests: Sequence[str]) -> None:
         try:
             # Each attempt checks all files again, because a node deletes files that the cluster does not list in time.
             for digest in digests:
-                await upload_to_durable_node(context, digest, staged=True)
+                await upload_to_durable_node(store, replica, digest, staged=True)
             return
         except (UploadFailed, ReplicaError, OSError) as error:
             if waited_s >= STAGING_PATIENCE_S:

@@ -21,7 +21,9 @@ from functools import partial
 from pathlib import Path
 
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
-from executors.agent.context import BATCH, AgentContext
+from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
+from executors.machine.host import Clock
 from executors.storage import metadata
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.limits import RateLimiter
@@ -63,16 +65,20 @@ class ArtifactInventory:
 
     def __init__(
         self,
-        context: AgentContext,
+        store: NodeStore,
+        replica: ReplicaClient,
+        clock: Clock,
         cluster: ClusterArtifactQueries,
         fail: Callable[[str], None],
         check_now: Callable[[], None],
     ) -> None:
         """Create the inventory. `fail` is called with each error message; `check_now` requests an early listing."""
-        self._context = context
+        self._store = store
+        self._replica = replica
+        self._clock = clock
         self._cluster = cluster
-        self._ownership = StoreOwnership(context.blobs)
-        self.name = context.peer
+        self._ownership = StoreOwnership(store.blobs)
+        self.name = store.peer
         #: Always empty: unlike a bucket, a node's store always belongs to the node's cluster.
         self.other_owner = ""
         #: Whether the files of other clusters have been set aside as orphans.
@@ -92,60 +98,60 @@ class ArtifactInventory:
 
     async def reconcile(self) -> None:
         """List the store directory and reconcile it with the cluster state. Raises ReplicaError."""
-        context = self._context
+        store = self._store
         # Read the cluster state before listing the directory, because a file is stored before it is reported.
-        digests = await self._cluster.read(partial(artifact_digests, holder=context.peer))
+        digests = await self._cluster.read(partial(artifact_digests, holder=store.peer))
         async with self._orphans_lock:
-            self._orphans = await context.run_in_disk_pool(self._ownership.orphans)
+            self._orphans = await store.run_in_disk_pool(self._ownership.orphans)
         await self.restore_listed_orphans()
-        stored = await context.run_in_disk_pool(context.blobs.digests)
-        await context.run_in_disk_pool(context.blobs.used_bytes)
-        self.listed_at_ms = context.clock.wall_ms()
+        stored = await store.run_in_disk_pool(store.blobs.digests)
+        await store.run_in_disk_pool(store.blobs.used_bytes)
+        self.listed_at_ms = self._clock.wall_ms()
         missing = sorted(digests.held - stored)
         unregistered = sorted(d for d in stored & digests.known if d not in digests.held)
-        commands: list[Command] = [DropHolder(digest, context.peer) for digest in missing]
+        commands: list[Command] = [DropHolder(digest, store.peer) for digest in missing]
         # After a lost response or a crash, this node may store files that the cluster does not know it has.
-        commands += [AddHolder(digest, context.peer) for digest in unregistered]
-        await context.propose_all(commands)
+        commands += [AddHolder(digest, store.peer) for digest in unregistered]
+        await self._replica.propose_all(commands)
         await self._move_foreign_files_to_orphans(sorted(stored - digests.known))
         self._metadata_hashes = {digest: value for digest, value in self._metadata_hashes.items() if digest in stored}
         await self.write_metadata(sorted(stored & digests.known))
-        age_s = context.options.blob_min_age_s
-        unreferenced = await context.run_in_disk_pool(context.blobs.find_unreferenced_digests, digests.known, age_s)
+        age_s = store.options.blob_min_age_s
+        unreferenced = await store.run_in_disk_pool(store.blobs.find_unreferenced_digests, digests.known, age_s)
         garbage = await self._cluster.register_and_find_unlisted(
-            [digest for digest in unreferenced if digest in stored], context.peer
+            [digest for digest in unreferenced if digest in stored], store.peer
         )
-        deleted = set(await context.run_in_disk_pool(context.blobs.sweep, garbage, age_s))
+        deleted = set(await store.run_in_disk_pool(store.blobs.sweep, garbage, age_s))
         if deleted or missing or unregistered:
             log.info("event=files_listed deleted=%d missing=%d found=%d", len(deleted), len(missing), len(unregistered))
 
     async def _move_foreign_files_to_orphans(self, unlisted: Sequence[str]) -> None:
         """Turn the unlisted files of other clusters into orphans. The remaining files then belong to this cluster."""
-        context, ownership, cluster_id = self._context, self._ownership, self._cluster.cluster_id
-        foreign = await context.run_in_disk_pool(ownership.foreign, unlisted, cluster_id)
-        if orphans := await self._cluster.register_and_find_unlisted(sorted(foreign), context.peer):
+        store, ownership, cluster_id = self._store, self._ownership, self._cluster.cluster_id
+        foreign = await store.run_in_disk_pool(ownership.foreign, unlisted, cluster_id)
+        if orphans := await self._cluster.register_and_find_unlisted(sorted(foreign), store.peer):
             async with self._orphans_lock:
-                await context.run_in_disk_pool(ownership.move_to_orphans, orphans)
+                await store.run_in_disk_pool(ownership.move_to_orphans, orphans)
                 self._orphans = self._orphans.union(orphans)
-        if await context.run_in_disk_pool(ownership.owner) != cluster_id:
-            await context.run_in_disk_pool(ownership.set_owner, cluster_id)
+        if await store.run_in_disk_pool(ownership.owner) != cluster_id:
+            await store.run_in_disk_pool(ownership.set_owner, cluster_id)
         self.is_owned = True
 
     async def restore_listed_orphans(self) -> None:
         """Move orphans that the cluster now lists back into the store. Raises ReplicaError and OSError."""
-        context = self._context
+        store = self._store
         async with self._orphans_lock:
             listed = await self._cluster.listed(self._orphans) if self._orphans else set()
             if not listed:
                 return
-            await context.run_in_disk_pool(self._ownership.restore_orphans, listed)
+            await store.run_in_disk_pool(self._ownership.restore_orphans, listed)
             self._orphans = self._orphans - listed
-        await context.run_in_disk_pool(context.blobs.used_bytes)
-        await context.propose_all([AddHolder(digest, context.peer) for digest in sorted(listed)])
+        await store.run_in_disk_pool(store.blobs.used_bytes)
+        await self._replica.propose_all([AddHolder(digest, store.peer) for digest in sorted(listed)])
 
     async def write_metadata(self, digests: Sequence[str] = ()) -> None:
         """Update the metadata of the given files and of newly stored files. Raises ReplicaError."""
-        blobs = self._context.blobs
+        blobs = self._store.blobs
         records = await self._cluster.metadata([*digests, *blobs.awaiting_metadata.copy()])
 
         def write_changed_records() -> None:
@@ -158,7 +164,7 @@ class ArtifactInventory:
 
         try:
             if records:
-                await self._context.run_in_disk_pool(write_changed_records)
+                await self._store.run_in_disk_pool(write_changed_records)
         except OSError as error:
             # Do not raise: on a full disk, the deletions that follow must still run.
             self._fail(f"cannot write artifact metadata: {diagnose_error(blobs.root, error)}")
@@ -172,41 +178,41 @@ class ArtifactInventory:
 
     async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises OSError."""
-        return await self._context.run_in_disk_pool(self._ownership.describe, digests)
+        return await self._store.run_in_disk_pool(self._ownership.describe, digests)
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises ReplicaError and OSError."""
-        context = self._context
+        store = self._store
         async with self._orphans_lock:
             orphans = await self._cluster.register_and_find_unlisted(
-                [d for d in digests if d in self._orphans], context.peer
+                [d for d in digests if d in self._orphans], store.peer
             )
-            await context.run_in_disk_pool(self._ownership.purge, orphans)
+            await store.run_in_disk_pool(self._ownership.purge, orphans)
             self._orphans = self._orphans.difference(orphans)
         self._check_now()
         return orphans
 
     async def evict(self, wanted_bytes: int = 0) -> None:
         """Delete the least recently used files until another `wanted_bytes` fit within the store's quota."""
-        blobs = self._context.blobs
+        blobs = self._store.blobs
         if not blobs.quota_bytes:
             return
-        projects = self._context.projects
+        projects = self._store.projects
         limit_bytes = blobs.quota_bytes - wanted_bytes - (projects.size_bytes if projects is not None else 0)
-        if blobs.taken_bytes <= limit_bytes or await self._context.run_in_disk_pool(blobs.used_bytes) <= limit_bytes:
+        if blobs.taken_bytes <= limit_bytes or await self._store.run_in_disk_pool(blobs.used_bytes) <= limit_bytes:
             return
         if projects is not None and await projects.delete_unused():
             await self.evict(wanted_bytes)
             return
-        files = await self._context.run_in_disk_pool(blobs.stored)
+        files = await self._store.run_in_disk_pool(blobs.stored)
         excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICTION_TARGET_FRACTION))
-        now = self._context.clock.boot_s()
-        unused_since_s = self._context.clock.wall_ms() / 1000 - self._context.options.evict_min_age_s
+        now = self._clock.boot_s()
+        unused_since_s = self._clock.wall_ms() / 1000 - self._store.options.evict_min_age_s
         candidates: list[StoredFile] = []
         for file in sorted(files, key=lambda file: file.used_s):
-            if excess_bytes <= 0 or len(candidates) >= BATCH:
+            if excess_bytes <= 0 or len(candidates) >= MAX_PROPOSAL_COMMANDS:
                 break
-            if file.used_s > unused_since_s or file.digest in self._context.transfers.arrived:
+            if file.used_s > unused_since_s or file.digest in self._store.transfers.arrived:
                 continue  # The cluster may not know about this copy yet.
             if self._refused_until_s.get(file.digest, 0.0) <= now and blobs.begin_delete(file.digest):
                 candidates.append(file)
@@ -222,9 +228,9 @@ class ArtifactInventory:
         """Ask the cluster to release the given copies, and delete the copies that it releases."""
         if not candidates:
             return
-        context, blobs, now = self._context, self._context.blobs, self._context.clock.boot_s()
+        store, blobs, now = self._store, self._store.blobs, self._clock.boot_s()
         try:
-            results = await context.propose([ReleaseHolder(file.digest, context.peer) for file in candidates])
+            results = await self._replica.propose([ReleaseHolder(file.digest, store.peer) for file in candidates])
         except ReplicaError:
             # The copies may have been released. If so, the next listing registers them again.
             for file in candidates:
@@ -240,19 +246,19 @@ class ArtifactInventory:
                 # The cluster does not know about this copy, so it did not check that another copy exists.
                 blobs.cancel_delete(file.digest)
                 self._check_now()
-            elif await context.run_in_disk_pool(blobs.finish_delete, file.digest):
+            elif await store.run_in_disk_pool(blobs.finish_delete, file.digest):
                 freed_bytes += file.size_bytes
                 self.evicted += 1
             else:
-                reregistrations.append(AddHolder(file.digest, context.peer))
+                reregistrations.append(AddHolder(file.digest, store.peer))
         if reregistrations:
-            await context.propose(reregistrations)
+            await self._replica.propose(reregistrations)
         if freed_bytes:
             log.info("event=evicted bytes=%d asked=%d", freed_bytes, len(candidates))
 
     async def make_room(self, digest: str, size_bytes: int) -> bool:
         """Evict files until a new file fits within the quota. Return False if it still does not fit."""
-        blobs = self._context.blobs
+        blobs = self._store.blobs
         if not blobs.quota_bytes or blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
             return True
         await self.evict(size_bytes)
@@ -270,10 +276,12 @@ class ArtifactInventory:
 class ChecksumScrubber:
     """Verifies the checksums of stored files and replaces corrupt copies. Use it from a single event loop."""
 
-    def __init__(self, context: AgentContext, rng: random.Random) -> None:
-        self._context = context
+    def __init__(self, store: NodeStore, replica: ReplicaClient, clock: Clock, rng: random.Random) -> None:
+        self._store = store
+        self._replica = replica
+        self._clock = clock
         self._rng = rng
-        self._limiter = RateLimiter(context.options.scrub_bytes_per_s)
+        self._limiter = RateLimiter(store.options.scrub_bytes_per_s)
         #: Every file is verified once per interval.
         self.every_ms = Artifacts().scrub_ms
         #: Local files that other nodes reported as corrupt. These are verified first.
@@ -282,32 +290,32 @@ class ChecksumScrubber:
 
     async def verify_all_files(self) -> None:
         """Verify every file once, spreading the reads over `every_ms`."""
-        files = await self._context.run_in_disk_pool(self._context.blobs.digests)
+        files = await self._store.run_in_disk_pool(self._store.blobs.digests)
         sorted_digests = sorted(files)
         # Start at a random file, so that a node that restarts often still verifies every file.
         start_index = self._rng.randrange(len(sorted_digests)) if sorted_digests else 0
-        start_s = self._context.clock.boot_s()
+        start_s = self._clock.boot_s()
         for verified_count, digest in enumerate(sorted_digests[start_index:] + sorted_digests[:start_index], 1):
             await self._verify_file(digest)
             await self._verify_suspect_files_until(
                 start_s + verified_count * self.every_ms / 1000 / len(sorted_digests)
             )
         if not sorted_digests:
-            await self._verify_suspect_files_until(start_s + self._context.options.storage_every_s)
+            await self._verify_suspect_files_until(start_s + self._store.options.storage_every_s)
 
     async def _verify_suspect_files_until(self, until_s: float) -> None:
         """Sleep until `until_s`, but keep verifying files that are reported as corrupt."""
         while True:
             for digest in sorted(self.doubted):
                 await self._verify_file(digest)
-            remaining_s = until_s - self._context.clock.boot_s()
+            remaining_s = until_s - self._clock.boot_s()
             if remaining_s <= 0:
                 return
-            await asyncio.sleep(min(remaining_s, self._context.options.storage_every_s))
+            await asyncio.sleep(min(remaining_s, self._store.options.storage_every_s))
 
     async def _verify_file(self, digest: str) -> None:
         """Verify the digest of one file, and replace the file if it is corrupt."""
-        path = self._context.blobs.path(digest)
+        path = self._store.blobs.path(digest)
         was_reported = digest in self.doubted
         self.doubted.discard(digest)
         if path is None:
@@ -319,7 +327,7 @@ class ChecksumScrubber:
         self.scrubbed += 1
         if actual_digest == digest:
             if was_reported:
-                await self._context.propose([AddHolder(digest, self._context.peer)])
+                await self._replica.propose([AddHolder(digest, self._store.peer)])
             return
         await self.replace_bad_copy(digest)
 
@@ -327,17 +335,17 @@ class ChecksumScrubber:
         """Compute the SHA-256 digest of a file, reading within the rate limit. Raises OSError."""
         hasher = hashlib.sha256()
         with path.open("rb") as file:
-            while chunk := await self._context.run_in_disk_pool(file.read, CHUNK_BYTES):
-                await self._context.run_in_disk_pool(hasher.update, chunk)
+            while chunk := await self._store.run_in_disk_pool(file.read, CHUNK_BYTES):
+                await self._store.run_in_disk_pool(hasher.update, chunk)
                 await self._limiter.take(len(chunk))
         return hasher.hexdigest()
 
     async def replace_bad_copy(self, digest: str) -> None:
         """Quarantine a corrupt copy, report it to the cluster, and fetch an intact copy."""
-        quarantine_path = await self._context.run_in_disk_pool(self._context.blobs.quarantine, digest)
+        quarantine_path = await self._store.run_in_disk_pool(self._store.blobs.quarantine, digest)
         self.quarantined += 1
         log.error("event=bad_copy digest=%s kept_at=%s", digest, quarantine_path)
-        await self._context.propose([DropHolder(digest, self._context.peer)])
-        artifact = await self._context.resolve_file_holders(digest)
+        await self._replica.propose([DropHolder(digest, self._store.peer)])
+        artifact = await self._replica.resolve_file_holders(digest)
         if artifact.holders:
-            await self._context.transfers.fetch(artifact, partial(self._context.resolve_file_holders, digest))
+            await self._store.transfers.fetch(artifact, partial(self._replica.resolve_file_holders, digest))

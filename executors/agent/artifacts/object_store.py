@@ -25,7 +25,8 @@ from typing import TYPE_CHECKING, Any
 
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ChecksumScrubber
-from executors.agent.context import AgentContext
+from executors.agent.artifacts.node_store import NodeStore
+from executors.agent.replica_client import ReplicaClient
 from executors.storage import metadata
 from executors.storage.bucket_contents import BucketContents, BucketObject
 from executors.storage.disk_errors import diagnose_error
@@ -417,19 +418,21 @@ class ObjectStoreSync:
 
     def __init__(
         self,
-        context: AgentContext,
+        store: NodeStore,
+        replica: ReplicaClient,
         object_store: ObjectStore,
         cluster: ClusterArtifactQueries,
         scrubber: ChecksumScrubber,
         fail: Callable[[str], None],
     ) -> None:
         """Create the uploader. `fail` is called with each error message."""
-        self._context = context
+        self._store = store
+        self._replica = replica
         self._object_store = object_store
         self._cluster = cluster
         self._scrubber = scrubber
         self._fail = fail
-        self._transfers = context.transfers
+        self._transfers = store.transfers
         #: Number of files that this node has uploaded.
         self.stored = 0
 
@@ -440,8 +443,8 @@ class ObjectStoreSync:
     async def put(self, copy: PlannedCopy) -> bool:
         """Verify a local file and upload it. Return whether the upload succeeded."""
         object_store, backoff = self._object_store, self._transfers.backoff
-        path = self._context.blobs.path_for_digest(copy.digest)
-        with self._context.blobs.pin_files([copy.digest]):
+        path = self._store.blobs.path_for_digest(copy.digest)
+        with self._store.blobs.pin_files([copy.digest]):
             try:
                 if await self._scrubber.digest(path) != copy.digest:
                     await self._scrubber.replace_bad_copy(copy.digest)
@@ -459,6 +462,6 @@ class ObjectStoreSync:
                 log.warning("event=store_waits digest=%s store=%s error=%s", copy.digest, object_store.name, error)
                 return False
         backoff.answered(object_store.name)
-        await self._context.propose([AddHolder(copy.digest, object_store.name)])
+        await self._replica.propose([AddHolder(copy.digest, object_store.name)])
         self.stored += 1
         return True

@@ -9,7 +9,7 @@ from typing import Protocol
 from executors.agent.artifacts.bucket_audit import BucketAudit
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactInventory
-from executors.agent.context import AgentContext
+from executors.agent.replica_client import ReplicaClient
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
 from statemachine.commands.orphans import MAX_REPORTED_CONFIGS, ReportOrphanedStates, ReportOrphans
 from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION
@@ -54,12 +54,14 @@ class NodeOrphanTracker:
 
     def __init__(
         self,
-        context: AgentContext,
+        peer: str,
+        replica: ReplicaClient,
         cluster: ClusterArtifactQueries,
         inventory: ArtifactInventory,
         bucket: BucketAudit | None,
     ) -> None:
-        self._context = context
+        self._peer = peer
+        self._replica = replica
         self._cluster = cluster
         self._inventory = inventory
         self.bucket = bucket
@@ -92,8 +94,8 @@ class NodeOrphanTracker:
         states: list[ArtifactMetadata] = []
         for holder, digests in orphans.items():
             states += await self._find_states(holder, digests)
-        if report := await self._cluster.read(lambda state: build_state_report(state, self._context.peer, states)):
-            await self._context.propose([report])
+        if report := await self._cluster.read(lambda state: build_state_report(state, self._peer, states)):
+            await self._replica.propose([report])
 
     async def _find_states(self, holder: OrphanHolder, digests: set[str]) -> list[ArtifactMetadata]:
         """Return the metadata of the training states among a holder's orphans. Each file's metadata is read once."""
@@ -115,8 +117,8 @@ class NodeOrphanTracker:
         self.counts = counts
 
         def is_outdated(state: State) -> bool:
-            peer = state.peers.get(self._context.peer)
+            peer = state.peers.get(self._peer)
             return state.cluster.supports(ORPHAN_REGISTRATION) and peer is not None and (peer.orphans or {}) != counts
 
         if await self._cluster.read(is_outdated):
-            await self._context.propose([ReportOrphans(self._context.peer, counts)])
+            await self._replica.propose([ReportOrphans(self._peer, counts)])

@@ -11,8 +11,10 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 
 from executors.agent.artifacts.eviction import ArtifactInventory, artifact_digests
+from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.object_store import ObjectStoreSync
-from executors.agent.context import BATCH, AgentContext
+from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
+from executors.machine.host import Clock
 from executors.storage.store import BlobError
 from executors.storage.upload import Uploader, UploadFailed
 from statemachine.artifacts import replication
@@ -35,18 +37,22 @@ class Replicator:
 
     def __init__(
         self,
-        context: AgentContext,
+        store: NodeStore,
+        replica: ReplicaClient,
+        clock: Clock,
         inventory: ArtifactInventory,
         store_sync: ObjectStoreSync | None,
         fail: Callable[[str], None],
     ) -> None:
         """Create the replicator. `fail` is called with each error message."""
-        self._context = context
+        self._store = store
+        self._replica = replica
+        self._clock = clock
         self._inventory = inventory
         self._store_sync = store_sync
         self._fail = fail
-        self._transfers = context.transfers
-        self._sender = Uploader(context.transfers)
+        self._transfers = store.transfers
+        self._sender = Uploader(store.transfers)
         #: Offset of the file at which the next plan continues, or 0 if all files have been planned.
         self.skip = 0
         #: The (digest, target) pairs that involve this node, collected since planning last started from the first file.
@@ -71,9 +77,9 @@ class Replicator:
 
     async def plan(self, rules: Artifacts, *, push_immediately: bool) -> None:
         """Plan the next batch of files, fetch this node's copies, and push overdue copies to other nodes."""
-        plan = await self._context.read(lambda state: replication.plan_copies(state, self.skip))
+        plan = await self._replica.read(lambda state: replication.plan_copies(state, self.skip))
         self.skip = plan.next
-        peer = self._context.peer
+        peer = self._store.peer
         fallbacks = [copy for copy in plan.fallbacks if copy.target == peer or _is_source_of_copy(peer, copy)]
         fallback_after_s = replication.FALLBACK_AFTER * rules.collect_ms / 1000
         due_fallbacks = [copy for copy in fallbacks if self._measure_seconds_missing(copy) >= fallback_after_s]
@@ -101,7 +107,7 @@ class Replicator:
         key = copy.digest, copy.target
         # Record the attempt first, so that a copy whose exception aborts this round does not go first in the next
         # round.
-        self._last_attempt_s[key] = self._context.clock.boot_s()
+        self._last_attempt_s[key] = self._clock.boot_s()
         succeeded = await transfer(copy)
         if succeeded:
             self._last_attempt_s.pop(key, None)
@@ -121,7 +127,7 @@ class Replicator:
 
     async def _fetch_local_copy(self, copy: PlannedCopy) -> bool:
         """Fetch a file if necessary. Return whether the file is now stored on this node."""
-        if self._context.blobs.path(copy.digest) is not None:
+        if self._store.blobs.path(copy.digest) is not None:
             return True
         if not await self._inventory.make_room(copy.digest, copy.size_bytes):
             return False
@@ -148,16 +154,16 @@ class Replicator:
 
     def _measure_seconds_missing(self, copy: PlannedCopy) -> float:
         """Return the number of seconds since a missing copy first appeared in this node's plans."""
-        now = self._context.clock.boot_s()
+        now = self._clock.boot_s()
         return now - self._missing_since_s.setdefault((copy.digest, copy.target), now)
 
     async def _push_to_target_node(self, copy: PlannedCopy) -> bool:
         """Push a file to its target node. Return whether the target now has the file."""
-        path = self._context.blobs.path(copy.digest)
+        path = self._store.blobs.path(copy.digest)
         if path is None or self._transfers.backoff.remaining_backoff_s(copy.target):
             return False
         try:
-            with self._context.blobs.pin_files([copy.digest]):
+            with self._store.blobs.pin_files([copy.digest]):
                 await self._sender.send(path, copy)
         except UploadFailed as error:
             self._fail(str(error))
@@ -174,11 +180,12 @@ class SshHostStorage:
     instead. Use it only from the event loop that calls `run`.
     """
 
-    def __init__(self, context: AgentContext, store_peer: str) -> None:
-        self._context = context
+    def __init__(self, store: NodeStore, replica: ReplicaClient, store_peer: str) -> None:
+        self._store = store
+        self._replica = replica
         self._store_peer = store_peer
         self._made: set[str] = set()
-        self._has_new_files = context.transfers.to_report
+        self._has_new_files = store.transfers.to_report
 
     def made(self, digests: Iterable[str]) -> None:
         """Queue files that the cluster has registered under the SSH host's name for transfer to the gateway."""
@@ -197,23 +204,23 @@ class SshHostStorage:
         while True:
             try:
                 if leftover is None:
-                    digests = await self._context.read(lambda state: artifact_digests(state, self._context.peer))
+                    digests = await self._replica.read(lambda state: artifact_digests(state, self._store.peer))
                     leftover = digests.held
                     self.made(leftover)
                 await self._move_registrations_to_gateway()
             except ReplicaError as error:
-                log.info("event=holders_not_moved peer=%s error=%s", self._context.peer, error)
+                log.info("event=holders_not_moved peer=%s error=%s", self._store.peer, error)
                 await asyncio.sleep(RETRY_S)
                 continue
             await self._has_new_files.wait()
             self._has_new_files.clear()
 
     async def _move_registrations_to_gateway(self) -> None:
-        arrived = self._context.transfers.arrived
+        arrived = self._store.transfers.arrived
         while self._made or arrived:
-            produced, fetched = sorted(self._made)[:BATCH], sorted(arrived)[:BATCH]
+            produced, fetched = sorted(self._made)[:MAX_PROPOSAL_COMMANDS], sorted(arrived)[:MAX_PROPOSAL_COMMANDS]
             commands: list[Command] = [AddHolder(digest, self._store_peer) for digest in (*produced, *fetched)]
-            commands += [DropHolder(digest, self._context.peer) for digest in produced]
-            await self._context.propose(commands)
+            commands += [DropHolder(digest, self._store.peer) for digest in produced]
+            await self._replica.propose(commands)
             self._made.difference_update(produced)
             arrived.difference_update(fetched)

@@ -23,10 +23,12 @@ from functools import partial
 from executors.agent.artifacts.bucket_audit import BucketAudit
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactInventory, ChecksumScrubber
+from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.object_store import ObjectStoreSync
 from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.replication import Replicator
-from executors.agent.context import BATCH, AgentContext
+from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
+from executors.machine.host import Clock
 from executors.storage.disk_errors import diagnose_error
 from executors.storage.store import BlobError
 from executors.types import Fetching, StorageStatus
@@ -55,24 +57,34 @@ def _read_storage_inputs(state: State, peer: str) -> tuple[Artifacts, int, set[s
 class StorageService:
     """Runs the storage tasks of one node. Use it only from the event loop that calls `run`."""
 
-    def __init__(self, context: AgentContext, rng: random.Random | None = None, cluster_id: str = "") -> None:
+    def __init__(
+        self,
+        store: NodeStore,
+        replica: ReplicaClient,
+        clock: Clock,
+        rng: random.Random | None = None,
+        cluster_id: str = "",
+    ) -> None:
         """Create the service. `cluster_id` defaults to the replica's current cluster."""
-        self._context = context
-        self._transfers = context.transfers
-        self._cluster = cluster = ClusterArtifactQueries(context, cluster_id)
-        self.inventory = ArtifactInventory(context, cluster, self._record_storage_error, self.check_now)
-        self.scrubber = ChecksumScrubber(context, rng or random.Random())
-        object_store = context.transfers.object_store
+        self._store = store
+        self._replica = replica
+        self._clock = clock
+        self._transfers = store.transfers
+        cluster = ClusterArtifactQueries(replica, clock, cluster_id, store.options.request_timeout_s)
+        self._cluster = cluster
+        self.inventory = ArtifactInventory(store, replica, clock, cluster, self._record_storage_error, self.check_now)
+        self.scrubber = ChecksumScrubber(store, replica, clock, rng or random.Random())
+        object_store = store.transfers.object_store
         self.store_sync = (
-            ObjectStoreSync(context, object_store, cluster, self.scrubber, self._record_storage_error)
+            ObjectStoreSync(store, replica, object_store, cluster, self.scrubber, self._record_storage_error)
             if object_store
             else None
         )
-        self.audit = BucketAudit(context, object_store, cluster) if object_store else None
-        self.orphans = NodeOrphanTracker(context, cluster, self.inventory, self.audit)
+        self.audit = BucketAudit(store, replica, clock, object_store, cluster) if object_store else None
+        self.orphans = NodeOrphanTracker(store.peer, replica, cluster, self.inventory, self.audit)
         #: Champion model of each config, as of the last check.
         self._champions: dict[str, str] = {}
-        self.replicator = Replicator(context, self.inventory, self.store_sync, self._record_storage_error)
+        self.replicator = Replicator(store, replica, clock, self.inventory, self.store_sync, self._record_storage_error)
         self._check_requested = asyncio.Event()
         #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
@@ -91,7 +103,7 @@ class StorageService:
         self._failed = False
 
     def status(self) -> StorageStatus:
-        blobs, transfers = self._context.blobs, self._transfers
+        blobs, transfers = self._store.blobs, self._transfers
         return StorageStatus(
             files=blobs.file_count,
             used_bytes=blobs.taken_bytes,
@@ -122,7 +134,7 @@ class StorageService:
 
     async def _fetch_for_client(self, digest: str) -> None:
         try:
-            artifact = await self._context.resolve_file_holders(digest)
+            artifact = await self._replica.resolve_file_holders(digest)
             if await self.inventory.make_room(digest, artifact.size_bytes):
                 await self._transfers.fetch_once(digest, artifact.size_bytes, artifact.holders, artifact.store_nodes)
         except (ReplicaError, BlobError, OSError) as error:
@@ -131,14 +143,14 @@ class StorageService:
 
     def expect_listing(self, digest: str) -> None:
         """Report this node as a holder of a stored file as soon as the cluster lists the file."""
-        self._staged[digest] = self._context.clock.boot_s()
+        self._staged[digest] = self._clock.boot_s()
         self._has_staged.set()
 
     async def _report_staged_files(self) -> None:
         await self._has_staged.wait()
         await asyncio.sleep(STAGED_POLL_S)
         listed = await self._cluster.listed(set(self._staged))
-        oldest_s = self._context.clock.boot_s() - STAGED_WAIT_S
+        oldest_s = self._clock.boot_s() - STAGED_WAIT_S
         self._staged = {
             digest: at_s for digest, at_s in self._staged.items() if digest not in listed and at_s > oldest_s
         }
@@ -179,10 +191,10 @@ class StorageService:
             try:
                 await step()
             except (ReplicaError, BlobError, OSError) as error:
-                cause = diagnose_error(self._context.blobs.root, error) if isinstance(error, OSError) else error
+                cause = diagnose_error(self._store.blobs.root, error) if isinstance(error, OSError) else error
                 self._record_storage_error(str(cause) or type(error).__name__)
                 log.warning("event=storage_waits step=%s error=%s", log_name, self._last_error)
-                await asyncio.sleep(self._context.options.storage_every_s)
+                await asyncio.sleep(self._store.options.storage_every_s)
 
     def _record_storage_error(self, message: str) -> None:
         """Show an error in the storage status until a complete check succeeds."""
@@ -194,15 +206,15 @@ class StorageService:
         await transfers.to_report.wait()
         await asyncio.sleep(REPORT_BATCH_WINDOW_S)
         transfers.to_report.clear()
-        arrived = sorted(transfers.arrived)[:BATCH]
-        corrupt = sorted(transfers.wrong)[:BATCH]
-        commands: list[Command] = [AddHolder(digest, self._context.peer) for digest in arrived]
-        commands += [DoubtHolder(digest, holder, self._context.peer) for digest, holder in corrupt]
-        absent = sorted(transfers.absent)[:BATCH]
+        arrived = sorted(transfers.arrived)[:MAX_PROPOSAL_COMMANDS]
+        corrupt = sorted(transfers.wrong)[:MAX_PROPOSAL_COMMANDS]
+        commands: list[Command] = [AddHolder(digest, self._store.peer) for digest in arrived]
+        commands += [DoubtHolder(digest, holder, self._store.peer) for digest, holder in corrupt]
+        absent = sorted(transfers.absent)[:MAX_PROPOSAL_COMMANDS]
         if transfers.object_store is not None:
             commands += [DropHolder(digest, transfers.object_store.name) for digest in absent]
         try:
-            await self._context.propose(commands)
+            await self._replica.propose(commands)
             transfers.absent.difference_update(absent)
             transfers.arrived.difference_update(arrived)
             transfers.wrong.difference_update(corrupt)
@@ -212,7 +224,7 @@ class StorageService:
 
     async def _run_storage_check(self) -> None:
         """Run the storage tasks that are due, then wait for the next check."""
-        rules, syncs, doubted = await self._context.read(partial(_read_storage_inputs, peer=self._context.peer))
+        rules, syncs, doubted = await self._replica.read(partial(_read_storage_inputs, peer=self._store.peer))
         self.scrubber.every_ms = rules.scrub_ms
         self.scrubber.doubted |= doubted
         has_new_sync_request = self._syncs is not None and syncs != self._syncs
@@ -225,7 +237,7 @@ class StorageService:
             self._urgent |= is_forced  # Retry the requested sync in full.
             raise
         try:
-            async with asyncio.timeout(self._context.options.storage_every_s):
+            async with asyncio.timeout(self._store.options.storage_every_s):
                 await self._check_requested.wait()
         except TimeoutError:
             return
@@ -233,7 +245,7 @@ class StorageService:
 
     async def _run_due_tasks(self, rules: Artifacts, *, is_forced: bool) -> None:
         """Run the listing, replication and bucket audit if they are due, or if `is_forced` is true."""
-        now = self._context.clock.boot_s()
+        now = self._clock.boot_s()
         if is_forced:
             self.replicator.restart()
         if is_forced or now - self._listed_s >= rules.manifest_age_ms / 1000:
@@ -268,7 +280,7 @@ class StorageService:
         champions = await self._cluster.read(lambda state: dict(state.index.champions))
         models: list[str] = []
         if champions != self._champions:
-            models = await self._cluster.models(self._context.peer)
+            models = await self._cluster.models(self._store.peer)
             if self.audit is not None:
                 self.audit.is_requested = True
         await self.inventory.write_metadata(models)

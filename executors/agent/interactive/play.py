@@ -13,10 +13,10 @@ from pathlib import Path
 
 from msgspec import Struct, field
 
-from executors.agent.context import AgentContext
 from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.single_flight import SingleFlightCache
 from executors.agent.interactive.stage_programs import ProgramUnavailable, find_stage_program, prepare_stage_program
+from executors.agent.resources import NodeResources
 from executors.engines.protocol import NoTurn, Turn
 from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
@@ -48,9 +48,9 @@ class _RunningEngine(Struct):
 class PlayEnginePool:
     """Manages the engines that users play against. Use it only from the agent's event loop."""
 
-    def __init__(self, context: AgentContext) -> None:
-        self._context = context
-        self._folder: Path = context.data_dir / "played"
+    def __init__(self, resources: NodeResources) -> None:
+        self._resources = resources
+        self._folder: Path = resources.data_dir / "played"
         shutil.rmtree(self._folder, ignore_errors=True)  # Left behind if the node was killed.
         self._numbers = itertools.count()
         #: Running engines, by model digest.
@@ -86,12 +86,12 @@ class PlayEnginePool:
 
     async def _get_or_start_engine(self, model: str) -> _RunningEngine:
         """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayRequests."""
-        context = self._context
+        resources = self._resources
         try:
-            stage_program = await context.read(
+            stage_program = await resources.replica.read(
                 lambda state: find_stage_program(state, "play", "model", model, BUILT_IN)
             )
-            template, path = await prepare_stage_program(context, stage_program, model)
+            template, path = await prepare_stage_program(resources, stage_program, model)
         except (ProgramUnavailable, ReplicaError) as error:
             raise NoTurn(str(error)) from error
         existing = self._running.get(model)
@@ -112,14 +112,14 @@ class PlayEnginePool:
             path,
             stage_program.config,
             stage_program.params,
-            clock=context.clock.boot_s,
+            clock=resources.clock.boot_s,
         )
         self._running[model] = _RunningEngine(program, template, stage_program.params)
         return self._running[model]
 
     async def _free_engine_slot(self, model: str) -> None:
         """Stop this model's old engine and any finished engines. At the limit, also stop the longest-idle engine."""
-        now_s = self._context.clock.boot_s()
+        now_s = self._resources.clock.boot_s()
         other_models = [name for name, engine in self._running.items() if name != model and engine.program.runs]
         to_stop = [name for name in self._running if name not in other_models]
         if len(other_models) >= MAX_PROGRAMS:

@@ -16,7 +16,6 @@ from types import MappingProxyType
 
 from msgspec.structs import replace
 
-from executors.agent.context import AgentContext
 from executors.agent.interactive.single_flight import SingleFlightCache
 from executors.agent.interactive.stage_programs import (
     ProgramUnavailable,
@@ -25,6 +24,7 @@ from executors.agent.interactive.stage_programs import (
     template_without_tree_copy,
 )
 from executors.agent.interactive.trial import Trial, TrialError
+from executors.agent.resources import NodeResources
 from executors.engines import positions, record_text
 from executors.engines.positions import MAX_BYTES, NoPositions, Position
 from statemachine.replica import ReplicaError
@@ -51,11 +51,11 @@ class TooManyShowRequestsError(GameDisplayError):
 class GameViewCache:
     """Extracts and caches games for viewing. Use it only from the agent's event loop."""
 
-    def __init__(self, context: AgentContext) -> None:
-        self._context = context
+    def __init__(self, resources: NodeResources) -> None:
+        self._resources = resources
         self._work_dirs = asyncio.Queue[Path]()
         for place in range(MAX_PROGRAMS):
-            self._work_dirs.put_nowait(context.data_dir / "shown" / str(place))
+            self._work_dirs.put_nowait(resources.data_dir / "shown" / str(place))
         #: Games by (file digest, game number).
         self._games = SingleFlightCache[tuple[str, int], tuple[Position, ...]](MAX_CACHED_RESULTS)
         self._closed = Event()
@@ -78,12 +78,12 @@ class GameViewCache:
         return await self._games.get(game, partial(self._extract_game, digest, number), within_s)
 
     async def _extract_game(self, digest: str, number: int) -> tuple[Position, ...]:
-        context = self._context
+        resources = self._resources
         try:
-            stage_program = await context.read(
+            stage_program = await resources.replica.read(
                 lambda state: find_stage_program(state, "show", "games", digest, BUILT_IN)
             )
-            program, path = await prepare_stage_program(context, stage_program, digest)
+            program, path = await prepare_stage_program(resources, stage_program, digest)
         except (ProgramUnavailable, ReplicaError) as error:
             raise GameDisplayError(str(error)) from error
         work_dir = await self._work_dirs.get()

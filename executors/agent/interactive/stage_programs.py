@@ -9,7 +9,7 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.agent.context import AgentContext
+from executors.agent.resources import NodeResources
 from executors.jobs.project_build import BuildFailed, bind_template_to_build
 from executors.storage.packed_tree import TreeArchiveError
 from executors.storage.store import BlobError
@@ -89,21 +89,23 @@ def program_for_code_version(state: State, stage_program: StageProgram, digest_p
 
 
 async def prepare_stage_program(
-    context: AgentContext, stage_program: StageProgram, digest: str
+    resources: NodeResources, stage_program: StageProgram, digest: str
 ) -> tuple[Template, Path]:
     """Fetch the input file and build the project. Return the template and the file path. Raises ProgramUnavailable."""
     try:
-        path = await context.run_in_disk_pool(context.blobs.touch, digest)
-        path = path or await context.transfers.fetch(stage_program.file, partial(context.resolve_file_holders, digest))
-        return await _prepare_stage_template(context, stage_program), path
+        path = await resources.run_in_disk_pool(resources.store.blobs.touch, digest)
+        path = path or await resources.store.transfers.fetch(
+            stage_program.file, partial(resources.replica.resolve_file_holders, digest)
+        )
+        return await _prepare_stage_template(resources, stage_program), path
     except (BuildFailed, TreeArchiveError) as error:
         raise ProgramUnavailable(str(error)) from error
     except (ReplicaError, BlobError, OSError) as error:
         raise FileFetchError(str(error)) from error
 
 
-async def _prepare_stage_template(context: AgentContext, stage_program: StageProgram) -> Template:
-    program, packed, projects = stage_program.program, stage_program.packed, context.projects
+async def _prepare_stage_template(resources: NodeResources, stage_program: StageProgram) -> Template:
+    program, packed, projects = stage_program.program, stage_program.packed, resources.store.projects
     if program is None:
         raise ProgramUnavailable(
             f"the `{stage_program.stage}` stage of config/{stage_program.config} "
@@ -115,8 +117,8 @@ async def _prepare_stage_template(context: AgentContext, stage_program: StagePro
         raise ProgramUnavailable(
             f"project {program.project} has no code version; add one with `ringrift-node workload update`"
         )
-    resolve_holders = partial(context.resolve_file_holders, packed.digest)
-    fetch = partial(context.transfers.fetch, packed, resolve_holders)
+    resolve_holders = partial(resources.replica.resolve_file_holders, packed.digest)
+    fetch = partial(resources.store.transfers.fetch, packed, resolve_holders)
     tree = await projects.tree(stage_program.version, fetch, program.defaults.get("python", ""))
     return bind_template_to_build(program, stage_program.version, tree)
 

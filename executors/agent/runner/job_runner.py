@@ -21,8 +21,9 @@ from dataclasses import replace
 
 import msgspec
 
-from executors.agent.context import AgentContext
+from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJob, LocalJobPhase
+from executors.agent.resources import NodeResources
 from executors.agent.runner.restart_policy import with_restart_count
 from executors.agent.runner.steps.checkpoint_replication import replicating_checkpoints
 from executors.agent.runner.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
@@ -45,7 +46,8 @@ from executors.agent.runner.steps.results import (
 from executors.agent.runner.steps.speed import measure_machine_speed
 from executors.agent.runner.steps.start_lease import extending_lease_for_downloads, require_full_lease
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
-from executors.agent.state_db import JobRecord
+from executors.agent.runtime_state import AgentRuntimeState
+from executors.agent.state_db import JobRecord, tolerate_write_failure
 from executors.backoff import Backoff
 from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
@@ -103,11 +105,15 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
 class JobRunner:
     """Runs one job under one fencing token. Call its methods from the agent's event loop."""
 
-    def __init__(self, context: AgentContext, assignment: Assignment) -> None:
-        self.context = context
+    def __init__(
+        self, resources: NodeResources, runtime: AgentRuntimeState, events: AgentEvents, assignment: Assignment
+    ) -> None:
+        self.resources = resources
+        self.runtime = runtime
+        self.events = events
         self.assignment = assignment
         self.job = assignment.job
-        self.checkpoint = CheckpointDirectory(context.data_dir, self.job.work, context.blobs)
+        self.checkpoint = CheckpointDirectory(resources.data_dir, self.job.work, resources.store.blobs)
         self.phase = LocalJobPhase.PREPARING
         self.process: ProcessIdentity | None = None
         #: Time at which the job process was first started.
@@ -125,17 +131,19 @@ class JobRunner:
 
     def use_job_dir(self) -> None:
         """Switch to the job directory of the latest start. Each restart has its own directory."""
-        self.folder = JobDir(self.context.data_dir, *self.key, self.job.work, self.restarts.begun)
+        self.folder = JobDir(self.resources.data_dir, *self.key, self.job.work, self.restarts.begun)
         self.progress = JobProgressTracker(self.folder, self.assignment.template)
-        self.losses = None if self.job.rank else LossRecorder.of(self.context.data_dir, self.folder, self.assignment)
+        self.losses = None if self.job.rank else LossRecorder.of(self.resources.data_dir, self.folder, self.assignment)
 
     @classmethod
-    async def adopt(cls, context: AgentContext, record: JobRecord) -> JobRunner | None:
+    async def adopt(
+        cls, resources: NodeResources, runtime: AgentRuntimeState, events: AgentEvents, record: JobRecord
+    ) -> JobRunner | None:
         """Reattach to a job that an earlier node process started, and return its runner.
 
         If the job process never ran, kill any leftover processes and return None. Raises msgspec.MsgspecError.
         """
-        runner = cls(context, _decode_assignment(record.assignment))
+        runner = cls(resources, runtime, events, _decode_assignment(record.assignment))
         runner.started_at_s, runner.orders.stop_cause = record.started_at_s, record.stop_cause
         failure = _decode_failure(record.failure) if record.failure else None
         runner.restarts = LocalRestartState(record.restarts, failure, record.due_s)
@@ -143,7 +151,7 @@ class JobRunner:
         if record.mark_job_reported or record.due_s:
             runner.phase = LocalJobPhase.REPORTED if record.mark_job_reported else LocalJobPhase.WAITING
             return runner
-        driver, path = context.driver, runner.folder.path
+        driver, path = resources.driver, runner.folder.path
         runner.process = await driver.find(path, record.process)
         if runner.process is None:
             runner.phase = LocalJobPhase.ENDED
@@ -154,11 +162,11 @@ class JobRunner:
                 runner.phase = LocalJobPhase.WAITING  # The job ran before, so it cannot be released. Retry the restart.
             return runner
         if record.process.pid == 0:
-            context.state_db.handle(*runner.key, runner.process)
+            resources.state_db.handle(*runner.key, runner.process)
         runner.phase = LocalJobPhase.RUNNING
         if record.stop_cause:
             runner.phase = LocalJobPhase.STOPPING
-            runner.orders.stop_by_s = context.clock.boot_s() + runner.grace_s
+            runner.orders.stop_by_s = resources.clock.boot_s() + runner.grace_s
             driver.stop(path, runner.process)  # The earlier node process may have died before sending the signal.
         return runner
 
@@ -174,7 +182,7 @@ class JobRunner:
         stop.
         """
         template = self.assignment.template
-        grace_ms = (template.grace_ms if template else 0) or self.context.timing.grace_ms
+        grace_ms = (template.grace_ms if template else 0) or self.runtime.timing.grace_ms
         return min(grace_ms, self.job.lease_ms / 2) / 1000
 
     @property
@@ -184,9 +192,9 @@ class JobRunner:
         This is infinite until the cluster has responded to this node process. The responses then determine who owns the
         job.
         """
-        if not self.context.last_heartbeat_s:
+        if not self.runtime.last_heartbeat_s:
             return math.inf
-        return self.context.last_heartbeat_s + self.job.lease_ms / 1000 - self.context.options.margin_s
+        return self.runtime.last_heartbeat_s + self.job.lease_ms / 1000 - self.resources.options.margin_s
 
     @property
     def is_alive(self) -> bool:
@@ -212,21 +220,22 @@ class JobRunner:
         """Stop the job process gracefully. `cause` is `asked` or `timeout`."""
         self.orders.stop_cause = cause
         self.phase = LocalJobPhase.STOPPING
-        self.orders.stop_by_s = self.context.clock.boot_s() + self.grace_s
-        self.context.note(lambda job, fence: self.context.state_db.stopping(job, fence, cause), self.key)
+        self.orders.stop_by_s = self.resources.clock.boot_s() + self.grace_s
+        with tolerate_write_failure(*self.key):
+            self.resources.state_db.stopping(*self.key, cause)
         if self.process is not None:
-            self.context.driver.stop(self.folder.path, self.process)
+            self.resources.driver.stop(self.folder.path, self.process)
 
     def kill(self) -> None:
         """Kill the job process immediately. If the shim ignored an earlier request, kill the shim too."""
         is_repeated = self.is_alive and self.orders.ordered_at_s > 0
-        self.orders.ordered_at_s = self.context.clock.boot_s()
+        self.orders.ordered_at_s = self.resources.clock.boot_s()
         if self.process is None:
             return
         if is_repeated:
-            self.context.driver.force_kill(self.folder.path, self.process)
+            self.resources.driver.force_kill(self.folder.path, self.process)
         else:
-            self.context.driver.kill(self.folder.path, self.process)
+            self.resources.driver.kill(self.folder.path, self.process)
 
     def kill_unassigned_job(self) -> None:
         """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""
@@ -239,7 +248,7 @@ class JobRunner:
         failure.
         """
         self.orders.release_reason = reason
-        self.orders.ordered_at_s = self.context.clock.boot_s()
+        self.orders.ordered_at_s = self.resources.clock.boot_s()
         self.orders.interrupt()
 
     def restart(self) -> None:
@@ -250,7 +259,7 @@ class JobRunner:
     def renew(self, ends_at_s: float) -> None:
         """Send the new lease expiry time to the shim."""
         try:
-            self.context.driver.renew(self.folder.path, ends_at_s)
+            self.resources.driver.renew(self.folder.path, ends_at_s)
         except OSError as error:
             # The shim stops the job when the previous lease expires, as the cluster expects.
             log.warning("event=lease_not_written job=%s error=%s", self.job.job, error)
@@ -264,7 +273,7 @@ class JobRunner:
                 await wait_for_restart(self)
             if self.phase is LocalJobPhase.PREPARING:
                 try:
-                    with self.context.blobs.pin_files(self._list_input_and_checkpoint_digests()):
+                    with self.resources.store.blobs.pin_files(self._list_input_and_checkpoint_digests()):
                         await self._prepare_and_start_process()
                 except (JobPreparationCancelled, JobStartError) as reason:
                     await self._report_not_started(reason)
@@ -299,7 +308,7 @@ class JobRunner:
         `WAITING`.
         """
         self.phase = LocalJobPhase.ENDED
-        self.context.wake()
+        self.events.reconcile_requested.set()
         end = JobOutcome()
         for step in POST_RUN_STEPS:
             await step(self, end)
@@ -310,7 +319,7 @@ class JobRunner:
     def report_starting(self) -> None:
         """Report `starting` in the background. If the fencing token turns out to be stale, `report` disowns the job."""
         if self._starting_report is None:
-            command = ReportJob(*self.key, Actual.STARTING, self.context.clock.wall_ms())
+            command = ReportJob(*self.key, Actual.STARTING, self.resources.clock.wall_ms())
             self._starting_report = asyncio.ensure_future(self.report(command))
 
     async def _report_not_started(self, reason: JobPreparationCancelled | JobStartError) -> None:
@@ -327,26 +336,26 @@ class JobRunner:
             log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *self.key, restart_count, reason)
             message = f"the job was not restarted ({reason}): {self.restarts.failure.error}"
             failure = replace(self.restarts.failure, error=with_restart_count(restart_count, message))
-            await self.close(failure.command(self.job, self.context.clock.wall_ms()))
+            await self.close(failure.command(self.job, self.resources.clock.wall_ms()))
 
     async def _wait_for_process_exit(self) -> None:
         """Report the job as running, and wait for its shim to exit."""
         if self.restarts.failure is None and not self.orders.disowned:
-            await self.report(ReportJob(*self.key, Actual.RUNNING, self.context.clock.wall_ms()))
+            await self.report(ReportJob(*self.key, Actual.RUNNING, self.resources.clock.wall_ms()))
         if self.process is not None:
             async with replicating_checkpoints(self):
-                await self.context.driver.wait(self.folder.path, self.process)
+                await self.resources.driver.wait(self.folder.path, self.process)
 
     # --- Reporting ---
 
     async def close(self, command: Command | None) -> None:
         """Report the job's result, unless the job is no longer assigned to this node, and clean up."""
-        context = self.context
+        resources = self.resources
         self.phase = LocalJobPhase.ENDED
         if self._starting_report is not None:
             self._starting_report.cancel()
         outputs = [output.digest for output in command.outputs] if isinstance(command, CompleteJob) else []
-        with context.blobs.pin_files(outputs):
+        with resources.store.blobs.pin_files(outputs):
             result = None
             if command is not None and not self.orders.disowned:
                 result = await self.report(command)
@@ -361,8 +370,8 @@ class JobRunner:
             published = _is_result_accepted(command, result)
             succeeded = published or (self.job.rank > 0 and isinstance(command, CompleteJob))
             if published:
-                context.completed += 1
-                context.made(outputs)
+                self.runtime.completed_jobs += 1
+                self.events.files_registered.emit(outputs)
         if isinstance(result, Rejected):
             log.warning("event=report_refused job=%s code=%s detail=%s", self.job.job, result.code, result.detail)
         self.error_class = "" if succeeded else "unknown"
@@ -370,18 +379,19 @@ class JobRunner:
             self.error_class = command.error_class
             self.failed_with_cuda_error = may_be_gpu_fault(command.error_class, command.error)
             if command.error_class != "stopped":
-                context.failed += 1
-        context.note(context.state_db.mark_job_reported, self.key)
-        await context.driver.clear(self.folder, checkpoint=self.job.work if published or self.job.rank else "")
+                self.runtime.failed_jobs += 1
+        with tolerate_write_failure(*self.key):
+            resources.state_db.mark_job_reported(*self.key)
+        await resources.driver.clear(self.folder, checkpoint=self.job.work if published or self.job.rank else "")
         self.phase = LocalJobPhase.REPORTED
-        context.wake()
+        self.events.reconcile_requested.set()
 
     async def report(self, command: Command) -> Result | None:
         """Propose a command, retrying until the cluster responds. Return None if the job is no longer assigned here."""
         pauses = Backoff(0.1, 5.0).retry_delays()
         while not self.orders.disowned:
             try:
-                (result,) = await self.context.propose([command])
+                (result,) = await self.resources.replica.propose([command])
             except ReplicaError as error:
                 pause_s = next(pauses)
                 log.info("event=report_waits job=%s retry_s=%.1f error=%s", self.job.job, pause_s, error)
@@ -395,7 +405,7 @@ class JobRunner:
     def _build_failure_command(self, failure: Failure) -> FailJob:
         """Build the command that reports a failure, including the number of preceding restarts."""
         failure = replace(failure, error=with_restart_count(self.restarts.count, failure.error))
-        return failure.command(self.job, self.context.clock.wall_ms())
+        return failure.command(self.job, self.resources.clock.wall_ms())
 
 
 def _is_result_accepted(command: Command | None, result: Result | None) -> bool:

@@ -11,10 +11,13 @@ from typing import Any
 
 import msgspec
 
-from executors.agent.context import AgentContext
+from executors.agent.events import AgentEvents
 from executors.agent.node_facts import NodeFactsCollector
 from executors.agent.reconcile import OVERDUE_S, ActionKind, JobAction, JobStartLimiter, LocalJobPhase
+from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
+from executors.agent.runtime_state import AgentRuntimeState
+from executors.agent.state_db import tolerate_write_failure
 from executors.engines.version_players import build_prefix
 from executors.results.outcome import Failure
 from statemachine.commands import Command
@@ -29,10 +32,18 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
     """Job runners by (job ID, fencing token). They are started and stopped as each reconciliation pass plans."""
 
     def __init__(
-        self, context: AgentContext, node: NodeFactsCollector, limits: JobStartLimiter, halt: asyncio.Event
+        self,
+        resources: NodeResources,
+        runtime: AgentRuntimeState,
+        events: AgentEvents,
+        node: NodeFactsCollector,
+        limits: JobStartLimiter,
+        halt: asyncio.Event,
     ) -> None:
         super().__init__()
-        self.context = context
+        self.resources = resources
+        self.runtime = runtime
+        self.events = events
         self.node = node
         self.tasks: dict[tuple[str, int], asyncio.Task[None]] = {}
         #: The jobs that were assigned to this node in the last view of the cluster state.
@@ -42,19 +53,19 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
 
     async def adopt(self) -> None:
         """Reattach to the jobs of this node's previous process. Kill and discard jobs that cannot be resumed."""
-        context = self.context
-        for record in context.state_db.entries():
+        resources = self.resources
+        for record in resources.state_db.entries():
             runner = None
-            if record.process.boot_id == context.boot_id:  # No process survives a reboot.
+            if record.process.boot_id == resources.boot_id:  # No process survives a reboot.
                 try:
-                    runner = await JobRunner.adopt(context, record)
+                    runner = await JobRunner.adopt(resources, self.runtime, self.events, record)
                 except msgspec.MsgspecError as error:
                     # Another release wrote this record. Kill the process, so that it cannot run in parallel with the
                     # work item's next job.
                     log.error("event=not_adopted job=%s error=%s", record.job, error)
-                    await context.driver.end(Path(record.folder), record.process)
+                    await resources.driver.end(Path(record.folder), record.process)
             if runner is None:
-                context.state_db.forget(record.job, record.fence)
+                resources.state_db.forget(record.job, record.fence)
                 continue
             self[runner.key] = runner
         for runner in self.values():
@@ -68,7 +79,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         runner = self.get(key)
         if action.kind is ActionKind.START and assignment is not None:
             self._start_limits.started()
-            new_runner = self[key] = JobRunner(self.context, assignment)
+            new_runner = self[key] = JobRunner(self.resources, self.runtime, self.events, assignment)
             self._start_runner_task(new_runner, new_runner.run())
         elif action.kind is ActionKind.RESTART and runner is not None:
             self._start_limits.started()
@@ -76,11 +87,11 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         elif action.kind in (ActionKind.RELEASE, ActionKind.GIVE_UP) and runner is not None:
             runner.release(action.reason)
         elif action.kind in (ActionKind.RELEASE, ActionKind.LOST) and assignment is not None:
-            new_runner = self[key] = JobRunner(self.context, assignment)
+            new_runner = self[key] = JobRunner(self.resources, self.runtime, self.events, assignment)
             command: Command = ReleaseJob(*key, action.reason)
             if action.kind is ActionKind.LOST:
                 error_class = "lost" if assignment.job.desired is Desired.RUN else "stopped"
-                command = Failure(error_class, action.reason).command(assignment.job, self.context.clock.wall_ms())
+                command = Failure(error_class, action.reason).command(assignment.job, self.resources.clock.wall_ms())
             self._start_runner_task(new_runner, new_runner.close(command))
         elif runner is None:
             return
@@ -99,7 +110,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
     def _on_runner_done(self, runner: JobRunner, task: asyncio.Task[None]) -> None:
         """Handle a finished runner task. Log an unexpected exception and report it as the failure of that job only."""
         self.tasks.pop(runner.key, None)
-        self.context.wake()
+        self.events.reconcile_requested.set()
         if task.cancelled() or task.exception() is None or self._halt.is_set():
             return
         log.error("event=job_fault job=%s", runner.job.job, exc_info=task.exception())
@@ -107,7 +118,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         if not runner.fault_reported:
             runner.fault_reported = True
             fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
-            self._start_runner_task(runner, runner.close(fault.command(runner.job, self.context.clock.wall_ms())))
+            self._start_runner_task(runner, runner.close(fault.command(runner.job, self.resources.clock.wall_ms())))
 
     def remove_finished_runners(self, assigned: Collection[tuple[str, int]]) -> None:
         """Remove the runners of jobs that the cluster state shows as finished."""
@@ -118,7 +129,8 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                 self.node.suspects.ended(
                     runner.job, template, succeeded=succeeded, over_cuda=runner.failed_with_cuda_error
                 )
-                self.context.note(self.context.state_db.forget, key)
+                with tolerate_write_failure(*key):
+                    self.resources.state_db.forget(*key)
                 self.freed(runner.job.gpus)
 
     def freed(self, gpus: Collection[str]) -> None:
@@ -156,8 +168,8 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                 runner.release(reason)
             elif runner.phase is LocalJobPhase.RUNNING:
                 runner.stop("asked")
-            if self.context.notice and (left_s := self.context.options.notice.left_s) is not None:
+            if self.runtime.preemption_notice and (left_s := self.resources.options.notice.left_s) is not None:
                 # Reserve half of the remaining time for sending the checkpoint to another node.
                 runner.orders.stop_by_s = min(
-                    runner.orders.stop_by_s, self.context.clock.boot_s() + left_s / 2 - OVERDUE_S
+                    runner.orders.stop_by_s, self.resources.clock.boot_s() + left_s / 2 - OVERDUE_S
                 )

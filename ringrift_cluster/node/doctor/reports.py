@@ -85,12 +85,12 @@ class Doctor:
     async def _examine_ssh_host(self, name: str) -> list[DoctorCheck]:
         host = self._agents.gateway.hosts.get(name)
         agent = host.agent if host is not None else None
-        if agent is None or not agent.context.driver.is_reachable() or not agent.status().joined:
+        if agent is None or not agent.resources.driver.is_reachable() or not agent.status().joined:
             gateway = self._config.node_id
             detail = f"the gateway {gateway} has no SSH connection to {name}"
             fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
             return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
-        space = disk.check_free_space(agent.context.driver.disks()[0], self._agents.disk_floor, name)
+        space = disk.check_free_space(agent.resources.driver.disks()[0], self._agents.disk_floor, name)
         return [*await _check_agent(agent), space]
 
 

@@ -54,7 +54,7 @@ class CheckpointReplicator:
 
     def __init__(self, runner: JobContext) -> None:
         self._runner = runner
-        self._context = runner.context
+        self._resources = runner.resources
         #: Fingerprint and digest of the last registered snapshot. After an agent restart, unchanged files produce the
         #: same digest.
         self._fingerprint = self._digest = ""
@@ -62,8 +62,8 @@ class CheckpointReplicator:
     @property
     def _interval_s(self) -> float:
         """The checkpoint interval in seconds, or 0 if replication is disabled."""
-        enabled = self._context.feature_level >= CHECKPOINT_REPLICATION and not self._runner.job.rank
-        return self._context.timing.checkpoint_ms / 1000 if enabled else 0.0
+        enabled = self._resources.replica.feature_level >= CHECKPOINT_REPLICATION and not self._runner.job.rank
+        return self._runner.runtime.timing.checkpoint_ms / 1000 if enabled else 0.0
 
     async def run(self) -> None:
         """Replicate until cancelled, or until the job belongs to another node."""
@@ -72,7 +72,7 @@ class CheckpointReplicator:
         failures, reported = 0, False
         while not self._runner.orders.disowned:
             await self._wait(attempted_s, RETRY_S * 2 ** min(failures - 1, 20) if failures else float("inf"))
-            attempted_s = self._context.clock.boot_s()
+            attempted_s = self._resources.clock.boot_s()
             try:
                 await self._store_changed_checkpoint()
                 await self._upload_last_checkpoint()
@@ -91,51 +91,51 @@ class CheckpointReplicator:
 
     async def _wait(self, since_s: float, limit_s: float) -> None:
         """Wait for the checkpoint interval or `limit_s`, whichever is shorter, applying any change to the interval."""
-        poll_s = self._context.options.upkeep_every_s
+        poll_s = self._resources.options.upkeep_every_s
         while True:
             interval_s = self._interval_s
-            remaining_s = since_s + min(interval_s, limit_s) - self._context.clock.boot_s() if interval_s else poll_s
+            remaining_s = since_s + min(interval_s, limit_s) - self._resources.clock.boot_s() if interval_s else poll_s
             await asyncio.sleep(max(min(remaining_s, poll_s), 0.0))
             if interval_s and remaining_s <= poll_s:
                 return
 
     async def _store_changed_checkpoint(self) -> None:
         """Store and register the checkpoint directory if it has changed. Raises BadCheckpoint and OSError."""
-        runner, context = self._runner, self._context
-        snapshot = await context.driver.snapshot_checkpoint(runner.folder, self._fingerprint)
+        runner, resources = self._runner, self._resources
+        snapshot = await resources.driver.snapshot_checkpoint(runner.folder, self._fingerprint)
         if snapshot.problem:
             raise BadCheckpoint(snapshot.problem)
         if not snapshot.size_bytes:
             return
         packed = runner.folder.path / SNAPSHOT
         try:
-            digest, size_bytes = await context.run_in_disk_pool(context.blobs.adopt, packed)
+            digest, size_bytes = await resources.run_in_disk_pool(resources.store.blobs.adopt, packed)
         finally:
-            await context.run_in_disk_pool(packed.unlink, missing_ok=True)
+            await resources.run_in_disk_pool(packed.unlink, missing_ok=True)
         if not await register_checkpoint(runner, digest, size_bytes):
             return
         self._fingerprint, self._digest = snapshot.fingerprint, digest
         # Record the snapshot as the directory's base only if the job writes to it directly, and not for a gateway's
         # copy.
-        if await context.run_in_disk_pool((runner.folder.path / "checkpoint").is_dir):
-            await context.run_in_disk_pool(runner.checkpoint.saved, digest)
+        if await resources.run_in_disk_pool((runner.folder.path / "checkpoint").is_dir):
+            await resources.run_in_disk_pool(runner.checkpoint.saved, digest)
 
     async def _upload_last_checkpoint(self) -> None:
         """Upload the last checkpoint to another node, unless it is replicated. Raises UploadFailed and ReplicaError."""
-        context, digest = self._context, self._digest
+        resources, digest = self._resources, self._digest
         if not digest or self._runner.orders.disowned:
             return
-        targets = await context.read(partial(checkpoints.upload_targets, digest=digest))
+        targets = await resources.replica.read(partial(checkpoints.upload_targets, digest=digest))
         errors = []
-        with context.blobs.pin_files([digest]):
-            path = await context.run_in_disk_pool(context.blobs.path, digest)
+        with resources.store.blobs.pin_files([digest]):
+            path = await resources.run_in_disk_pool(resources.store.blobs.path, digest)
             if path is None:
                 return  # The file was evicted, which the cluster allows only if another node has a copy.
-            size_bytes = (await context.run_in_disk_pool(path.stat)).st_size
+            size_bytes = (await resources.run_in_disk_pool(path.stat)).st_size
             for target in targets:
                 copy = PlannedCopy(digest, size_bytes, checkpoints.KIND, target.peer, target.address, sources=())
                 try:
-                    await Uploader(context.transfers).send(path, copy)
+                    await Uploader(resources.store.transfers).send(path, copy)
                 except UploadFailed as error:
                     errors.append(str(error))
                 else:

@@ -53,7 +53,9 @@ async def restore_checkpoint(runner: JobContext, start: PreparedJob) -> None:
 async def _list_restorable_checkpoints(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
     """List the work item's checkpoints, newest first, with the nodes that store them."""
     with contextlib.suppress(ReplicaError):
-        return await runner.context.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)) or [newest]
+        return await runner.resources.replica.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)) or [
+            newest
+        ]
     return [newest]
 
 
@@ -71,10 +73,10 @@ def _resolve_retained_checkpoints(state: State, work_id: str) -> list[ResolvedIn
 
 async def _fetch_and_unpack_checkpoint(runner: JobContext, saved: ResolvedInput) -> None:
     """Unpack a checkpoint, unless the directory is based on it. Raises FetchFailed, BadCheckpoint and OSError."""
-    if not await runner.context.run_in_disk_pool(runner.checkpoint.is_based_on, saved.digest):
+    if not await runner.resources.run_in_disk_pool(runner.checkpoint.is_based_on, saved.digest):
         runner.report_starting()
         packed = await runner.orders.await_interruptible_step(fetch_input_file(runner, saved))
-        await runner.context.run_in_disk_pool(runner.checkpoint.unpack, packed, saved.digest)
+        await runner.resources.run_in_disk_pool(runner.checkpoint.unpack, packed, saved.digest)
 
 
 async def save_after_failure(runner: JobContext, end: JobOutcome) -> None:
@@ -84,40 +86,42 @@ async def save_after_failure(runner: JobContext, end: JobOutcome) -> None:
 
 async def save_checkpoint(runner: JobContext) -> None:
     """Store and register the contents of the checkpoint directory, so that the work item's next job can resume."""
-    context, checkpoint = runner.context, runner.checkpoint
+    resources, checkpoint = runner.resources, runner.checkpoint
     try:
-        fetched = await runner.orders.await_interruptible_step(context.driver.checkpoint(runner.folder))
+        fetched = await runner.orders.await_interruptible_step(resources.driver.checkpoint(runner.folder))
         if fetched is not None:
-            await context.run_in_disk_pool(checkpoint.unpack, fetched, "")
-            await context.run_in_disk_pool(fetched.unlink)  # The archive would count against the space for logs.
+            await resources.run_in_disk_pool(checkpoint.unpack, fetched, "")
+            await resources.run_in_disk_pool(fetched.unlink)  # The archive would count against the space for logs.
         await _reject_truncated_checkpoint(runner)
-        packed = await context.run_in_disk_pool(checkpoint.pack, links=context.feature_level >= CHECKPOINT_REPLICATION)
+        packed = await resources.run_in_disk_pool(
+            checkpoint.pack, links=resources.replica.feature_level >= CHECKPOINT_REPLICATION
+        )
     except JobPreparationCancelled:
         return
     except (BadCheckpoint, OSError) as error:
         await report_not_saved(runner, str(error))
         return
     if packed is not None and await register_checkpoint(runner, *packed):
-        await context.run_in_disk_pool(checkpoint.saved, packed[0])
-        context.saved()
+        await resources.run_in_disk_pool(checkpoint.saved, packed[0])
+        runner.events.checkpoint_saved.emit()
 
 
 async def _reject_truncated_checkpoint(runner: JobContext) -> None:
     """Raise BadCheckpoint if the process was killed while saving and the work item has an earlier checkpoint."""
-    truncated = await runner.context.run_in_disk_pool(find_truncated_file, runner.checkpoint.path)
+    truncated = await runner.resources.run_in_disk_pool(find_truncated_file, runner.checkpoint.path)
     if truncated is None:
         return
     with contextlib.suppress(ReplicaError):
-        if await runner.context.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)):
+        if await runner.resources.replica.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)):
             raise BadCheckpoint(f"{truncated.name} is truncated; the next attempt uses the previous checkpoint")
 
 
 async def register_checkpoint(runner: JobContext, digest: str, size_bytes: int) -> bool:
     """Register a checkpoint archive under the job's fencing token. Return False if the cluster rejects it."""
-    with runner.context.blobs.pin_files([digest]):  # The cluster may take a long time to respond.
+    with runner.resources.store.blobs.pin_files([digest]):  # The cluster may take a long time to respond.
         accepted = isinstance(await runner.report(SaveCheckpoint(*runner.key, digest, size_bytes)), Done)
     if accepted:
-        runner.context.made([digest])
+        runner.events.files_registered.emit([digest])
     return accepted
 
 
@@ -129,7 +133,7 @@ async def report_not_saved(runner: JobContext, error: str) -> None:
 
 async def report_checkpoint_problem(runner: JobContext, text: str, *, lost: bool) -> None:
     """Report a checkpoint problem as a cluster event, if the feature level supports it."""
-    if runner.context.feature_level >= CHECKPOINT_REPLICATION:
+    if runner.resources.replica.feature_level >= CHECKPOINT_REPLICATION:
         # The text may contain file names that are not valid UTF-8.
         printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM_CHARS]
         await runner.report(ReportCheckpointProblem(*runner.key, lost, printable))

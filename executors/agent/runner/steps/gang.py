@@ -27,16 +27,16 @@ async def discard_local_checkpoint(runner: JobContext, start: PreparedJob) -> No
     Rank 0 may have saved files that it could not register, and the other ranks' files are never registered.
     """
     if runner.job.gang:
-        await runner.context.run_in_disk_pool(runner.checkpoint.discard)
+        await runner.resources.run_in_disk_pool(runner.checkpoint.discard)
 
 
 async def wait_at_barrier(runner: JobContext, start: PreparedJob) -> None:
     """Report that this member is prepared, and wait for the others. The job then has the rendezvous address."""
     if not runner.job.gang:
         return
-    context, checkpoint = runner.context, runner.assignment.checkpoint
-    interface = context.options.gang_interface
-    address = await context.run_in_disk_pool(interface_address, interface)
+    resources, checkpoint = runner.resources, runner.assignment.checkpoint
+    interface = resources.options.gang_interface
+    address = await resources.run_in_disk_pool(interface_address, interface)
     if not address:
         raise JobStartError("infrastructure", f"the node's gang_interface {interface!r} has no IPv4 address")
     command = ReportMemberReady(*runner.key, checkpoint.digest if checkpoint else "")
@@ -58,14 +58,13 @@ async def wait_at_barrier(runner: JobContext, start: PreparedJob) -> None:
 
 async def _wait_for_other_members(runner: JobContext) -> Job:
     """Return this member's row once the barrier is open. If the gang is stopped, the agent interrupts the wait."""
-    context, name = runner.context, runner.job.job
+    resources, name = runner.resources, runner.job.job
     while True:
         with contextlib.suppress(ReplicaError):
-            view = await context.replica.read(lambda state: state.jobs.get(name))
-            job = view.value
+            job, index = await resources.replica.read_with_index(lambda state: state.jobs.get(name))
             if job is not None and job.gang and job.gang.may_start and job.desired is Desired.RUN:
                 return job
-            await context.replica.wait_for(view.index + 1, context.options.tick_s)
+            await resources.replica.wait_for_index(index + 1, resources.options.tick_s)
         await asyncio.sleep(MIN_PAUSE_S)
 
 

@@ -13,13 +13,13 @@ from statemachine.replica import ReplicaError
 
 
 async def fetch_inputs(runner: JobContext, start: PreparedJob) -> None:
-    inputs, context = runner.assignment.inputs, runner.context
+    inputs, resources = runner.assignment.inputs, runner.resources
 
     def find_local_inputs() -> dict[str, Path]:
-        paths = {item.name: context.blobs.touch(item.digest) for item in inputs}
+        paths = {item.name: resources.store.blobs.touch(item.digest) for item in inputs}
         return {name: path for name, path in paths.items() if path is not None}
 
-    start.files = await context.run_in_disk_pool(find_local_inputs) if inputs else {}
+    start.files = await resources.run_in_disk_pool(find_local_inputs) if inputs else {}
     missing = [item for item in inputs if item.name not in start.files]
     if missing:
         runner.report_starting()
@@ -36,7 +36,7 @@ async def fetch_input_file(runner: JobContext, item: ResolvedInput) -> Path:
 
     async def refresh_file_holders() -> ResolvedInput:
         with contextlib.suppress(ReplicaError):
-            return await runner.context.resolve_file_holders(item.digest)
+            return await runner.resources.replica.resolve_file_holders(item.digest)
         return item
 
-    return await runner.context.transfers.fetch(item, refresh_file_holders)
+    return await runner.resources.store.transfers.fetch(item, refresh_file_holders)

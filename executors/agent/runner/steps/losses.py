@@ -14,18 +14,18 @@ async def exclude_earlier_losses(runner: JobContext, start: PreparedJob) -> None
     if runner.losses is None:
         return
     try:
-        await runner.context.run_in_disk_pool(runner.losses.note_inherited_files)
+        await runner.resources.run_in_disk_pool(runner.losses.note_inherited_files)
     except OSError as error:
         log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)
 
 
 async def record_losses(runner: JobContext, end: JobOutcome | None = None) -> None:
     """Record the loss values that a training job has reported since the last call. A failure is only logged."""
-    context, losses = runner.context, runner.losses
+    resources, losses = runner.resources, runner.losses
     if losses is None:
         return
-    now_s = context.clock.wall_ms() / 1000
+    now_s = resources.clock.wall_ms() / 1000
     try:
-        await context.run_in_disk_pool(losses.look, now_s, ended=end is not None)
+        await resources.run_in_disk_pool(losses.look, now_s, ended=end is not None)
     except OSError as error:
         log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)

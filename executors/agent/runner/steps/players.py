@@ -33,7 +33,7 @@ from statemachine.state import State
 
 async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
     """If a player is a code version, build it and pass its directory as `{tree_a}` or `{tree_b}`."""
-    template, projects = runner.assignment.template, runner.context.projects
+    template, projects = runner.assignment.template, runner.resources.store.projects
     if template is None or start.template is None or projects is None or not template.project:
         return
     for side in "ab":
@@ -43,7 +43,7 @@ async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
         try:
             if f"tree_{side}" not in used_parameter_names(template):
                 raise ProgramUnavailable(f"the evaluation command no longer uses {{tree_{side}}}")
-            version, archive = await runner.context.read(
+            version, archive = await runner.resources.replica.read(
                 partial(_find_code_version, project=template.project, prefix=prefix)
             )
             fetch = partial(fetch_input_file, runner, archive)
@@ -67,10 +67,10 @@ def _find_code_version(state: State, project: str, prefix: str) -> tuple[Project
 
 
 async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
-    spec, context = runner.assignment.work.spec, runner.context
+    spec, resources = runner.assignment.work.spec, runner.resources
     if spec.template != version_players.TEMPLATE or start.template is None:
         return
-    if context.projects is None:
+    if resources.store.projects is None:
         release_unrunnable_job(runner, spec.template, "project code cannot be deployed to SSH hosts", lasting=True)
     runner.report_starting()
     sides = []
@@ -82,9 +82,9 @@ async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
             return program_for_code_version(state, stage_program, version_players.version_prefix(player))
 
         try:
-            stage_program = await context.read(find_player_program)
+            stage_program = await resources.replica.read(find_player_program)
             template, _ = await runner.orders.await_interruptible_step(
-                prepare_stage_program(context, stage_program, participant_model_digest(player))
+                prepare_stage_program(resources, stage_program, participant_model_digest(player))
             )
         except (FileFetchError, ReplicaError) as error:
             raise JobStartError("infrastructure", f"cannot fetch the engine of player {name}: {error}") from error

@@ -37,12 +37,12 @@ async def require_template(runner: JobContext, start: PreparedJob) -> None:
 
 async def create_job_dir(runner: JobContext, start: PreparedJob) -> None:
     """Create the job directory with the job's input files, and build the instructions for its shim."""
-    context, driver, checkpoint = runner.context, runner.context.driver, runner.assignment.checkpoint
+    resources, driver, checkpoint = runner.resources, runner.resources.driver, runner.assignment.checkpoint
     template = start.template
     assert template is not None  # Checked by `require_template`.
     try:
-        start.order = await run_in_thread_pool(context.starts, _write_job_description, runner, template, start)
-        checkpoint_archive = context.blobs.path(checkpoint.digest) if checkpoint else None
+        start.order = await run_in_thread_pool(resources.start_pool, _write_job_description, runner, template, start)
+        checkpoint_archive = resources.store.blobs.path(checkpoint.digest) if checkpoint else None
         await runner.orders.await_interruptible_step(
             driver.populate(runner.folder, start.files, template, checkpoint_archive)
         )
@@ -56,24 +56,24 @@ async def create_job_dir(runner: JobContext, start: PreparedJob) -> None:
 
 def _handle_not_installed(runner: JobContext, error: ProgramNotInstalled) -> NoReturn:
     """Release or fail a job whose template needs a path that this machine lacks. Raises Cancelled or NotStarted."""
-    if runner.context.feature_level < PROGRAM_STATUS:
+    if runner.resources.replica.feature_level < PROGRAM_STATUS:
         raise JobStartError("user", str(error)) from error
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
 def _write_job_description(runner: JobContext, template: Template, start: PreparedJob) -> ShimOrder:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
-    context, assignment = runner.context, runner.assignment
-    program = context.driver.program_context(runner.folder)
+    resources, assignment = runner.resources, runner.assignment
+    program = resources.driver.program_context(runner.folder)
     paths = runner.folder.prepare(assignment, start.files, template, program)
-    gang_variables = interface_variables(context.options.gang_interface) if runner.job.gang else {}
+    gang_variables = interface_variables(resources.options.gang_interface) if runner.job.gang else {}
     order = templates.render(template, assignment.work.spec, runner.job, paths, {**program.environ, **gang_variables})
     return replace(
         order,
-        cpus=context.cpus,
+        cpus=resources.cpus,
         grace_s=runner.grace_s,
-        margin_s=context.options.margin_s,
-        max_log_bytes=context.options.max_log_bytes,
+        margin_s=resources.options.margin_s,
+        max_log_bytes=resources.options.max_log_bytes,
     )
 
 
@@ -81,19 +81,21 @@ async def start_program(runner: JobContext, start: PreparedJob) -> None:
     """Start the job process under a shim, recording the start in the state database before and after. Raises
     NotStarted.
     """
-    context, driver, path = runner.context, runner.context.driver, runner.folder.path
+    resources, driver, path = runner.resources, runner.resources.driver, runner.folder.path
     assert start.order is not None  # Set by `create_job_dir`.
-    start_s = context.clock.boot_s()
-    lease_ends_s = context.last_heartbeat_s + runner.job.lease_ms / 1000
+    start_s = resources.clock.boot_s()
+    lease_ends_s = runner.runtime.last_heartbeat_s + runner.job.lease_ms / 1000
     assignment = _encode_assignment(runner.assignment)
-    start_record = (*runner.key, assignment, str(path), context.boot_id, start_s)
+    start_record = (*runner.key, assignment, str(path), resources.boot_id, start_s)
     try:
-        await run_in_thread_pool(context.starts, context.state_db.record_start_intent, *start_record)
+        await run_in_thread_pool(resources.start_pool, resources.state_db.record_start_intent, *start_record)
     except StateDbError as error:
         raise JobStartError("infrastructure", f"cannot record the job's start: {error}") from error
     try:
-        env_file = context.options.program_env_file
-        secrets = await run_in_thread_pool(context.starts, secrets_file.read, env_file) if env_file is not None else {}
+        env_file = resources.options.program_env_file
+        secrets = (
+            await run_in_thread_pool(resources.start_pool, secrets_file.read, env_file) if env_file is not None else {}
+        )
         process = await driver.start(path, start.order, lease_ends_s, secrets)
     except InvalidTextError as error:
         runner.release(str(error))  # The node reports this error and accepts no jobs until it is fixed.
@@ -103,7 +105,7 @@ async def start_program(runner: JobContext, start: PreparedJob) -> None:
     except OSError as error:
         raise JobStartError("infrastructure", f"cannot start the job's shim process: {error}") from error
     try:
-        await run_in_thread_pool(context.starts, context.state_db.handle, *runner.key, process)
+        await run_in_thread_pool(resources.start_pool, resources.state_db.handle, *runner.key, process)
     except StateDbError as error:
         # The work item will be requeued, so its unrecorded process must not keep running.
         await driver.end(path, process)
@@ -112,10 +114,10 @@ async def start_program(runner: JobContext, start: PreparedJob) -> None:
     runner.process, runner.phase = process, LocalJobPhase.RUNNING
     if runner.restarts.failure is None:
         runner.started_at_s = start_s
-        context.started += 1
+        runner.runtime.started_jobs += 1
         log.debug("event=job_started job=%s fence=%d pid=%d", *runner.key, process.pid)
     else:
-        context.restarted += 1
+        runner.runtime.restarted_jobs += 1
         restart_count = runner.restarts.count
         log.info("event=job_restarted job=%s fence=%d restart=%d pid=%d", *runner.key, restart_count, process.pid)
     # Apply any request that arrived while the shim was starting.

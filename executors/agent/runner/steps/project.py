@@ -19,7 +19,7 @@ async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
     if version is None or packed is None:
         text = f"project/{name} had no version when the job was assigned; add one with `ringrift-node workload update`"
         raise JobStartError("user", text)
-    projects = runner.context.projects
+    projects = runner.resources.store.projects
     if projects is None:
         text = f"project {name} cannot be deployed to an SSH host; install a node on the host"
         release_unrunnable_job(runner, version.digest, text, lasting=True)
@@ -32,7 +32,7 @@ async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
         advice = "fix the project and run `ringrift-node workload update`, or roll back with `workload use previous`"
         if isinstance(error, FetchFailed):
             advice = "start a node that has a copy, or upload it again with `ringrift-node workload update`"
-            runner.context.programs.record_fetch_failure(packed)
+            runner.runtime.program_failures.record_fetch_failure(packed)
         text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
         release_unrunnable_job(runner, version.digest, text)
     start.template = bind_template_to_build(template, version, tree)

@@ -47,10 +47,10 @@ async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
     policy = template.restart if template and not runner.job.gang else None
     if end.failure is None or not end.collected or policy is None:
         return
-    context, path, failure, restarts = runner.context, runner.folder.path, end.failure, runner.restarts
-    exit_record = await context.run_in_disk_pool(shim_client.read_exit_record, path)
+    resources, path, failure, restarts = runner.resources, runner.folder.path, end.failure, runner.restarts
+    exit_record = await resources.run_in_disk_pool(shim_client.read_exit_record, path)
     try:
-        all_exited = await runner.orders.await_interruptible_step(context.driver.end_leftovers(path))
+        all_exited = await runner.orders.await_interruptible_step(resources.driver.end_leftovers(path))
     except JobPreparationCancelled:
         return
     except OSError:
@@ -63,7 +63,7 @@ async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
         lease_ends_s=runner.lease_ends_s,
         limit_s=runner.started_at_s + runner.job.timeout_ms / 1000 if runner.job.timeout_ms else 0.0,
     )
-    now_s = context.clock.boot_s()
+    now_s = resources.clock.boot_s()
     try:
         delay_s = restart_delay_s(policy, failed, now_s, random.random())
         await _report_restart(runner, failure, now_s + delay_s)
@@ -77,17 +77,17 @@ async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
     runner.phase = LocalJobPhase.WAITING
     runner.process = None
     end.over = True
-    context.freed(runner.job.gpus)
-    context.wake()
+    runner.events.gpus_freed.emit(runner.job.gpus)
+    runner.events.reconcile_requested.set()
 
 
 async def _report_restart(runner: JobContext, failure: Failure, due_s: float) -> None:
     """Report a restart to the cluster and record it locally. Raises RestartDenied and StateDbError."""
     count, error = runner.restarts.count + 1, failure.error[:MAX_RESTART_ERROR_CHARS] or "no error message"
-    command = RestartJob(*runner.key, count, failure.error_class, error, runner.context.clock.wall_ms())
+    command = RestartJob(*runner.key, count, failure.error_class, error, runner.resources.clock.wall_ms())
     if obstacle := _extract_denial_reason(await runner.report(command)):
         raise RestartDenied(obstacle)
-    runner.context.state_db.waits(*runner.key, count, due_s, _encode(failure))
+    runner.resources.state_db.waits(*runner.key, count, due_s, _encode(failure))
     runner.restarts = LocalRestartState(count, failure, due_s)
 
 
@@ -111,7 +111,7 @@ async def confirm_restart(runner: JobContext, start: PreparedJob) -> None:
     previous_dir = runner.folder
     runner.restarts.due_s = 0.0
     runner.use_job_dir()
-    await runner.context.driver.clear(previous_dir)
+    await runner.resources.driver.clear(previous_dir)
 
 
 async def _check_restart_with_cluster(runner: JobContext) -> str:
@@ -119,7 +119,7 @@ async def _check_restart_with_cluster(runner: JobContext) -> str:
 
     Without this check, a job that was reassigned during the restart delay would run here until this node learned of it.
     """
-    clock = runner.context.clock
+    clock = runner.resources.clock
     response = await runner.report(ReportJob(*runner.key, Actual.RUNNING, clock.wall_ms()))
     lease_expired = clock.boot_s() >= runner.lease_ends_s
     return _extract_denial_reason(response) or ("the job's lease has expired" if lease_expired else "")

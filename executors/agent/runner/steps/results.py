@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 
 async def collect_job_outputs(runner: JobContext, end: JobOutcome) -> None:
     """Copy the job's outputs into the local job directory, unless the job is no longer assigned to this node."""
-    template, driver, path = runner.assignment.template, runner.context.driver, runner.folder.path
+    template, driver, path = runner.assignment.template, runner.resources.driver, runner.folder.path
     if not runner.orders.disowned and template is not None:
         try:
             await runner.orders.await_interruptible_step(driver.collect(path, template))
@@ -55,7 +55,7 @@ async def collect_job_outputs(runner: JobContext, end: JobOutcome) -> None:
 
 async def set_job_outcome(runner: JobContext, end: JobOutcome) -> None:
     if end.collected:
-        verdict = await runner.context.run_in_disk_pool(determine_outcome, runner)
+        verdict = await runner.resources.run_in_disk_pool(determine_outcome, runner)
         if isinstance(verdict, Failure):
             end.failed(verdict)
         else:
@@ -64,12 +64,12 @@ async def set_job_outcome(runner: JobContext, end: JobOutcome) -> None:
 
 def determine_outcome(runner: JobContext) -> Success | Failure:
     """Determine a job's outcome from its exit status, its result and its template's requirements. Blocking."""
-    template, context = runner.assignment.template, runner.context
+    template, resources = runner.assignment.template, runner.resources
     assert template is not None  # A job cannot start without a template.
     if runner.job.rank:
         template = without_result_rules(template)
-    run_result_command = partial(context.driver.run_result_command, runner.folder.path, template)
-    work, is_preempted = runner.assignment.work, bool(context.notice)
+    run_result_command = partial(resources.driver.run_result_command, runner.folder.path, template)
+    work, is_preempted = runner.assignment.work, bool(runner.runtime.preemption_notice)
     return job_results.determine_job_outcome(
         runner.folder, work, template, runner.orders.stop_cause, run_result_command, notice=is_preempted
     )
@@ -81,7 +81,7 @@ async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
     if end.success is None or not moves:
         return
     with contextlib.suppress(ReplicaError):
-        if duplicate_error := await runner.context.read(
+        if duplicate_error := await runner.resources.replica.read(
             lambda state: duplicates.duplicate_games_error(state, work, moves)
         ):
             end.failed(Failure("no_output", duplicate_error, end.success.exit_code))
@@ -89,15 +89,15 @@ async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
 
 async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
     if end.success is not None:
-        context, commit = runner.context, runner.folder.commit
-        if commit and not runner.job.version and context.feature_level >= CODE_VERSIONS:
+        resources, commit = runner.resources, runner.folder.commit
+        if commit and not runner.job.version and resources.replica.feature_level >= CODE_VERSIONS:
             other_metrics = list(end.success.metrics.items())[: MAX_METRICS - 1]
             end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
-        now_ms = context.clock.wall_ms()
+        now_ms = resources.clock.wall_ms()
         template = runner.assignment.template
         has_state = template is not None and template.state and not runner.job.rank
-        report = await context.run_in_disk_pool(
-            _store_outputs, end.success, runner.job, runner.folder, context.blobs, now_ms, has_state
+        report = await resources.run_in_disk_pool(
+            _store_outputs, end.success, runner.job, runner.folder, resources.store.blobs, now_ms, has_state
         )
         if isinstance(report, Failure):
             end.failed(report)
@@ -110,12 +110,12 @@ async def upload_ephemeral_outputs(runner: JobContext, end: JobOutcome) -> None:
 
     If no node accepts them, the job fails, because its result could be counted and then lost with this node's disk.
     """
-    context = runner.context
-    if context.options.ephemeral and isinstance(end.report, CompleteJob):
+    resources = runner.resources
+    if resources.options.ephemeral and isinstance(end.report, CompleteJob):
         digests = [output.digest for output in end.report.outputs]
-        with context.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
+        with resources.store.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
             try:
-                await runner.orders.await_interruptible_step(stage_outputs(context, digests))
+                await runner.orders.await_interruptible_step(stage_outputs(resources.store, resources.replica, digests))
             except UploadFailed as error:
                 log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
                 end.failed(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))

@@ -10,10 +10,10 @@ from executors.jobs import machine_speed
 async def measure_machine_speed(runner: JobContext, start: PreparedJob) -> None:
     if start.template is None or not machine_speed.needs_measurement(start.template):
         return
-    context = runner.context
+    resources = runner.resources
     runner.report_starting()
     # A probe runs on the job's own machine and cores, also if that is an SSH host.
-    probes = ProbeRunner(context.driver, context.data_dir, context.cpus)
+    probes = ProbeRunner(resources.driver, resources.data_dir, resources.cpus)
     try:
         speed = await runner.orders.await_interruptible_step(probes.run(machine_speed.SCRIPT, machine_speed.TIMEOUT_S))
     except ProbeError as error:

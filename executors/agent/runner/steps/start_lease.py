@@ -57,7 +57,7 @@ async def _extend_lease_if_downloading(runner: JobContext) -> None:
 
     All downloads of the node count, because the job's files may be queued behind others.
     """
-    transfers, lease_s = runner.context.transfers, runner.job.lease_ms / 1000
+    transfers, lease_s = runner.resources.store.transfers, runner.job.lease_ms / 1000
 
     def count_received_bytes() -> int:
         active_bytes = sum(download.received_bytes for download in transfers.active_downloads.values())

@@ -8,9 +8,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NoReturn, Protocol
 
-from executors.agent.context import AgentContext
+from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJobPhase
+from executors.agent.resources import NodeResources
 from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
+from executors.agent.runtime_state import AgentRuntimeState
 from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
@@ -46,7 +48,9 @@ class LocalRestartState:
 class JobContext(Protocol):
     """The part of a job's runner that its steps use. `JobRunner` implements and documents it."""
 
-    context: AgentContext
+    resources: NodeResources
+    runtime: AgentRuntimeState
+    events: AgentEvents
     assignment: Assignment
     job: Job
     checkpoint: CheckpointDirectory
@@ -89,11 +93,11 @@ def release_unrunnable_job(
     `name` identifies the job's template or code version. For now, this node receives no more jobs that use it. Always
     raises JobPreparationCancelled.
     """
-    context, assignment = runner.context, runner.assignment
+    resources, assignment = runner.resources, runner.assignment
     template = assignment.template if name == assignment.work.spec.template else None
     if paths and not any(path.startswith(str(runner.folder.path)) for path in paths):
         lasting = True  # Wait until one of the paths exists. A path inside the job's own directory would never appear.
-    context.programs.failed(name, reason, context.clock.boot_s(), template, paths, lasting=lasting)
+    runner.runtime.program_failures.failed(name, reason, resources.clock.boot_s(), template, paths, lasting=lasting)
     runner.release(reason)
     raise JobPreparationCancelled(runner.orders.cancel_reason)
 

@@ -1,0 +1,36 @@
+"""`NodeStore`: the files of one node, and the means to transfer them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Executor
+from dataclasses import dataclass
+from typing import ParamSpec, TypeVar
+
+from executors.agent.options import AgentOptions
+from executors.agent.project_builds import ProjectBuildCache
+from executors.storage.fetch import ArtifactDownloader
+from executors.storage.store import BlobStore
+from executors.threads import run_in_thread_pool
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStore:
+    """A node's artifact files, downloads and project builds."""
+
+    #: The name under which the cluster lists this store as a holder of files.
+    peer: str
+    blobs: BlobStore
+    transfers: ArtifactDownloader
+    #: Thread pool for hashing and large file operations.
+    disk_pool: Executor
+    #: Provides the intervals, rate limits and minimum ages of the storage tasks.
+    options: AgentOptions
+    #: Built code versions, which count towards the quota of `blobs`. None if the machine cannot build projects.
+    projects: ProjectBuildCache | None = None
+
+    async def run_in_disk_pool(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        return await run_in_thread_pool(self.disk_pool, call, *args, **kwargs)
