@@ -30,8 +30,9 @@ from typing import Any
 import psutil
 
 from executors.agent.agent import Agent
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from executors.agent.reconcile import LocalJob, LocalJobPhase, StartCapacity, plan_job_actions, read_agent_view
+from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import boot_id
 from executors.process import control as process_control
@@ -55,9 +56,8 @@ def agent(cluster: MemoryCluster, data: Path) -> Agent:
     options = AgentOptions(
         cpu_slots=512, starts_per_s=10_000.0, max_processes=512, disk_floor=FreeSpaceThreshold(0.0, 0)
     )
-    return Agent(
-        cluster, cluster.heartbeat, peer="n1", address="http://n1:1", role="worker", data_dir=data, options=options
-    )
+    resources = open_node_resources(NodeIdentity("n1", "http://n1:1", "worker"), cluster, data, options)
+    return Agent(resources, cluster.heartbeat)
 
 
 def quantiles(values: list[float]) -> str:

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from executors.agent.agent import Agent
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
+from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.process import control as process_control
 from executors.process import shim
@@ -71,7 +72,13 @@ class AgentNode:
         self.task = asyncio.create_task(self.agent.run())
 
     def _make(self) -> Agent:
-        return Agent(self.cluster, self.cluster.heartbeat, data_dir=self.data_dir, **self._options)
+        arguments = dict(self._options)
+        identity = NodeIdentity(
+            arguments.pop("peer"), arguments.pop("address"), arguments.pop("role"), arguments.pop("cluster_id", "")
+        )
+        gpus = arguments.pop("gpus", None)
+        resources = open_node_resources(identity, self.cluster, self.data_dir, **arguments)
+        return Agent(resources, self.cluster.heartbeat, gpus)
 
     async def joined(self) -> None:
         await wait_until_async(lambda: self.agent.status().joined or self.task.done())

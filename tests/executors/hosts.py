@@ -11,7 +11,7 @@ from typing import Any
 
 import httpx
 
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from executors.agent.reconcile import LocalJobPhase
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.drivers.ssh.login import SshTarget

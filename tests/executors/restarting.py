@@ -58,4 +58,4 @@ def restarting(one: AgentNode, count: int = 1) -> bool:
 def end_wait(one: AgentNode) -> None:
     """Make the node's pending restart due immediately."""
     (runner,) = one.agent.runners.values()
-    runner.restarts.due_s = one.agent.context.clock.boot_s()
+    runner.restarts.due_s = one.agent.resources.clock.boot_s()

@@ -187,7 +187,7 @@ def test_node_with_stale_state_deletes_no_registered_object(
         for digest in (known, unnamed):
             await store.put(digest, gate.blobs.path_for_digest(digest))
         made.cluster.must(AddHolder(known, store.name))
-        gate.context.replica = Behind(made.cluster, "gate", RULES)
+        gate.replica_client._replica = Behind(made.cluster, "gate", RULES)
         async with looked_after(gate):
             while list((await store.contents()).files) != [known]:
                 await asyncio.sleep(0.01)

@@ -471,7 +471,7 @@ def test_node_with_stale_state_deletes_no_registered_file(tmp_path: Path) -> Non
     async def go(made: Site) -> None:
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
         known, unnamed = one.make(b"known"), one.blobs.add(b"unnamed")
-        one.context.replica = Behind(made.cluster, "one", RULES % 60_000)
+        one.replica_client._replica = Behind(made.cluster, "one", RULES % 60_000)
         made.cluster.cut = True
         async with looked_after(one):
             await wait_until_async(lambda: "cut the cluster off" in one.storage.status().last_error)

@@ -15,9 +15,10 @@ from typing import Any
 import httpx
 import uvicorn
 
+from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.service import StorageService
-from executors.agent.context import AgentContext, AgentOptions
-from executors.drivers.local import LocalDriver
+from executors.agent.options import AgentOptions
+from executors.agent.replica_client import ReplicaClient
 from executors.jobs.logs import JobLogReader
 from executors.machine.host import HostClock
 from executors.storage.download import Download
@@ -111,21 +112,9 @@ class StorageNode:
             timeouts=options.patience,
             rng=random.Random(f"transfers of {name}"),
         )
-        self.context = AgentContext(
-            peer=name,
-            options=options,
-            replica=site.cluster,
-            clock=HostClock(),
-            state_db=None,  # type: ignore[arg-type]
-            blobs=self.blobs,
-            disk=site.pool,
-            starts=site.pool,
-            data_dir=site.root / name,
-            driver=LocalDriver(site.root / name, site.pool, site.pool, "boot"),
-            wake=lambda: None,
-            transfers=self.transfers,
-        )
-        self.storage = StorageService(self.context, random.Random(f"storage of {name}"))
+        self.replica_client = ReplicaClient(site.cluster)
+        store = NodeStore(name, self.blobs, self.transfers, site.pool, options)
+        self.storage = StorageService(store, self.replica_client, HostClock(), random.Random(f"storage of {name}"))
         replica = MemoryReplica(name)
         replica.machine = site.cluster.machine
         self.services = Services(

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from executors.agent import reconcile
-from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
+from executors.agent.options import AgentOptions
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runner.steps import results
 from executors.machine.disk_floor import FreeSpaceThreshold
@@ -53,7 +53,7 @@ async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent
         refused = one.cluster.refused
         await wait_until_async(lambda: one.cluster.refused > refused + 3)
         end = shim.read_lease(folder, 0.0)
-        assert end == pytest.approx(one.agent.context.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
+        assert end == pytest.approx(one.agent.runtime.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
         assert end < shim.seconds_since_boot() + job.lease_ms / 1000
 
 
@@ -90,7 +90,7 @@ async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
 
 async def test_a_peer_that_was_forgotten_joins_again(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        await wait_until_async(lambda: one.agent.context.timing == QUICK)
+        await wait_until_async(lambda: one.agent.runtime.timing == QUICK)
         del one.cluster.state.tables["peers"]["n1"]
         await wait_until_async(lambda: "n1" in one.cluster.state.peers)
 
@@ -123,7 +123,7 @@ class ClockAhead(HostClock):
 async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) -> None:
     clock = ClockAhead()
     async with node(tmp_path, clock=clock) as one:
-        await wait_until_async(lambda: one.agent.context.timing == QUICK)
+        await wait_until_async(lambda: one.agent.runtime.timing == QUICK)
         facts = lambda: one.cluster.state.peers["n1"].facts  # noqa: E731
         assert facts().not_ready == ""
 
@@ -193,7 +193,7 @@ async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Pat
     enough = threading.Event()
     async with node(tmp_path) as one:
         job = await one.runs(WAIT)
-        busy = [asyncio.create_task(one.agent.context.run_in_disk_pool(enough.wait)) for _ in range(16)]
+        busy = [asyncio.create_task(one.agent.resources.run_in_disk_pool(enough.wait)) for _ in range(16)]
         try:
             lease = one.folder(job.job) / "lease"
             beats, before = len(one.cluster.beats), float(lease.read_text())
@@ -245,7 +245,7 @@ async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> No
         assert left == set()
         # The agent's own task count fluctuates; a leak would add one task per attempt.
         await wait_until_async(lambda: len(asyncio.all_tasks()) <= before + 6)
-        assert one.agent.context.state_db.entries() == []
+        assert one.agent.resources.state_db.entries() == []
 
 
 async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(tmp_path: Path) -> None:
@@ -289,7 +289,7 @@ async def test_a_cancelled_agent_ends_although_its_disk_hangs(tmp_path: Path, mo
     monkeypatch.setattr("executors.agent.agent.CANCELLED_CLOSE_S", 0.0)
     disk_answers = threading.Event()
     async with node(tmp_path) as worker:
-        hanging_call = worker.agent.context.disk.submit(disk_answers.wait)
+        hanging_call = worker.agent.resources.store.disk_pool.submit(disk_answers.wait)
         try:
             worker.task.cancel()
             await wait_until_async(worker.task.done)

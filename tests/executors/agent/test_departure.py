@@ -61,14 +61,14 @@ def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
 def test_a_retry_checks_the_outputs_that_were_already_uploaded(monkeypatch: pytest.MonkeyPatch) -> None:
     uploads: list[str] = []
 
-    async def upload(context: object, digest: str, *, staged: bool) -> None:
+    async def upload(store: object, replica: object, digest: str, *, staged: bool) -> None:
         uploads.append(digest)
         if len(uploads) == 2:
             raise UploadFailed("the disk is full")
 
-    context: Any = None
+    unused: Any = None
     monkeypatch.setattr(durable_copies, "upload_to_durable_node", upload)
-    asyncio.run(durable_copies.stage_outputs(context, ["model", "state"]))
+    asyncio.run(durable_copies.stage_outputs(unused, unused, ["model", "state"]))
     assert uploads == ["model", "state", "model", "state"]
 
 
@@ -87,7 +87,7 @@ def test_a_handover_does_not_trust_a_lagging_replica(
             monkeypatch.setattr(cluster, "read", read)
             if has_last_copy:
                 (tmp_path / "model").write_text("weights")
-                digest, size_bytes = node.agent.context.blobs.adopt(tmp_path / "model")
+                digest, size_bytes = node.agent.resources.store.blobs.adopt(tmp_path / "model")
                 cluster.must(RegisterArtifact(digest, size_bytes, artifact_kind="file", config="", peer="n1"))
             # Without another node, only the deadline ends the handover of a last copy.
             is_complete = await node.agent.stop(stop_jobs=True, within_s=0.5 if has_last_copy else 60.0)

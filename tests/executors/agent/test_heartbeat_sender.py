@@ -6,7 +6,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from tests.executors.agents import NO_FLOOR, node
 from tests.executors.memory import QUICK
 from tests.support.waiting import wait_until_async
@@ -20,13 +20,13 @@ async def test_a_shorter_heartbeat_interval_applies_without_waiting_for_the_long
     )
     options = AgentOptions(tick_s=0.1, progress_every_s=3600.0, upkeep_every_s=3600.0, disk_floor=NO_FLOOR)
     async with node(tmp_path, slow, options=options) as worker:
-        context = worker.agent.context
-        await wait_until_async(lambda: context.timing == slow)
+        runtime = worker.agent.runtime
+        await wait_until_async(lambda: runtime.timing == slow)
         # After this heartbeat, the agent sleeps for the long interval.
         heartbeat = worker.agent.heartbeat
         heartbeat.tell(replace(heartbeat.facts, not_ready="maintenance"))
         await heartbeat.told()
         worker.cluster.setting("timing", QUICK)
         for _ in range(3):
-            previous_s = context.last_heartbeat_s
-            await wait_until_async(lambda previous_s=previous_s: context.last_heartbeat_s > previous_s)
+            previous_s = runtime.last_heartbeat_s
+            await wait_until_async(lambda previous_s=previous_s: runtime.last_heartbeat_s > previous_s)

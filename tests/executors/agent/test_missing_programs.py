@@ -39,7 +39,7 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
         assert missing in row.reason
         assert missing in one.cluster.state.peers["n1"].lacking["t"]
         assert not one.cluster.state.peers["n1"].failures
-        assert "t" in one.agent.context.programs.told(2.0**60), "it is not tried again in vain"
+        assert "t" in one.agent.runtime.program_failures.told(2.0**60), "it is not tried again in vain"
         one.cluster.setting("template/t", program(GAMES))
         await wait_until_async(lambda: not one.cluster.state.index.lacking)
 

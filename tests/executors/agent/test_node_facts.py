@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from executors.agent import node_facts
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu import health, xids
 from executors.machine.gpu.nvml import GpuScanResult, NvmlScanner
@@ -66,7 +66,7 @@ def test_reserved_core_counts_against_the_cpu_quota(tmp_path: Path, monkeypatch:
 def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> None:
     async def go() -> None:
         async with node(tmp_path, options=EAGER) as one:
-            cluster, blobs = one.cluster, one.agent.context.blobs
+            cluster, blobs = one.cluster, one.agent.resources.store.blobs
             kept, forgotten, missing = (blobs.add(text) for text in (b"kept", b"forgotten", b"missing"))
             cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts()))
             for digest in (kept, forgotten, missing):
@@ -230,15 +230,15 @@ def test_job_ending_during_a_slow_scan_causes_no_gpu_fault(
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n") as one:
             scanner = NvmlScanner()
-            context = replace(one.agent.node._context, options=replace(LOOKING, gpu_scan_every_s=0.0))
-            facts = node_facts.NodeFactsCollector(context, scanner, dict)
+            resources = replace(one.agent.resources, options=replace(LOOKING, gpu_scan_every_s=0.0))
+            facts = node_facts.NodeFactsCollector(resources, one.agent.runtime, scanner)
             facts.measure_initial_facts()
             scan = scanner.scan
             with monkeypatch.context() as patch:
                 patch.setattr(scanner, "scan", lambda: facts.ended(["GPU-0"]) or scan())
-                assert [gpu.fault for gpu in (await facts.facts()).gpus] == [""]
+                assert [gpu.fault for gpu in (await facts.facts({})).gpus] == [""]
             assert facts.unavailable_gpus == {"GPU-0"}
-            await facts.facts()
+            await facts.facts({})
             assert not facts.unavailable_gpus
 
     run(go)

@@ -203,7 +203,7 @@ def test_build_that_exceeds_its_limits_is_terminated(
         version = one.select("sleep 600")
         one.begin("a")
         await wait_until_async(lambda: building(one.one))
-        projects = one.one.agent.context.projects
+        projects = one.one.agent.resources.store.projects
         if resource == "disk":
             monkeypatch.setattr(projects, "_disk_floor", FreeSpaceThreshold(100.0, 2**60))
         else:
@@ -222,13 +222,13 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
         await wait_until_async(lambda: not one.one.agent.runners)
         used = one.select(*BUILD, f"until test -e {tmp_path}/go; do sleep 0.05; done", number=2)
         one.begin("b")
-        projects = one.one.agent.context.projects
+        projects = one.one.agent.resources.store.projects
         await wait_until_async(lambda: building(one.one))
         assert await projects.delete_unused(3600.0) == 0
         assert await projects.delete_unused() == 1
         (tmp_path / "go").touch()
         await wait_until_async(lambda: projects.ready == {used.digest})
-        one.one.agent.context.blobs.quota_bytes = 1
+        one.one.agent.resources.store.blobs.quota_bytes = 1
         await one.one.agent.storage.inventory.evict()
         await one.completed("b")
         await wait_until_async(lambda: not one.one.agent.runners)
@@ -241,12 +241,12 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
 
 def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any) -> None:
     async def go(one: Fleet) -> None:
-        one.one.agent.context.projects = None
+        object.__setattr__(one.one.agent.resources.store, "projects", None)  # The store is frozen.
         version = one.select(*BUILD)
         one.begin("a")
         assert "othello" in await one.lacks(version)
         assert one.builds == 0
-        assert version.digest in one.one.agent.context.programs.told(2.0**60), "it is never retried"
+        assert version.digest in one.one.agent.runtime.program_failures.told(2.0**60), "it is never retried"
 
     fleet(go)
 

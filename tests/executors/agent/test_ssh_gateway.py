@@ -97,7 +97,7 @@ async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) 
         job = one.place("w1", program(WAIT))
         await one.says(job.job, "up")
         post = one.gateway.hosts["h1"]
-        post.agent.context.state_db._write("update attempt set boot_id = 'before'")
+        post.agent.resources.state_db._write("update attempt set boot_id = 'before'")
         post.driver._connection.boot_id = "before"
         one.proxy.cut()
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)

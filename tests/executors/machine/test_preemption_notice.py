@@ -355,6 +355,6 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
 
 async def test_finished_agent_uploads_nothing_and_stops_immediately(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        one.agent.context.notice = "soon"
+        one.agent.runtime.preemption_notice = "soon"
         await one.crash()
         await asyncio.wait_for(one.agent.stop(stop_jobs=True), 10)

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 import regex
 
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from executors.game_records import counting
 from executors.game_records.counting import RecordCountError, count_records
 from executors.jobs import output_patterns

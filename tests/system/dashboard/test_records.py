@@ -44,8 +44,11 @@ def url(services: Services, replica: MemoryReplica, tmp_path: Path) -> Iterator[
         return function(*arguments)
 
     blobs = services.files.blobs
-    context: Any = SimpleNamespace(data_dir=tmp_path, read=read, run_in_disk_pool=call, blobs=blobs, projects=None)
-    services.files.read_game = GameViewCache(context).positions
+    store = SimpleNamespace(blobs=blobs, projects=None)
+    resources: Any = SimpleNamespace(
+        data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=call, store=store
+    )
+    services.files.read_game = GameViewCache(resources).positions
     outputs = []
     for name, content, games in (("match.pgn", PGN.encode(), 2), ("match.jsonl", JSONL.encode(), 1)):
         blobs.add(content)

@@ -38,15 +38,14 @@ async def games(tmp_path: Path) -> AsyncIterator[PlayEnginePool]:
         (tmp_path / digest).touch()
         return tmp_path / digest
 
-    context: Any = SimpleNamespace(
+    resources: Any = SimpleNamespace(
         data_dir=tmp_path,
-        read=read,
+        replica=SimpleNamespace(read=read),
         run_in_disk_pool=on_disk,
-        blobs=SimpleNamespace(touch=touch),
-        projects=None,
+        store=SimpleNamespace(blobs=SimpleNamespace(touch=touch), projects=None),
         clock=Clock(),
     )
-    made = PlayEnginePool(context)
+    made = PlayEnginePool(resources)
     yield made
     made.close()
 

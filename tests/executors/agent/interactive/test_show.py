@@ -34,8 +34,11 @@ def games(tmp_path: Path) -> GameViewCache:
         return call(*args)
 
     blobs = SimpleNamespace(touch=lambda digest: tmp_path / digest)
-    context: Any = SimpleNamespace(data_dir=tmp_path, read=read, run_in_disk_pool=on_disk, blobs=blobs, projects=None)
-    return GameViewCache(context)
+    store = SimpleNamespace(blobs=blobs, projects=None)
+    resources: Any = SimpleNamespace(
+        data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=on_disk, store=store
+    )
+    return GameViewCache(resources)
 
 
 async def test_slow_game_keeps_loading_for_a_repeated_request(

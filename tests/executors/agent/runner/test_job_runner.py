@@ -31,12 +31,12 @@ async def test_a_job_completes_and_its_output_is_in_the_store_under_its_digest(t
         (output,) = one.cluster.state.jobs[job.job].outputs
         made = b"five games of w.1"
         assert output.digest == hashlib.sha256(made).hexdigest()
-        path = one.agent.context.blobs.path(output.digest)
+        path = one.agent.resources.store.blobs.path(output.digest)
         assert path is not None
         assert path.read_bytes() == made
         assert one.cluster.state.artifacts[output.digest].holders == ("n1",)
         await wait_until_async(lambda: not one.agent.runners)
-        assert not one.agent.context.state_db.entries()
+        assert not one.agent.resources.state_db.entries()
         assert not (one.folder("w.1") / "out").exists()
 
 

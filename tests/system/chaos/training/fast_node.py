@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from unittest.mock import patch
 
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from ringrift_cluster.cli.main import main
 from tests.support.cluster import NodeProcess
 

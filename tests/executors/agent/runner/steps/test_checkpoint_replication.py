@@ -58,7 +58,7 @@ async def save(cluster: MemoryCluster, directory: Path, step: str) -> str:
 
 
 def record_snapshots(worker: AgentNode) -> list[CheckpointSnapshot]:
-    driver, snapshots = worker.agent.context.driver, []
+    driver, snapshots = worker.agent.resources.driver, []
     original = driver.snapshot_checkpoint
 
     async def recorded(*arguments: object) -> CheckpointSnapshot:
@@ -116,7 +116,7 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
 ) -> None:
     async def scenario(cluster: MemoryCluster, first: AgentNode, second: AgentNode) -> None:
         enable(cluster)
-        job, blobs = await first.runs(RESUMES), first.agent.context.blobs
+        job, blobs = await first.runs(RESUMES), first.agent.resources.store.blobs
         digests = [await save(cluster, first.data_dir / "checkpoints/w", "1")]
         if damage == "unreadable":
             cluster.must(SaveCheckpoint(job.job, job.fence, blobs.add(b"no archive"), 10))

@@ -176,7 +176,7 @@ def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
         cluster.must(StopJob(job.job, job.fence, "a test"))
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         (digest,) = cluster.state.artifacts
-        one.agent.context.blobs.path_for_digest(digest).unlink()
+        one.agent.resources.store.blobs.path_for_digest(digest).unlink()
         await wait_until_async(lambda: ready(cluster))
         job = cluster.place("w", "n2")
         await other.says(job.job, "up")
@@ -213,7 +213,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
 
 async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        blobs, propose = one.agent.context.blobs, one.cluster.propose
+        blobs, propose = one.agent.resources.store.blobs, one.cluster.propose
         swept: list[str] = []
 
         async def late(commands: Sequence[bytes]) -> Proposed:

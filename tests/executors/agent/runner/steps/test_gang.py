@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from executors.machine.gang_network import interface_address
 from executors.storage.store import BlobStore
 from statemachine.commands.cluster import RaiseFeatureLevel

@@ -69,7 +69,7 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
             assert digest in row.error
             assert len(holder.ranges) == 1
             assert one.agent.status().started == 0
-            assert one.agent.context.blobs.path(digest) is None
+            assert one.agent.resources.store.blobs.path(digest) is None
 
     try:
         run(go)
@@ -79,7 +79,7 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
 
 async def test_an_input_name_cannot_lead_out_of_its_folder(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        digest = one.agent.context.blobs.add(b"x")
+        digest = one.agent.resources.store.blobs.add(b"x")
         one.cluster.must(RegisterArtifact(digest, 1, "model", "hex8_2p", "n1"))
         job = one.granted(program(GAMES), inputs=[Input("a/../../../x", digest)])
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)

@@ -39,7 +39,7 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert row.restarts.error_class == "cuda"
         assert "start 2 was in vain" in row.restarts.error
         (output,) = row.outputs
-        made = one.agent.context.blobs.path(output.digest)
+        made = one.agent.resources.store.blobs.path(output.digest)
         assert made is not None
         assert made.read_text() == "games of start 3"
         assert len(one.cluster.state.artifacts) == 1, "what the failed ones made is nowhere"
@@ -53,7 +53,7 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert (status.started, status.restarted, status.completed, status.failed) == (1, 2, 1, 0)
         assert JobLogReader(tmp_path).tail("w.1") == "start 3\n"
         await wait_until_async(lambda: not one.agent.runners)
-        assert not one.agent.context.state_db.entries()
+        assert not one.agent.resources.state_db.entries()
 
 
 async def test_persistent_failure_is_reported_once_with_the_last_error(
@@ -188,7 +188,7 @@ async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) 
         one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         await wait_until_async(lambda: not one.agent.runners)
         assert len(starts(tmp_path)) == 1
-        assert not one.agent.context.state_db.entries()
+        assert not one.agent.resources.state_db.entries()
 
 
 async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) -> None:
@@ -198,7 +198,7 @@ async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) 
         one.cluster.cut = True
         await wait_until_async(lambda: one.cluster.refused)
         assert one.agent.status().waiting == 1
-        one.agent.context.last_heartbeat_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
+        one.agent.runtime.last_heartbeat_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
         await wait_until_async(lambda: one.agent.status().waiting == 0)
         assert one.agent.status().reporting == 1
         one.cluster.cut = False
