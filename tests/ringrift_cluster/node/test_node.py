@@ -22,6 +22,7 @@ import pytest
 
 from executors.agent.agent import Agent
 from executors.agent.heartbeat_sender import AgentRefused
+from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.agent.state_db import StateDbError
 from executors.backoff import Backoff
 from executors.storage.disk_errors import DiskError
@@ -49,7 +50,7 @@ class StubAgent:
     """An agent that joins and then runs `life`."""
 
     def __init__(self, life: Callable[[], Any], joined: bool) -> None:
-        self.context = SimpleNamespace(data_dir=Path())
+        self.resources = SimpleNamespace(data_dir=Path())
         self._life = life
         self._joined = joined
 
@@ -348,15 +349,9 @@ def test_jobs_of_an_earlier_process_are_stopped_although_the_node_never_learnt_i
 
             def hire(cluster_id: str) -> Agent:
                 assert cluster_id == ""
-                return Agent(
-                    before.cluster,
-                    before.cluster.heartbeat,
-                    data_dir=tmp_path,
-                    options=OPTIONS,
-                    peer="n1",
-                    role="follower",
-                    address="http://n1:1",
-                )
+                identity = NodeIdentity("n1", "http://n1:1", "follower")
+                resources = open_node_resources(identity, before.cluster, tmp_path, OPTIONS)
+                return Agent(resources, before.cluster.heartbeat)
 
             replica = MemoryReplica()
             replica.says = replace(replica.says, cluster_id="")

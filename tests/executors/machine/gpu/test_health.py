@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.context import AgentOptions
+from executors.agent.options import AgentOptions
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.health import (
     MIN_FAILED_ITEMS,

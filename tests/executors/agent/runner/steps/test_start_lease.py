@@ -48,8 +48,8 @@ def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
         orders.interrupt()
 
     transfers = SimpleNamespace(fetched_bytes=0, active_downloads={"file": SimpleNamespace(received_bytes=0)})
-    job, context = assignment.job, SimpleNamespace(transfers=transfers)
-    fields = {"assignment": assignment, "context": context, "orders": orders, "report": report, "release": release}
+    job, resources = assignment.job, SimpleNamespace(store=SimpleNamespace(transfers=transfers))
+    fields = {"assignment": assignment, "resources": resources, "orders": orders, "report": report, "release": release}
     return cluster, SimpleNamespace(job=job, key=(job.job, job.fence), **fields)
 
 
@@ -95,7 +95,7 @@ async def test_a_slow_download_extends_the_lease_and_a_stalled_one_does_not(
     monkeypatch: pytest.MonkeyPatch, stalls_after_ms: int, lease_ms: int
 ) -> None:
     cluster, runner = preparing_runner()
-    download, tasks = runner.context.transfers.active_downloads["file"], []
+    download, tasks = runner.resources.store.transfers.active_downloads["file"], []
 
     async def receive_one_byte_per_ms(duration_s: float) -> None:
         download.received_bytes = min(download.received_bytes + round(1000 * duration_s), stalls_after_ms)
