@@ -10,7 +10,7 @@ import psutil
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.figures import (
+from ringrift_cluster.monitoring.history_metrics import (
     MAX_CONFIGS,
     champion_rating_metrics,
     collect_state_metrics,
@@ -51,13 +51,13 @@ class HistoryRecorder:
         while True:
             ready = ready or self._replica.status().ready
             if ready:
-                await self.note()
+                await self.record_current_metrics()
                 seconds_into_minute = self._wall_ms() / 1000 % MINUTE_S
                 await asyncio.sleep(MINUTE_S - seconds_into_minute)
             else:
                 await asyncio.sleep(READY_POLL_INTERVAL_S)
 
-    async def note(self) -> None:
+    async def record_current_metrics(self) -> None:
         """Record the current metrics. Skip this minute if the cluster state is unavailable or the disk is full."""
         minute = self._wall_ms() // (1000 * MINUTE_S)
         try:

@@ -94,7 +94,7 @@ class HistoryStore:
                 series[name] = mean_per_interval(rows, begin_min, end_min, step_min)
             return series
 
-    def counts(self, counters: Iterable[str], minute: int) -> dict[str, int]:
+    def read_counters_at(self, counters: Iterable[str], minute: int) -> dict[str, int]:
         """Return the value of each counter at `minute`, omitting counters with no data then. Raises DiskError."""
         with self._open_transaction() as db:
             values = {name: _counter_value_at(db, self._ids[name], minute) for name in counters if name in self._ids}

@@ -66,9 +66,9 @@ class NodeAuth(httpx.Auth):
         voters: Iterable[str],
         *,
         requires_tls: bool = False,
-        may_borrow: Callable[[str], bool] = lambda owner: True,
+        allows_named_token: Callable[[str], bool] = lambda owner: True,
     ) -> None:
-        self._allows_named_token = may_borrow
+        self._allows_named_token = allows_named_token
         self._requires_tls = requires_tls
         self._node_id = node_id
         self._configured_token = root
@@ -79,11 +79,11 @@ class NodeAuth(httpx.Auth):
         self.owner = ""
 
     @property
-    def joined(self) -> bool:
+    def used_join_token(self) -> bool:
         """Whether the node has only the token that it obtained with a join token, and no configured token."""
         return self._configured_token is None and self._own_token is not None
 
-    def take(self, own: str) -> None:
+    def set_own_token(self, own: str) -> None:
         """Use `own` as the node's token for all later requests."""
         self._own_token = own
 
@@ -107,7 +107,7 @@ class NodeAuth(httpx.Auth):
     def _url_origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
         return frozenset(_url_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
 
-    async def keep(self, replica: Replica) -> None:
+    async def keep_token_valid(self, replica: Replica) -> None:
         """Keep this node's token valid and its list of voters up to date, until cancelled."""
         while True:
             valid = await self._ensure_token(replica)

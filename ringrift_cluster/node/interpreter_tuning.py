@@ -23,7 +23,7 @@ READ_BYTES = 256 * 1024
 TLS_BUFFER_BYTES = 32 * 1024
 
 
-def tune() -> None:
+def tune_interpreter() -> None:
     """Apply the tuning. Call this once, after all modules have been imported."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     initialize_msgspec_types()

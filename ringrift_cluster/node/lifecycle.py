@@ -142,15 +142,15 @@ class NodeShutdown:
             self.next_role = role
             self.begin(ShutdownRequest(reason, stop_jobs=False))
 
-    def halt(self, message: str, disk_error: DiskError | None = None) -> None:
+    def on_replica_halted(self, message: str, disk_error: DiskError | None = None) -> None:
         """Shut down because the replica has halted. After a transient disk error, restart when the error clears."""
         if disk_error is None or not disk_error.is_transient:
-            self.fail("replica_halted", message, EXIT_HALTED)
+            self.begin_with_error("replica_halted", message, EXIT_HALTED)
         elif not self.begun():
             self._disk_error = disk_error
             self.begin(ShutdownRequest(message, stop_jobs=False))
 
-    def fail(self, event: str, message: str, code: int) -> None:
+    def begin_with_error(self, event: str, message: str, code: int) -> None:
         """Shut down because of an error, and write the message to the node log and to stderr."""
         log.critical("event=%s detail=%s", event, message)
         with contextlib.suppress(OSError):  # The terminal may have been closed.
@@ -216,21 +216,21 @@ def check_follower(
         try:
             (config.data_dir / OWN_TOKEN_FILE).unlink(missing_ok=True)
         except OSError as error:
-            shutdown.halt(f"{status.halted}; the node cannot delete its old token: {error}")
+            shutdown.on_replica_halted(f"{status.halted}; the node cannot delete its old token: {error}")
         else:
             shutdown.begin(ShutdownRequest("registered_too_late", stop_jobs=False, restart=True))
     elif status.halted:
-        shutdown.halt(status.halted)
+        shutdown.on_replica_halted(status.halted)
     elif learner_log.is_voter:
         shutdown.change_role(NodeRole.VOTER, f"{node} is a voter now")
     elif learner_log.is_raft_log_missing(replica, time.monotonic()):
-        shutdown.halt(
+        shutdown.on_replica_halted(
             f"{node} is a voter of the cluster, but its Raft log is missing from {config.data_dir}; mount or restore"
             f" the data directory. If the log is lost, run `ringrift-node voters remove {node}`, restart the node and"
             f" run `ringrift-node voters add {node}`"
         )
     elif agents_cluster and status.cluster_id not in ("", agents_cluster):
-        shutdown.fail(
+        shutdown.begin_with_error(
             "cluster_changed",
             f"the voters now belong to cluster {status.cluster_id}, but the local jobs belong to {agents_cluster};"
             f" restart {node} to join {status.cluster_id}",
@@ -249,7 +249,7 @@ async def detect_self_follow(
     while not replica.status().ready:
         for voter, url in voters_to_follow(config).items():
             if await is_node_reachable(http, node, url):
-                shutdown.fail(
+                shutdown.begin_with_error(
                     "follows_itself",
                     f"--cluster lists voter {voter} at {url}, but that is the address of this node, {node}; to run as"
                     f" that voter, use --node-id {voter} and a new --data-dir; to follow it, use another --port",

@@ -49,7 +49,7 @@ def _format_event_message(record: logging.LogRecord) -> str:
     return template % tuple([value if isinstance(value, int | float) else format_log_value(value) for value in values])
 
 
-def configure(node_id: str, level: str) -> None:
+def configure_logging(node_id: str, level: str) -> None:
     """Send the process's log lines to standard error."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(LogfmtFormatter(node_id))

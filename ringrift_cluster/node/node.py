@@ -101,7 +101,7 @@ def _load_tls(config: NodeConfig) -> NodeTlsContexts | None:
         tls = NodeTlsContexts(config.tls)
     except TlsError as error:
         raise SetupError(str(error)) from error
-    certificate = tls.facts
+    certificate = tls.certificate
     if certificate is None:
         return tls
     lacks_voter_role = config.is_voter and not certificate.voter
@@ -185,7 +185,7 @@ class Node:
             stored_token,
             voters,
             requires_tls=config.requires_tls,
-            may_borrow=self._may_use_named_token,
+            allows_named_token=self._may_use_named_token,
         )
         async with httpx.AsyncClient(
             timeout=timeout, auth=self._auth, limits=limits, verify=verify, trust_env=False
@@ -203,7 +203,7 @@ class Node:
         config = self.config
         if config.join_token is None or config.auth_token is not None:
             return True
-        if self._auth.joined and not config.ephemeral:  # An ephemeral node's token ends when it leaves.
+        if self._auth.used_join_token and not config.ephemeral:  # An ephemeral node's token ends when it leaves.
             return True
         voters = {m.id: m.url for m in config.voters}
         join_token = config.join_token.get_secret_value()
@@ -217,7 +217,7 @@ class Node:
             if node_token := await credentials.join_cluster(
                 http, voters, config.node_id, join_token, config.data_dir, self.shutdown.begun, reasons.append
             ):
-                self._auth.take(node_token)
+                self._auth.set_own_token(node_token)
 
         try:
             async with serve_while_waiting(self._listener, tls, config.node_id, wait_reason):
@@ -245,7 +245,7 @@ class Node:
 
     def _start_voter(self) -> RaftReplica:
         loop = asyncio.get_running_loop()
-        replica = self.learner_log.take()
+        replica = self.learner_log.detach_raft_replica()
         if replica is None:
             replica = RaftReplica.start(build_voter_config(self.config, self._tls, joins=False))
 
@@ -266,7 +266,7 @@ class Node:
     def _handle_voter_halt(self, replica: RaftReplica, message: str) -> None:
         """Handle a halted Raft replica: continue as a follower if this voter was removed, otherwise shut down."""
         if replica.removal_reason is None:
-            self.shutdown.halt(message, replica.disk_error)
+            self.shutdown.on_replica_halted(message, replica.disk_error)
         else:
             try:
                 save_voter_urls(self.config.data_dir, voter_urls(replica, self.config.voters))
@@ -281,7 +281,7 @@ class Node:
             return Learner(raft_address(self.config), self.config.url, replica.log_id)
         if self.config.ephemeral:
             raise ChangeRefused(f"{self.config.node_id} is ephemeral, but a voter needs a permanent disk")
-        return await self.learner_log.learn(replica, self._tls, joined=self._auth.joined)
+        return await self.learner_log.start_if_eligible_as_voter(replica, self._tls, joined=self._auth.used_join_token)
 
     async def _start_follower(self, http: httpx.AsyncClient) -> FollowerReplica:
         config = self.config
@@ -326,12 +326,14 @@ class Node:
         agents = make_agents(config, replica, heartbeats.record, http)
         services = self._build_api_services(replica, heartbeats, agents, http)
         controllers = ControllerManager(replica, http=http)
-        divergence = DivergenceCheck(replica, partial(voter_urls, replica, config.voters), http, shutdown.halt)
+        divergence = DivergenceCheck(
+            replica, partial(voter_urls, replica, config.voters), http, shutdown.on_replica_halted
+        )
 
         yield from self._create_common_components(replica, services)
         yield StallMonitor(services, lambda: replica.counters.turns)
         yield VoterTunnel(services)
-        yield NodeComponent(numbers=replica.counters.metrics)
+        yield NodeComponent(metrics=replica.counters.metrics)
         yield SupervisedTask("heartbeats", heartbeats.run)
         yield SupervisedTask("agreement", divergence.run)
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
@@ -357,9 +359,9 @@ class Node:
         yield from self._create_common_components(replica, services)
         yield StallMonitor(services, None)
         yield FollowerTunnel(services, config.node_id, replica.voters, http)
-        yield NodeComponent(numbers=replica.metrics)
+        yield NodeComponent(metrics=replica.metrics)
         yield EssentialTask("follower", checks)
-        if self._auth.joined:
+        if self._auth.used_join_token:
             yield SupervisedTask(
                 "rejoin", partial(rejoin.rejoin_when_token_is_unknown, config, self._auth, replica, http)
             )
@@ -377,9 +379,9 @@ class Node:
         yield self._tasks  # The tasks are cancelled after all later components have stopped.
         yield EssentialTask("parent", partial(stop_on_parent_exit, self.shutdown, config.exit_with_parent))
         if self._tls is not None:
-            yield SupervisedTask("tls", self._tls.watch, self._tls.metrics)
-        if self._token is not None or self._auth.joined:
-            yield SupervisedTask("badge", partial(self._auth.keep, replica))
+            yield SupervisedTask("tls", self._tls.reload_on_file_changes, self._tls.metrics)
+        if self._token is not None or self._auth.used_join_token:
+            yield SupervisedTask("badge", partial(self._auth.keep_token_valid, replica))
 
     def _build_api_services(
         self,
@@ -422,7 +424,7 @@ class Node:
             voters={m.id: m.url for m in config.voters},
             names=accepted_host_names(_cluster_host_names(config), config.server_names),
             token=self._token,
-            guarded=self._auth.joined,
+            guarded=self._auth.used_join_token,
         )
         services.files.gate.limiter.bytes_per_s = config.transfer_bytes_per_s
         return services
@@ -450,7 +452,7 @@ class Node:
             message = (
                 f"{variable} contains the user token {owner!r}, which a node must not use; configure {expected_token}"
             )
-            self.shutdown.fail("token_of_a_person", message, EXIT_SETUP)
+            self.shutdown.begin_with_error("token_of_a_person", message, EXIT_SETUP)
         return not variable
 
     def _collect_warnings(self, replica: RaftReplica | FollowerReplica) -> tuple[str, ...]:

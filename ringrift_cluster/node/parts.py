@@ -50,10 +50,10 @@ class NodeComponent:
     """A component of a node, which is started and stopped with the node."""
 
     def __init__(
-        self, numbers: Callable[[], Mapping[str, float]] = dict, reports: Mapping[str, TaskReport] | None = None
+        self, metrics: Callable[[], Mapping[str, float]] = dict, reports: Mapping[str, TaskReport] | None = None
     ) -> None:
-        """Create the component. `numbers` returns its metrics, and `reports` are shown in `/status`."""
-        self.metrics = numbers
+        """Create the component. `metrics` returns its metrics, and `reports` are shown in `/status`."""
+        self.metrics = metrics
         self.reports = reports or {}
 
     def start(self, tasks: BackgroundTasks) -> None:
@@ -71,7 +71,7 @@ class BackgroundTasks(NodeComponent):
         self.group = asyncio.TaskGroup()
         self._running: list[asyncio.Task[None]] = []
 
-    def run(self, name: str, coroutine: Coroutine[Any, Any, None]) -> None:
+    def start_task(self, name: str, coroutine: Coroutine[Any, Any, None]) -> None:
         """Run a component's background task. If the task fails, the node fails."""
         self._running.append(self.group.create_task(coroutine, name=name))
 
@@ -87,15 +87,15 @@ class EssentialTask(NodeComponent):
         self,
         name: str,
         run: Callable[[], Coroutine[Any, Any, None]],
-        numbers: Callable[[], Mapping[str, float]] = dict,
+        metrics: Callable[[], Mapping[str, float]] = dict,
         reports: Mapping[str, TaskReport] | None = None,
     ) -> None:
-        super().__init__(numbers, reports)
+        super().__init__(metrics, reports)
         self._name = name
         self._run = run
 
     def start(self, tasks: BackgroundTasks) -> None:
-        tasks.run(self._name, self._run())
+        tasks.start_task(self._name, self._run())
 
 
 class SupervisedTask(NodeComponent):
@@ -105,17 +105,17 @@ class SupervisedTask(NodeComponent):
         self,
         name: str,
         run: Callable[[], Awaitable[None]],
-        numbers: Callable[[], Mapping[str, float]] = dict,
+        metrics: Callable[[], Mapping[str, float]] = dict,
         report: TaskReport | None = None,
     ) -> None:
         """Create the task. Pass `report` if the task records the outcome of its own iterations."""
         self._report = report or TaskReport(name)
-        super().__init__(numbers, {name: self._report})
+        super().__init__(metrics, {name: self._report})
         self._run = run
 
     def start(self, tasks: BackgroundTasks) -> None:
         supervised = supervise(self._report, self._run, clock=time.monotonic, wall_s=time.time)
-        tasks.run(self._report.name, supervised)
+        tasks.start_task(self._report.name, supervised)
 
 
 class HttpServer(NodeComponent):
@@ -231,13 +231,13 @@ class AgentComponent(SupervisedTask):
             await agent.run()
         except AgentRefused as error:
             agent.stopped = True
-            self._shutdown.fail("node_refused", str(error), EXIT_SETUP)
+            self._shutdown.begin_with_error("node_refused", str(error), EXIT_SETUP)
         except (StateDbError, OSError) as error:
             disk_error = find_disk_cause(error, self._data_dir)
             if agent.has_joined or (disk_error is not None and disk_error.is_transient):
                 raise
             agent.stopped = True
-            self._shutdown.fail(
+            self._shutdown.begin_with_error(
                 "agent_cannot_start", f"the agent in {self._data_dir} cannot start: {error}", EXIT_SETUP
             )
 

@@ -39,8 +39,8 @@ log = logging.getLogger("ringrift.node")
 
 def serve(config: NodeConfig) -> int:
     """Run a node until it shuts down, and return the exit code of the process."""
-    log_format.configure(config.node_id, config.log_level)
-    interpreter_tuning.tune()
+    log_format.configure_logging(config.node_id, config.log_level)
+    interpreter_tuning.tune_interpreter()
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
         outcome = _run_or_wait_for_address(config)

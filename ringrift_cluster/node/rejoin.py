@@ -64,7 +64,7 @@ async def replace_token(
         )
         try:
             if token := await asyncio.wait_for(join, RETRY_INTERVAL_S):
-                auth.take(token)
+                auth.set_own_token(token)
                 return True
         except (credentials.JoinRefused, TimeoutError) as error:
             reason = str(error) or "the voters did not respond to the join request"

@@ -165,12 +165,14 @@ class LearnerReplica:
                     raise ChangeRefused(f"{self._config.node_id} cannot start its Raft log: {error}") from error
             return self.log
 
-    def take(self) -> RaftReplica | None:
+    def detach_raft_replica(self) -> RaftReplica | None:
         """Return the running Raft replica and give up ownership of it, so that the promoted voter can use it."""
         log, self.log = self.log, None
         return log
 
-    async def learn(self, follower: FollowerReplica, tls: NodeTlsContexts | None, *, joined: bool) -> Learner:
+    async def start_if_eligible_as_voter(
+        self, follower: FollowerReplica, tls: NodeTlsContexts | None, *, joined: bool
+    ) -> Learner:
         """Check that this node can become a voter, and start its Raft replica. Raises ChangeRefused.
 
         `joined` is true if the node has only the permissions granted by a join token.
@@ -185,7 +187,7 @@ class LearnerReplica:
             raise ChangeRefused(
                 f"{config.node_id} joined with a join token and cannot become a voter; start it with --auth-token-file"
             )
-        certificate = tls.facts if tls is not None else None
+        certificate = tls.certificate if tls is not None else None
         if tls is not None and (certificate is None or not certificate.voter):
             raise ChangeRefused(
                 f"{config.node_id} does not have a voter certificate; issue one "

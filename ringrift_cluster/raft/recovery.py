@@ -33,7 +33,7 @@ class RecoveryRefused(RaftError):  # noqa: N818
 
 
 @dataclass(frozen=True, slots=True)
-class NewCluster:
+class RecoveredClusterInfo:
     """A description of the new cluster. `kept` is the directory to which the old Raft files were moved, if any."""
 
     cluster_id: str
@@ -118,7 +118,7 @@ def _replay_journal(paths: DataDir, recovered: RecoveredState) -> None:
         store.close()
 
 
-def recover_cluster(data_dir: Path, voter: VoterInfo, recovered: RecoveredState) -> NewCluster:
+def recover_cluster(data_dir: Path, voter: VoterInfo, recovered: RecoveredState) -> RecoveredClusterInfo:
     """Create a new cluster from a surviving voter's state. The old files are kept in a sibling directory.
 
     Raises RecoveryRefused, DataDirLocked, OSError or DiskFailed.
@@ -135,7 +135,7 @@ def recover_cluster(data_dir: Path, voter: VoterInfo, recovered: RecoveredState)
 
 def restore_from_backup(
     data_dir: Path, voter: VoterInfo, head: Header, machine: StateMachine, add_files: Callable[[], None] = lambda: None
-) -> NewCluster:
+) -> RecoveredClusterInfo:
     """Create a new cluster from a backup, in a directory that does not contain a voter's files.
 
     `add_files` stores the artifacts of the backup. It runs first, so an interrupted restore can be retried and leaves
@@ -197,7 +197,7 @@ def finish_interrupted_recovery(data_dir: Path) -> None:
 
 def _stage_new_cluster(
     paths: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
-) -> NewCluster:
+) -> RecoveredClusterInfo:
     """Write the new voter's files to a temporary directory, which is removed on failure."""
     staging = _staging_dir(paths)
     shutil.rmtree(staging.root, ignore_errors=True)
@@ -210,7 +210,7 @@ def _stage_new_cluster(
 
 def _write_new_cluster_files(
     staging: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
-) -> NewCluster:
+) -> RecoveredClusterInfo:
     staging.create()
     cluster_id = secrets.token_hex(12)
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
@@ -233,7 +233,7 @@ def _write_new_cluster_files(
         store.close()
     sync_directory(staging.raft)
     rows = sum(len(rows) for rows in frozen.tables.values())
-    return NewCluster(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
+    return RecoveredClusterInfo(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
 
 
 def read_metadata(data_dir: Path) -> dict[str, str]:

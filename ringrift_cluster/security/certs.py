@@ -324,7 +324,7 @@ class RevocationLists:
     #: True if the file exists but contains no CRL signed by a trusted CA.
     foreign: bool = False
 
-    def names(self, certificate: bytes) -> bool:
+    def is_der_certificate_revoked(self, certificate: bytes) -> bool:
         """Return whether a DER-encoded certificate is revoked."""
         if not self.certificates:
             return False

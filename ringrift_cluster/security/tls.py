@@ -86,7 +86,7 @@ class _RevocationCheck:
         if revocations is self._checked_revocations:
             return False
         peer_certificate = self.getpeercert(True)  # type: ignore[attr-defined]
-        if peer_certificate and revocations.names(peer_certificate):
+        if peer_certificate and revocations.is_der_certificate_revoked(peer_certificate):
             return True
         self._checked_revocations = revocations
         return False
@@ -141,19 +141,19 @@ def client_context(ca: Path) -> ssl.SSLContext:
 class ReloadableContext(ssl.SSLContext):
     """Delegates each new connection to a replaceable context. Updating a context in place would keep its old CAs."""
 
-    now: ssl.SSLContext
+    delegate: ssl.SSLContext
 
     @classmethod
-    def over(cls, now: ssl.SSLContext) -> ReloadableContext:
-        wrapper = cls(now.protocol)
-        wrapper.now = now
+    def wrap_context(cls, delegate: ssl.SSLContext) -> ReloadableContext:
+        wrapper = cls(delegate.protocol)
+        wrapper.delegate = delegate
         return wrapper
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        return self.now.wrap_bio(*args, **kwargs)
+        return self.delegate.wrap_bio(*args, **kwargs)
 
     def wrap_socket(self, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
-        return self.now.wrap_socket(*args, **kwargs)
+        return self.delegate.wrap_socket(*args, **kwargs)
 
 
 class NodeTlsContexts:
@@ -163,9 +163,9 @@ class NodeTlsContexts:
         """Load the TLS files. Raises TlsError."""
         self.files = files
         self._current = _SharedRevocations(_read_revocations(files.ca))
-        self.http_client = ReloadableContext.over(_make_client_context(files.ca, self._current))
+        self.http_client = ReloadableContext.wrap_context(_make_client_context(files.ca, self._current))
         self.http_server: ReloadableContext | None = None
-        self.facts: CertificateInfo | None = None
+        self.certificate: CertificateInfo | None = None
         self._raft_contexts: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
         self._loaded_signature = self._file_stat_signature()
         self._rejected_signature = self._loaded_signature
@@ -173,17 +173,17 @@ class NodeTlsContexts:
         self._problem = ""
         if files.cert is not None:
             self._raft_contexts = self._make_raft_contexts()
-            self.facts = self._read_certificate_info()
-            self.http_server = ReloadableContext.over(self._make_server_context())
+            self.certificate = self._read_certificate_info()
+            self.http_server = ReloadableContext.wrap_context(self._make_server_context())
             self._warn_if_expiring()
         self._problem = self._describe_revocation_problem()
 
     @property
     def warning_message(self) -> str:
         """A message about a problem with the TLS files or an upcoming certificate expiry, or an empty string."""
-        if self._problem or self.facts is None:
+        if self._problem or self.certificate is None:
             return self._problem
-        return expiry_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC))
+        return expiry_warning(self.files.cert, self.certificate, dt.datetime.now(dt.UTC))
 
     # The consensus thread uses the next two contexts, so they are replaced together atomically.
 
@@ -200,12 +200,12 @@ class NodeTlsContexts:
     def metrics(self) -> Mapping[str, float]:
         """Return metrics: the number of revoked certificates and the time until this node's certificate expires."""
         metrics = {"tls_revoked_certificates": float(len(self._current.revocations.certificates))}
-        if self.facts is not None:
-            expires_at = dt.datetime.fromisoformat(self.facts.not_after)
+        if self.certificate is not None:
+            expires_at = dt.datetime.fromisoformat(self.certificate.not_after)
             metrics["tls_certificate_left_seconds"] = (expires_at - dt.datetime.now(dt.UTC)).total_seconds()
         return metrics
 
-    async def watch(self) -> None:
+    async def reload_on_file_changes(self) -> None:
         """Reload the files whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(RELOAD_INTERVAL_S)
@@ -232,10 +232,10 @@ class NodeTlsContexts:
                 self._rejected_signature = signature
                 log.error("event=tls_not_renewed detail=%s", self._problem)
             return
-        self.http_client.now = client
+        self.http_client.delegate = client
         if self.http_server is not None and server is not None:
-            self.http_server.now = server
-        self._raft_contexts, self.facts = raft_contexts, certificate
+            self.http_server.delegate = server
+        self._raft_contexts, self.certificate = raft_contexts, certificate
         # Open connections check the new revocations at their next read or write.
         self._current.revocations = revocations
         self._loaded_signature, self._problem = signature, self._describe_revocation_problem()
@@ -299,7 +299,7 @@ class NodeTlsContexts:
             raise TlsError(f"{cert}: {error}") from error
         if problem:
             raise TlsError(f"the certificate {cert} is invalid: {problem}")
-        previous = self.facts
+        previous = self.certificate
         if previous is None:
             return certificate
         loses_voter_role = previous.voter and not certificate.voter
@@ -312,27 +312,27 @@ class NodeTlsContexts:
         cert = self.files.cert
         if self._current.revocations.foreign:
             return _untrusted_crl_message(self.files.ca)
-        if self.facts is None or not self._current.revocations.is_revoked(self.facts):
+        if self.certificate is None or not self._current.revocations.is_revoked(self.certificate):
             return ""
         return f"the certificate {cert} is revoked, so other nodes reject it; renew it (ringrift-node certs renew)"
 
     def _warn_if_expiring(self) -> None:
-        if self.facts is not None and expiry_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC)):
+        if self.certificate is not None and expiry_warning(self.files.cert, self.certificate, dt.datetime.now(dt.UTC)):
             log.warning(
                 'event=tls_ends_soon cert=%s days=%d detail="renew it with ringrift-node certs renew"',
                 self.files.cert,
-                self.facts.days_left,
+                self.certificate.days_left,
             )
 
 
-def expiry_warning(cert: Path | None, facts: CertificateInfo, now: dt.datetime) -> str:
+def expiry_warning(cert: Path | None, certificate: CertificateInfo, now: dt.datetime) -> str:
     """Return a warning if the certificate expires within 21 days and is in the last third of its validity period."""
-    valid_from, expires_at = map(dt.datetime.fromisoformat, (facts.not_before, facts.not_after))
+    valid_from, expires_at = map(dt.datetime.fromisoformat, (certificate.not_before, certificate.not_after))
     if expires_at - now >= min(dt.timedelta(days=WARNING_DAYS), (expires_at - valid_from) / 3):
         return ""
     return (
         f"the certificate {cert} expires on {expires_at:%Y-%m-%d} and will then be rejected; renew it"
-        f" (ringrift-node certs renew {facts.node_id})"
+        f" (ringrift-node certs renew {certificate.node_id})"
     )
 
 

@@ -27,7 +27,7 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Files, NodeProcessControl, Services
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.monitoring.figures import collect_state_metrics
+from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.matches import RecordMatch

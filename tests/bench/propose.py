@@ -59,7 +59,7 @@ async def load(
 def voter(config: VoterConfig, pipe: Connection) -> None:
     """Run one voter process, controlled through a pipe."""
 
-    interpreter_tuning.tune()
+    interpreter_tuning.tune_interpreter()
 
     async def serve() -> None:
         replica = await asyncio.to_thread(RaftReplica.start, config)

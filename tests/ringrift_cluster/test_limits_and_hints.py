@@ -10,7 +10,7 @@ from executors.workloads import cma_es
 from ringrift_cluster.api import forward
 from ringrift_cluster.api.routes.ssh_tournaments import parse_participants
 from ringrift_cluster.cli.commands.fleet.group import Autoscaling, termination_condition
-from ringrift_cluster.monitoring import figures
+from ringrift_cluster.monitoring import history_metrics
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ssh_tournaments import SshTournamentRun
@@ -53,13 +53,13 @@ def test_a_huge_tier_bound_is_refused(tiers: str):
 
 
 def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(figures, "MAX_NODES", 1)
+    monkeypatch.setattr(history_metrics, "MAX_NODES", 1)
     cluster = StateMachineCluster()
     cluster.apply(*(JoinPeer(name, 1, "boot", "follower", "", PeerFacts()) for name in "abc"))
     peers = dict(cluster.state.peers.items())
     peers["a"] = replace(peers["a"], status=PeerStatus.DEAD)
     monkeypatch.setattr(cluster.state, "peers", peers)
-    assert [name for name in figures.collect_state_metrics(cluster.state) if name.startswith("node/")] == [
+    assert [name for name in history_metrics.collect_state_metrics(cluster.state) if name.startswith("node/")] == [
         "node/b/jobs"
     ]
 

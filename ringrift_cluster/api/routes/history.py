@@ -14,7 +14,7 @@ from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_s
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import split_commas
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.monitoring.figures import counter_series_name, cumulative_game_counters
+from ringrift_cluster.monitoring.history_metrics import counter_series_name, cumulative_game_counters
 from ringrift_cluster.monitoring.history_store import MINUTE_S
 from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery
 from ringrift_cluster.protocol.problems import Problem
@@ -49,7 +49,7 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
     try:
         series = await asyncio.to_thread(store.read, split_commas(query.series), first, end, step, MAX_VALUES)
         counters = {counter_series_name(name): name for name in series if counter_series_name(name) != name}
-        before, after = [await asyncio.to_thread(store.counts, counters, minute) for minute in (begin, end)]
+        before, after = [await asyncio.to_thread(store.read_counters_at, counters, minute) for minute in (begin, end)]
     except OverflowError as error:
         raise Problem(Code.INVALID, f"{error}; use a larger `step` or request fewer series") from None
     except DiskError as error:

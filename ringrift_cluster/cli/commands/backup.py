@@ -45,7 +45,7 @@ from statemachine.snapshot_format import Header, SnapshotDamaged, read
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
-    from ringrift_cluster.raft.recovery import NewCluster
+    from ringrift_cluster.raft.recovery import RecoveredClusterInfo
 
 #: How long to retry an artifact download. The node may first have to fetch the file from another node or a bucket.
 DOWNLOAD_RETRY_S = 600.0
@@ -299,7 +299,7 @@ def restore(
     emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
 
 
-def describe_restored_cluster(new_cluster: NewCluster, member: Member, data_dir: Path) -> Iterable[Printable]:
+def describe_restored_cluster(new_cluster: RecoveredClusterInfo, member: Member, data_dir: Path) -> Iterable[Printable]:
     """Describe the new cluster and how to start its voter."""
     rows = format_count(new_cluster.rows, "row")
     yield f"cluster {new_cluster.cluster_id} starts at Raft log entry {new_cluster.index} with {rows}"

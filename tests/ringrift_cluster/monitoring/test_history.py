@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.monitoring import trends
-from ringrift_cluster.monitoring.figures import collect_state_metrics
+from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, mean_per_interval
 from statemachine.commands.jobs import CompleteJob
@@ -92,14 +92,14 @@ def test_a_count_is_known_at_both_ends_of_a_gap_and_before_the_first_game(
             if not begin < minute < min(begin + silent, end):
                 store.add(NOW_MIN + minute, {"games": float(count)})
         for minute, count in ((begin, counts[begin]), (end, counts[end]), (-500, 0)):
-            assert store.counts(["games"], NOW_MIN + minute) == {"games": count}
+            assert store.read_counters_at(["games"], NOW_MIN + minute) == {"games": count}
 
 
 def test_a_count_is_not_told_in_a_gap_in_which_it_grew(store: HistoryStore) -> None:
     for minute, games in ((0, 50.0), (30, 50.0), (60, 90.0)):
         store.add(NOW_MIN + minute, {"games": games})
     for minute, count in {-60: None, 0: 50, 15: 50, 35: 50, 45: None, 60: 90, 90: None}.items():
-        assert store.counts(["games"], NOW_MIN + minute).get("games") == count, minute
+        assert store.read_counters_at(["games"], NOW_MIN + minute).get("games") == count, minute
 
 
 def test_a_damaged_file_is_replaced(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ async def test_the_figures_of_each_minute_are_noted_and_served(
     services.history = store
     recorder = HistoryRecorder(replica, services.ratings, store, lambda: wall_ms)
     for n in range(3):
-        await recorder.note()
+        await recorder.record_current_metrics()
         replica.run(AddWork(work=f"more-{n}", work_type="selfplay"))
         wall_ms += 60_000
     transport = httpx.ASGITransport(app=create_app(services))
@@ -144,12 +144,12 @@ async def test_the_games_of_a_young_cluster_are_those_that_were_counted(
     wall_ms = NOW_MIN * 60_000
     services.wall_ms, services.history = lambda: wall_ms, store
     recorder = HistoryRecorder(replica, services.ratings, store, lambda: wall_ms)
-    await recorder.note()
+    await recorder.record_current_metrics()
     for n, config in enumerate(("hex8_2p", "hex8_2p", "hex8_3p")):
         replica.run(AddWork(f"w{n}", "selfplay", config), ClaimWork(f"c{n}", "gpu-1", work_types=("selfplay",)))
         replica.run(CompleteJob(f"w{n}.1", replica.machine.state.jobs[f"w{n}.1"].fence, counts={"games": 112}))
         wall_ms += 60_000
-        await recorder.note()
+        await recorder.record_current_metrics()
     replica.run(AddWork("w3", "selfplay", "hex8_3p"), ClaimWork("c3", "gpu-1", work_types=("selfplay",)))
     replica.run(CompleteJob("w3.1", replica.machine.state.jobs["w3.1"].fence, counts={"games": 8}))
     transport = httpx.ASGITransport(app=create_app(services))

@@ -31,7 +31,7 @@ def test_the_configured_token_is_shown_to_voters_alone() -> None:
     assert shown(one, "https://10.0.0.2:443/feed/entries") == "Bearer root"
     for stranger in ("http://10.0.0.1:8770/", "https://10.0.0.1:8771/", "https://10.0.0.9:8770/artifacts/x"):
         assert shown(one, stranger) is None
-    one.take("own")
+    one.set_own_token("own")
     assert shown(one, "https://10.0.0.1:8770/") == "Bearer own"
     assert shown(one, "https://10.0.0.1:8770/", authorization="Bearer a caller's") == "Bearer a caller's"
     assert shown(NodeAuth("n", None, None, ()), "https://10.0.0.1:8770/") is None
@@ -71,7 +71,7 @@ async def test_a_node_with_the_configured_token_keeps_a_token_of_its_own() -> No
     assert await one._ensure_token(replica) is False
     assert await one._ensure_token(replica) is True
     assert shown(one, "https://x:1/") not in (None, first)
-    assert not one.joined
+    assert not one.used_join_token
 
 
 class Door:

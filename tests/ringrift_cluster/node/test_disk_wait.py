@@ -26,8 +26,8 @@ BEGUN_ANEW = 99
 @pytest.fixture
 def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeConfig:
     monkeypatch.setattr(process, "_reexecute_process", lambda: BEGUN_ANEW)
-    monkeypatch.setattr(process.log_format, "configure", lambda *_: None)
-    monkeypatch.setattr(process.interpreter_tuning, "tune", lambda: None)
+    monkeypatch.setattr(process.log_format, "configure_logging", lambda *_: None)
+    monkeypatch.setattr(process.interpreter_tuning, "tune_interpreter", lambda: None)
     monkeypatch.setattr(disk_wait, "POLL_INTERVAL_S", 0.02)
     http, raft = free_ports(2)
     flags = {"cluster": f"a=127.0.0.1:{http}/{raft}", "node_id": "a", "port": http, "data_dir": str(tmp_path / "d")}

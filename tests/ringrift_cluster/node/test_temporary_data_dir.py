@@ -22,8 +22,8 @@ def _isolated_process(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(os, "environ", {"HOME": str(tmp_path)})
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     monkeypatch.setattr(process, "_reexecute_process", lambda: 0)
-    monkeypatch.setattr(process.log_format, "configure", lambda *_: None)
-    monkeypatch.setattr(process.interpreter_tuning, "tune", lambda: None)
+    monkeypatch.setattr(process.log_format, "configure_logging", lambda *_: None)
+    monkeypatch.setattr(process.interpreter_tuning, "tune_interpreter", lambda: None)
 
 
 def serve(outcome: NodeExitResult, **flags: Any) -> Path:

@@ -12,7 +12,7 @@ import pytest
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import DataDirLocked
 from ringrift_cluster.raft.recovery import (
-    NewCluster,
+    RecoveredClusterInfo,
     RecoveryRefused,
     finish_interrupted_recovery,
     read_surviving_state,
@@ -56,7 +56,7 @@ def old_cluster(stopped_cluster: tuple[Loopback, int], tmp_path: Path) -> tuple[
     return stopped_cluster
 
 
-async def serve_alone(root: Path, name: str, begun: NewCluster) -> None:
+async def serve_alone(root: Path, name: str, begun: RecoveredClusterInfo) -> None:
     """Check that the new cluster's only voter becomes leader, has the old work items, and accepts new ones."""
     async with Loopback(root, name) as alone:
         await alone.start()

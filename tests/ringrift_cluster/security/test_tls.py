@@ -219,7 +219,7 @@ def test_certificate_and_key_are_reloaded_only_as_a_matching_pair(
     caplog.set_level(logging.INFO, "ringrift.tls")
     files = authority.issue("v1")
     tls = NodeTlsContexts(files)
-    before = tls.facts
+    before = tls.certificate
     links = tls.raft_server_context()
     fresh = authority.make("v1")
     assert files.cert is not None
@@ -227,11 +227,11 @@ def test_certificate_and_key_are_reloaded_only_as_a_matching_pair(
     files.cert.write_bytes(fresh.cert)
     tls.refresh()
     tls.refresh()
-    assert (tls.facts, tls.raft_server_context()) == (before, links)
+    assert (tls.certificate, tls.raft_server_context()) == (before, links)
     assert caplog.text.count("event=tls_not_renewed") == 1
     files.key.write_bytes(fresh.key)
     tls.refresh()
-    assert tls.facts != before
+    assert tls.certificate != before
     assert tls.raft_server_context() is not links
     assert "event=tls_renewed" in caplog.text
 
@@ -242,11 +242,11 @@ async def test_a_replaced_file_is_noticed_without_a_signal(
     monkeypatch.setattr("ringrift_cluster.security.tls.RELOAD_INTERVAL_S", 0.01)
 
     tls = NodeTlsContexts(authority.issue("v1"))
-    before = tls.facts
-    watching = asyncio.create_task(tls.watch())
+    before = tls.certificate
+    watching = asyncio.create_task(tls.reload_on_file_changes())
     authority.issue("v1")
     async with asyncio.timeout(10):
-        while tls.facts == before:
+        while tls.certificate == before:
             await asyncio.sleep(0.01)
     watching.cancel()
 
@@ -285,7 +285,7 @@ async def test_removed_ca_is_no_longer_trusted(authority: Authority, tmp_path: P
 def test_certificate_that_peers_would_reject_is_not_loaded(authority: Authority, tmp_path: Path) -> None:
     stranger = Authority(tmp_path / "stranger")
     tls = NodeTlsContexts(authority.issue("v1"))
-    before = tls.facts
+    before = tls.certificate
     for pair, valid in (
         (authority.make("v2"), True),
         (authority.make("v1", voter=False), True),
@@ -294,7 +294,7 @@ def test_certificate_that_peers_would_reject_is_not_loaded(authority: Authority,
     ):
         files = authority.files("v1", pair)
         tls.refresh()
-        assert tls.facts == before
+        assert tls.certificate == before
         assert str(files.cert) in tls.warning_message
         if valid:
             assert NodeTlsContexts(files).warning_message == "", "only the change of identity is refused"
@@ -305,7 +305,7 @@ def test_certificate_that_peers_would_reject_is_not_loaded(authority: Authority,
     authority.issue("v1")
     tls.refresh()
     assert tls.warning_message == ""
-    assert tls.facts != before
+    assert tls.certificate != before
 
 
 def test_expiring_certificate_causes_a_warning(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
