@@ -73,7 +73,7 @@ def run_with_audit_event(txn: Txn, cmd: Signed) -> Any:
 
 check_transitions_match_commands(get_args(Command))
 
-ON_DUE: dict[str, Handler] = {
+DEADLINE_HANDLERS: dict[str, Handler] = {
     "peers": peers.handle_node_deadline,
     "work": work_queue.handle_item_deadline,
     "jobs": job_lifecycle.handle_job_deadline,
@@ -82,10 +82,10 @@ ON_DUE: dict[str, Handler] = {
 }
 
 #: Maximum number of expired deadlines handled per entry. The rest are handled by the next entry.
-MAX_DUE = 1_000
+MAX_DEADLINES_PER_ENTRY = 1_000
 
 #: The jump in fencing tokens after a recovery. It exceeds the number that a cluster can issue after a backup.
-FENCE_LEAP = 1 << 32
+RECOVERY_FENCE_JUMP = 1 << 32
 #: Maximum number of recorded earlier cluster IDs. The cluster row is hashed with every entry, so it must stay small.
 MAX_EARLIER_IDS = 16
 
@@ -149,7 +149,7 @@ class StateMachine:
         """
         txn = self._txn
         txn.begin(self.index, self.state.cluster)
-        txn.fence += FENCE_LEAP
+        txn.fence += RECOVERY_FENCE_JUMP
         if previous_id and txn.cluster.supports(EARLIER_CLUSTER_IDS):
             earlier_ids = (*(txn.cluster.earlier_ids or ()), previous_id)
             txn.cluster = replace(txn.cluster, earlier_ids=earlier_ids[-MAX_EARLIER_IDS:])
@@ -170,11 +170,11 @@ class StateMachine:
         queue = state.index
         handled = 0
         stuck: list[tuple[int, str, str]] = []
-        while handled < MAX_DUE and (head := queue.pop_due_entry(after.clock_ms)) is not None:
+        while handled < MAX_DEADLINES_PER_ENTRY and (head := queue.pop_due_entry(after.clock_ms)) is not None:
             due, table, key = head
             if self.state.row_deadline_ms(table, key) == due:
                 handled += 1
-                self._run_transaction(ON_DUE[table], state.tables[table][key])
+                self._run_transaction(DEADLINE_HANDLERS[table], state.tables[table][key])
             actual_due = self.state.row_deadline_ms(table, key)
             if actual_due == due:
                 # The deadline did not change. Retry the row with the next entry, so that it does not block other rows.

@@ -17,14 +17,14 @@ from starlette.types import Message, Receive, Scope, Send
 
 from ringrift_cluster.api import openapi, reference_page
 from ringrift_cluster.api import routes as route_files
-from ringrift_cluster.api.call import RequestContext, route_name
+from ringrift_cluster.api.call import RequestContext, format_route_name
 from ringrift_cluster.api.compression import negotiated_response
 from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
-from ringrift_cluster.api.errors import cluster_response_headers, exception_to_problem, problem_response
+from ringrift_cluster.api.errors import build_cluster_response_headers, build_problem_response, exception_to_problem
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.compat.paths import ALIASES, describe_replacement
-from ringrift_cluster.protocol.problems import BrokenOff, Disconnected, Problem
+from ringrift_cluster.protocol.problems import ClientDisconnected, Problem, StreamInterrupted
 from statemachine.errors import Code
 
 log = logging.getLogger("ringrift.api")
@@ -108,14 +108,14 @@ def openapi_document_json(version: str) -> bytes:
 
 
 @document_router.get("/openapi.json", dependencies=[READ])
-async def show_document(call: CurrentCall) -> Response:
+async def serve_openapi_document(call: CurrentCall) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
     document = await asyncio.to_thread(openapi_document_json, call.services.process.version)
     return await negotiated_response(call, document, "application/json")
 
 
 @cache
-def _reference_html(version: str) -> bytes:
+def _build_reference_html(version: str) -> bytes:
     return reference_page.render_reference_page(msgspec.json.decode(openapi_document_json(version))).encode()
 
 
@@ -124,9 +124,9 @@ _reference_builder = ThreadPoolExecutor(1, "api-reference")
 
 
 @document_router.get("/docs")
-async def show_reference(call: CurrentCall) -> Response:
+async def serve_reference_page(call: CurrentCall) -> Response:
     """Serve the API reference. It needs no token, because a browser sends none and the page has no cluster data."""
-    page = await asyncio.wrap_future(_reference_builder.submit(_reference_html, call.services.process.version))
+    page = await asyncio.wrap_future(_reference_builder.submit(_build_reference_html, call.services.process.version))
     response = await negotiated_response(call, page, "text/html")
     response.headers["content-security-policy"] = reference_page.CONTENT_SECURITY_POLICY
     return response
@@ -137,7 +137,7 @@ async def redirect_to_reference(call: CurrentCall) -> Response:
     return RedirectResponse("docs")
 
 
-class Api:
+class ApiApplication:
     """The ASGI application. It routes requests, converts exceptions to error responses and records metrics.
 
     Every response has a header with the applied Raft log index.
@@ -160,20 +160,20 @@ class Api:
         call = RequestContext(services, scope, receive)
         status = 0
 
-        async def answer(message: Message) -> None:
+        async def send_with_cluster_headers(message: Message) -> None:
             nonlocal status
             if message["type"] == "http.response.start":
                 status = message["status"]
-                message["headers"] = [*message["headers"], *cluster_response_headers(call, message["headers"])]
+                message["headers"] = [*message["headers"], *build_cluster_response_headers(call, message["headers"])]
             await send(message)
 
         route: ApiRoute | None = None
         try:
             route = scope["route"] = self._match_route(scope)
-            await route.answer(call, answer)
-        except Disconnected:
+            await route.serve_request(call, send_with_cluster_headers)
+        except ClientDisconnected:
             status = 499
-        except BrokenOff as broken:
+        except StreamInterrupted as broken:
             # Returning without finishing the response closes the connection.
             status = 502
             log.info("event=answer_broke_off path=%s reason=%s", scope["path"], broken)
@@ -182,12 +182,14 @@ class Api:
             if status:
                 raise  # The response headers have already been sent.
             problem = exception_to_problem(error, call)
-            await problem_response(problem, services, scope["path"])(scope, receive, answer)
+            await build_problem_response(problem, services, scope["path"])(scope, receive, send_with_cluster_headers)
             if problem.code == "unexpected":
                 raise  # The server logs the traceback.
         finally:
             if route is not None and route.include_in_schema:
-                self._get_route_metrics(route_name(scope)).count(status or 500, services.monotonic_s() - started_s)
+                self._get_route_metrics(format_route_name(scope)).record_request(
+                    status or 500, services.monotonic_s() - started_s
+                )
 
     def _match_route(self, scope: Scope) -> ApiRoute:
         """Return the route for a request and store its path parameters in `scope`. Raises Problem if there is none."""
@@ -225,7 +227,7 @@ class Api:
         return meters[route]
 
 
-def create_app(services: Services) -> Api:
+def create_app(services: Services) -> ApiApplication:
     """Create the ASGI application of a node."""
-    services.links.own_app = app = Api(services)
+    services.links.own_app = app = ApiApplication(services)
     return app

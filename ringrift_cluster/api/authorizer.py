@@ -115,7 +115,7 @@ class Authorizer:
         credentials = credentials.strip()
         token: Token | None
         if (relayed_caller := request.scope.get(RELAYED_CALLER)) is not None:
-            token = self._by_relayed_caller(request, relayed_caller, route)
+            token = self._authenticate_relayed_caller(request, relayed_caller, route)
         elif scheme.lower() == b"proof" and route in PROOF_ROUTES:
             token = self._authenticate_node_proof(request, credentials, route)
         else:
@@ -123,12 +123,12 @@ class Authorizer:
         if token is None:
             return _ROOT
         if token.ended:
-            raise self._rejection_error(
+            raise self._log_and_build_rejection(
                 request, route, "over", "token_over", f"token {token.name!r} is no longer valid: {token.ended}"
             )
         if needed not in GRANTS[token.scope]:
             message = f"token {token.name!r} has scope {token.scope}, but this request requires scope {needed}"
-            raise self._rejection_error(request, route, "scope", "forbidden", message)
+            raise self._log_and_build_rejection(request, route, "scope", "forbidden", message)
         return Caller(token.name, token.scope, token.peer)
 
     def _authenticate_bearer_token(
@@ -136,7 +136,7 @@ class Authorizer:
     ) -> Token | None:
         """Return the record of the request's bearer token, or None if it is the root token."""
         if scheme.lower() != b"bearer" or not secret:
-            raise self._rejection_error(
+            raise self._log_and_build_rejection(
                 request, route, "missing", "unauthorized", "send a token as `Authorization: Bearer TOKEN`"
             )
         if self._root is not None and hmac.compare_digest(secret, self._root):
@@ -146,16 +146,16 @@ class Authorizer:
             return self._find_token_record(secret) if is_api_token else None
         token = self._find_token_record(secret)
         if token is None:
-            raise self._unknown_token_error(request, route, "the token is not known to this node")
+            raise self._build_unknown_token_error(request, route, "the token is not known to this node")
         return token
 
-    def _by_relayed_caller(self, request: IncomingRequest, caller: RelayedCaller, route: str) -> Token | None:
+    def _authenticate_relayed_caller(self, request: IncomingRequest, caller: RelayedCaller, route: str) -> Token | None:
         """Return the token record of a relayed request's caller, or None for the root token.
 
         If this node does not know the token, trust the name and scope that the forwarding voter reports.
         """
         if not caller.name:
-            raise self._rejection_error(
+            raise self._log_and_build_rejection(
                 request, route, "missing", "unauthorized", "the forwarding voter did not identify the caller"
             )
         if caller.name == ROOT:
@@ -175,7 +175,7 @@ class Authorizer:
         if token is None or not hmac.compare_digest(
             header, node_authorization_header(node, token.sha256, request.scope["path"]).encode()
         ):
-            raise self._unknown_token_error(
+            raise self._build_unknown_token_error(
                 request, route, "the proof does not match any node token known to this node"
             )
         return _mark_token_if_expired(token, state, self._ms_since_leader_contact())
@@ -185,14 +185,14 @@ class Authorizer:
         token = state.index.tokens.get(hashlib.sha256(secret).hexdigest())
         return _mark_token_if_expired(token, state, self._ms_since_leader_contact()) if token is not None else None
 
-    def _unknown_token_error(self, request: IncomingRequest, route: str, message: str) -> Problem:
+    def _build_unknown_token_error(self, request: IncomingRequest, route: str, message: str) -> Problem:
         """Return the error for an unknown token. It is retryable while this node is catching up.
 
         A voter starts from its last snapshot, which may be older than the token.
         """
         if not self._replica.status().ready:
             return Problem("not_ready", f"{message}, but this node is still catching up; retry shortly")
-        return self._rejection_error(request, route, "unknown", "unauthorized", message)
+        return self._log_and_build_rejection(request, route, "unknown", "unauthorized", message)
 
     def _require_cluster_state(self) -> State:
         state = self._replica.live_state()
@@ -211,7 +211,9 @@ class Authorizer:
         """Return the time since the last contact with a leader, capped at the uptime of this process."""
         return min(self._replica.status().contact_age_ms, int((self._monotonic_s() - self._started_s) * 1000))
 
-    def _rejection_error(self, request: IncomingRequest, route: str, reason: str, code: str, message: str) -> Problem:
+    def _log_and_build_rejection(
+        self, request: IncomingRequest, route: str, reason: str, code: str, message: str
+    ) -> Problem:
         self.refused[reason] += 1
         now = self._monotonic_s()
         if now - self._logged_s >= LOG_INTERVAL_S:
@@ -242,21 +244,27 @@ class Authorizer:
         kind = str(effect.__struct_config__.tag)
         required_scope = effect.required_scope
         if required_scope not in GRANTS[caller.scope]:
-            raise self._forbidden_error(
+            raise self._count_and_build_forbidden_error(
                 f"token {caller.name!r} has scope {caller.scope}, but {kind} requires scope {required_scope}"
             )
         if isinstance(command, Signed) and command.by != caller.name:
-            raise self._forbidden_error(f"token {caller.name!r} cannot sign a command as {command.by!r}")
+            raise self._count_and_build_forbidden_error(
+                f"token {caller.name!r} cannot sign a command as {command.by!r}"
+            )
         if isinstance(effect, RecordAct) and effect.by != caller.name:
-            raise self._forbidden_error(f"token {caller.name!r} cannot record an action as {effect.by!r}")
+            raise self._count_and_build_forbidden_error(
+                f"token {caller.name!r} cannot record an action as {effect.by!r}"
+            )
         if isinstance(effect, RedeemToken) and caller.scope is Scope.JOIN and effect.join != caller.name:
-            raise self._forbidden_error(f"token {caller.name!r} cannot redeem the join token {effect.join!r}")
+            raise self._count_and_build_forbidden_error(
+                f"token {caller.name!r} cannot redeem the join token {effect.join!r}"
+            )
         if required_scope is Scope.SUBMIT and caller.scope is not Scope.ADMIN:
             self._refuse_code_selection(caller, effect)
         if caller.peer:
-            for peer in self._reporting_nodes(effect, caller.peer):
+            for peer in self._find_nodes_command_acts_for(effect, caller.peer):
                 if peer != caller.peer and not self._is_gateway(caller.peer, peer):
-                    raise self._forbidden_error(
+                    raise self._count_and_build_forbidden_error(
                         f"token {caller.name!r} belongs to node {caller.peer!r} and cannot act for {peer!r}"
                     )
         # A node may drain its own GPUs. Any other caller that drains a GPU is an operator.
@@ -273,16 +281,16 @@ class Authorizer:
             message = f"the setting template/{error} does not exist on this node; check the name, or retry if it is new"
             raise Problem(Code.NOT_FOUND, message) from None
         if selection:
-            raise self._forbidden_error(
+            raise self._count_and_build_forbidden_error(
                 f"token {caller.name!r} has scope {caller.scope}, but choosing which code runs requires scope "
                 f"{Scope.ADMIN}: {selection}; change the request, or ask an administrator to send it"
             )
 
-    def _forbidden_error(self, message: str) -> Problem:
+    def _count_and_build_forbidden_error(self, message: str) -> Problem:
         self.refused["forbidden"] += 1
         return Problem("forbidden", message)
 
-    def _reporting_nodes(self, effect: Struct, node: str) -> Iterable[str]:
+    def _find_nodes_command_acts_for(self, effect: Struct, node: str) -> Iterable[str]:
         """Return the nodes that a command reports for: those that it identifies, or those that run its jobs.
 
         Any node with access to an object store may report that store's contents.
@@ -291,12 +299,12 @@ class Authorizer:
             case RecordHeartbeats(beats=beats):
                 return [beat.peer for beat in beats]
             case RenewJobs(jobs=renewals):
-                return self._nodes_running_jobs(renewal.job for renewal in renewals)
+                return self._find_nodes_running_jobs(renewal.job for renewal in renewals)
             case AddHolder(peer=store) | DropHolder(peer=store) if store.startswith(STORE):
                 return () if self._has_store_access(node, store) else (store,)
         # If a command has a `by` field, that field identifies the reporter and `peer` refers to another node.
         reporter = getattr(effect, "by", "") or getattr(effect, "peer", "")
-        return [reporter] if reporter else self._nodes_running_jobs([getattr(effect, "job", "")])
+        return [reporter] if reporter else self._find_nodes_running_jobs([getattr(effect, "job", "")])
 
     def _is_gateway(self, gateway: str, host: str) -> bool:
         """Return whether the node `gateway` manages the SSH host `host`."""
@@ -308,7 +316,7 @@ class Authorizer:
         state = self._replica.live_state()
         return state is not None and peer in state.index.store_nodes.get(store, ())
 
-    def _nodes_running_jobs(self, jobs: Iterable[str]) -> list[str]:
+    def _find_nodes_running_jobs(self, jobs: Iterable[str]) -> list[str]:
         """Return the nodes that run these jobs. Unknown jobs are skipped; the state machine checks their fencing
         tokens.
         """

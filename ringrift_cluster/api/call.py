@@ -7,7 +7,7 @@ from typing import Any
 
 from ringrift_cluster.api.authorizer import ANONYMOUS, Caller
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.protocol.problems import Disconnected, Problem
+from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
 from statemachine.replica import caller_authorization
 from statemachine.types import Scope
 
@@ -41,7 +41,7 @@ class RequestContext:
         """Authenticate the caller. Raises Problem if the token does not grant the scope `needs`."""
         authorizer = self.services.authorizer
         if authorizer is not None:
-            self.caller = authorizer.authenticate(self, needs, route_name(self.scope))
+            self.caller = authorizer.authenticate(self, needs, format_route_name(self.scope))
             caller_authorization.set(self.header(b"authorization"))
         self.needs = needs
 
@@ -50,13 +50,13 @@ class RequestContext:
         authorizer = self.services.authorizer
         if authorizer is not None and self.needs is not None:
             try:
-                authorizer.authenticate(self, self.needs, route_name(self.scope))
+                authorizer.authenticate(self, self.needs, format_route_name(self.scope))
             except Problem:
                 return False
         return True
 
-    async def body(self) -> bytes:
-        """Read the whole body. Raises Problem if it is too large, and Disconnected if the client disconnects."""
+    async def read_body(self) -> bytes:
+        """Read the whole body. Raises Problem if it is too large, and ClientDisconnected if the client disconnects."""
         limit_bytes = self.services.limits.body_bytes
         content_length = self.headers.get(b"content-length", b"0")
         if content_length.isdigit() and int(content_length) > limit_bytes:
@@ -65,7 +65,7 @@ class RequestContext:
             )
         message = await self.receive()
         if message["type"] == "http.disconnect":
-            raise Disconnected
+            raise ClientDisconnected
         body: bytes = message.get("body", b"")
         if not message.get("more_body", False) and len(body) <= limit_bytes:
             return body
@@ -93,12 +93,12 @@ class RequestContext:
                     return b"".join(parts)
                 message = await self.receive()
                 if message["type"] == "http.disconnect":
-                    raise Disconnected
+                    raise ClientDisconnected
         finally:
             services.load.buffered_body_bytes -= size
 
 
-def route_name(scope: MutableMapping[str, Any]) -> str:
+def format_route_name(scope: MutableMapping[str, Any]) -> str:
     """Return the route name that metrics and the authorizer use, such as `GET /work/{work_id}`."""
     method = "GET" if scope["method"] == "HEAD" else scope["method"]
     return f"{method} {scope['route'].path_format}"

@@ -15,7 +15,7 @@ from executors.engines import heuristic_weights, player_options, version_players
 from executors.engines import modes as engine_modes
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import NODE_CODE, Role, placeholder_roles
-from ringrift_cluster.api.outside_paths import names_outside_path
+from ringrift_cluster.api.outside_paths import contains_path_outside_job
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
 from statemachine.commands import Effect
@@ -56,55 +56,59 @@ class UnknownTemplateError(Exception):
 
 def find_code_selection(state: State, command: Effect) -> str:
     """Describe how a command chooses code, or return an empty string. Raises UnknownTemplateError."""
-    return next(_command_selections(state, command), "")
+    return next(_find_code_choices_in_command(state, command), "")
 
 
-def _command_selections(state: State, command: Effect) -> Iterator[str]:
+def _find_code_choices_in_command(state: State, command: Effect) -> Iterator[str]:
     match command:
         case AddWork():
-            yield from _item_selections(state, command)
+            yield from _find_code_choices_in_item(state, command)
         case StartSearch(evaluation=AddWork() as evaluation):
-            yield from _search_selections(state, command, evaluation)
+            yield from _find_code_choices_in_search(state, command, evaluation)
         case StartPlan():
             options = command.options if isinstance(command, StartPlan2) else {}
-            yield from _player_selections(state, command.config, command.plan, command.players, options)
+            yield from _find_code_choices_in_players(state, command.config, command.plan, command.players, options)
         case StartGauntlet():
             players = (command.candidate, command.opponent, *command.baselines)
-            yield from _player_selections(state, command.config, command.gauntlet, players, {})
+            yield from _find_code_choices_in_players(state, command.config, command.gauntlet, players, {})
         case RetryWork() if (item := state.work.get(command.work)) is not None:
             # The state does not record who added an item, and earlier releases accepted any value from any token.
-            yield from _repeat_selections(state, item, item.reproduces.version if item.reproduces else "")
+            yield from _find_code_choices_in_rerun(state, item, item.reproduces.version if item.reproduces else "")
         case ReproduceModel() if (model := state.models.get(command.model)) is not None:
             for item, job in find_producers(state, model):
                 renamed_item = replace(item, spec=replace(item.spec, work=command.work))
-                yield from _repeat_selections(state, renamed_item, job.version or "")
+                yield from _find_code_choices_in_rerun(state, renamed_item, job.version or "")
 
 
-def _repeat_selections(state: State, item: Work, version: str) -> Iterator[str]:
+def _find_code_choices_in_rerun(state: State, item: Work, version: str) -> Iterator[str]:
     """Check a stored item that would run again, with the code version `version` unless that is empty."""
     if version:
-        yield from _version_selections(state, item.spec.config, version)
-    yield from _item_selections(state, item.spec, takes=item.takes or ())
+        yield from _find_code_choices_in_version(state, item.spec.config, version)
+    yield from _find_code_choices_in_item(state, item.spec, takes=item.takes or ())
 
 
-def _search_selections(state: State, search: StartSearch, evaluation: AddWork) -> Iterator[str]:
-    names = search.names if isinstance(search, StartSearch2) and search.names else [one.name for one in search.space]
+def _find_code_choices_in_search(state: State, search: StartSearch, evaluation: AddWork) -> Iterator[str]:
+    names = (
+        search.names
+        if isinstance(search, StartSearch2) and search.names
+        else [dimension.name for dimension in search.space]
+    )
     varied: dict[str, Sequence[str]] = {
         name: dimension.choices for name, dimension in zip(names, search.space, strict=False)
     }
-    for name in _possible_templates(state, evaluation, has_engine_dimension=bool(varied.keys() & _ENGINE_NAMES)):
+    for name in _list_possible_templates(state, evaluation, has_engine_dimension=bool(varied.keys() & _ENGINE_NAMES)):
         template = state.template(name)
         params = rename_obsolete_params(template, evaluation.params)
         item = replace(evaluation, work=search.search, template=name, params=params)
-        yield from _item_selections(state, item)
+        yield from _find_code_choices_in_item(state, item)
         for dimension, choices in varied.items():
             for parameter in {dimension, *rename_obsolete_params(template, {dimension: ""})}:
                 # The optimizer chooses the value of a numeric dimension, so no value of the operator's can excuse it.
                 for value in choices or (None,):
-                    yield from _parameter_selections(state, item, template, parameter, value)
+                    yield from _find_code_choices_in_parameter(state, item, template, parameter, value)
 
 
-def _possible_templates(state: State, evaluation: AddWork, *, has_engine_dimension: bool) -> list[str]:
+def _list_possible_templates(state: State, evaluation: AddWork, *, has_engine_dimension: bool) -> list[str]:
     """Return the templates that a search's items may get. An item without one gets a stage's, or its engine's."""
     config = state.config(evaluation.config)
     stage = config.stages.get(evaluation.work_type) if config is not None else None
@@ -112,10 +116,13 @@ def _possible_templates(state: State, evaluation: AddWork, *, has_engine_dimensi
         return [evaluation.template]
     if not (has_engine_dimension or evaluation.params.keys() & _ENGINE_NAMES):
         return [stage.template]
-    return [stage.template, *(name for name, one in state.templates().items() if engine_modes.find_program(one.argv))]
+    return [
+        stage.template,
+        *(name for name, template in state.templates().items() if engine_modes.find_program(template.argv)),
+    ]
 
 
-def _player_selections(
+def _find_code_choices_in_players(
     state: State, key: str, name: str, players: Sequence[str], options: Mapping[str, Mapping[str, str]]
 ) -> Iterator[str]:
     """Check the values that the evaluations of a gating match, a tournament or an A/B test get for each player."""
@@ -132,28 +139,28 @@ def _player_selections(
             params["engine"] = engine
         inputs = tuple(Input(side, digest) for side in "ab" if digest)
         item = AddWork(name, "evaluation", key, template=template, params=params, inputs=inputs)
-        yield from _item_selections(state, item)
+        yield from _find_code_choices_in_item(state, item)
 
 
-def _item_selections(state: State, item: AddWork, takes: Sequence[Take] = ()) -> Iterator[str]:
+def _find_code_choices_in_item(state: State, item: AddWork, takes: Sequence[Take] = ()) -> Iterator[str]:
     template = state.template(item.template)
     if item.template and template is None:
         # This replica may lag behind the leader, which would accept the item.
         raise UnknownTemplateError(item.template)
     for name, value in item.params.items():
-        yield from _parameter_selections(state, item, template, name, value)
+        yield from _find_code_choices_in_parameter(state, item, template, name, value)
     for source in item.inputs:
         artifact = state.artifacts.get(source.digest)
         if artifact is not None and artifact.kind == PROJECT:
             yield f"the input {source.name!r} is the code of a project"
     takes = item.takes if isinstance(item, AddWork2) else takes
     if item.inputs or takes:
-        yield from _input_selections(template, [source.name for source in item.inputs], takes)
+        yield from _find_code_choices_in_inputs(template, [source.name for source in item.inputs], takes)
     if template is not None:
-        yield from _identity_selections(state, item, template)
+        yield from _find_code_choices_in_id_and_config(state, item, template)
 
 
-def _role_of(template: Template | None, name: str) -> Role | None:
+def _find_placeholder_role(template: Template | None, name: str) -> Role | None:
     """Return the role of the parameter or input with this name, or None if the template does not use it."""
     if template is None:
         return Role.PROGRAM if name in NODE_CODE else None
@@ -162,25 +169,25 @@ def _role_of(template: Template | None, name: str) -> Role | None:
     return max(filter(None, (roles.get(name), *listed)), default=None)
 
 
-def _parameter_selections(
+def _find_code_choices_in_parameter(
     state: State, item: AddWork, template: Template | None, name: str, value: str | None
 ) -> Iterator[str]:
     """Check one parameter. A value of None stands for any number."""
     if value and name in ("participant_a", "participant_b"):
         prefix = version_players.build_prefix(value) or version_players.version_prefix(value)
         if prefix:
-            yield from _version_selections(state, item.config, prefix)
+            yield from _find_code_choices_in_version(state, item.config, prefix)
     if item.template == OPTIMIZER_TEMPLATE and name == heuristic_weights.FILE:
         yield f"the parameter {name!r} uploads a file, which another job could load as code"
-    role = _role_of(template, name)
+    role = _find_placeholder_role(template, name)
     if role is None:
         return
-    problem = _value_problem(role, "0" if value is None else value)
+    problem = _describe_unsafe_value(role, "0" if value is None else value)
     if problem and (value is None or not _is_operator_value(state, item, template, name, value)):
         yield f"the parameter {name!r} {problem}"
 
 
-def _value_problem(role: Role, value: str) -> str:
+def _describe_unsafe_value(role: Role, value: str) -> str:
     """Describe how a value in this role could choose code, or return an empty string."""
     if role is not Role.PROGRAM and _NUMBER.fullmatch(value):
         return ""
@@ -188,7 +195,7 @@ def _value_problem(role: Role, value: str) -> str:
         return _ROLE_DESCRIPTIONS[role]
     if role is Role.ARGUMENT and _OPTION.match(value):
         return _ROLE_DESCRIPTIONS[role]
-    if names_outside_path(value):
+    if contains_path_outside_job(value):
         return "names a path outside the job's directory, and its extension is not that of a data file, such as .npz"
     return ""
 
@@ -210,7 +217,9 @@ def _is_operator_value(state: State, item: AddWork, template: Template | None, n
     )
 
 
-def _input_selections(template: Template | None, names: Iterable[str], takes: Sequence[Take]) -> Iterator[str]:
+def _find_code_choices_in_inputs(
+    template: Template | None, names: Iterable[str], takes: Sequence[Take]
+) -> Iterator[str]:
     """Check the names of an item's inputs. An input replaces the placeholder with its name."""
     placeholders = [key.removesuffix("*") for key in placeholder_roles(template)] if template is not None else []
     names = list(names)
@@ -220,34 +229,34 @@ def _input_selections(template: Template | None, names: Iterable[str], takes: Se
             # The names of these inputs continue with a number and a file name, which are not known yet.
             names += [name for name in placeholders if re.match(rf"{re.escape(take.name)}[0-9]", name)]
     for name in names:
-        role = _role_of(template, name)
+        role = _find_placeholder_role(template, name)
         if role is Role.PROGRAM or (role is Role.SETUP and not _DATA_INPUT.fullmatch(name)):
             yield f"the input {name!r} {_ROLE_DESCRIPTIONS[role]}"
 
 
-def _identity_selections(state: State, item: AddWork, template: Template) -> Iterator[str]:
+def _find_code_choices_in_id_and_config(state: State, item: AddWork, template: Template) -> Iterator[str]:
     """Check the built-in placeholders whose values come from the item's ID and config."""
     roles = placeholder_roles(template)
     for role in filter(None, map(roles.get, ("work", "job"))):
         # An ID contains no shell syntax, and templates often pass it in a variable as the name of a run.
-        if problem := _value_problem(Role.SHELL_TEXT if role is Role.SETUP else role, item.work):
+        if problem := _describe_unsafe_value(Role.SHELL_TEXT if role is Role.SETUP else role, item.work):
             yield f"the ID {item.work!r} {problem}"
     values = {"config": item.config, **templates.parse_config_key(item.config)} if item.config else {}
     for name, value in values.items():
-        problem = _value_problem(roles[name], value) if name in roles else ""
+        problem = _describe_unsafe_value(roles[name], value) if name in roles else ""
         if problem and state.config(item.config) is None:
             yield f"the config {item.config!r} has no settings, and {{{name}}} {problem}"
 
 
-def _version_selections(state: State, config: str, prefix: str) -> Iterator[str]:
+def _find_code_choices_in_version(state: State, config: str, prefix: str) -> Iterator[str]:
     """Check that a digest prefix matches only code versions that the config's jobs run anyway."""
     branch = state.branches.get(config)
 
-    def current_version(project: ProjectVersions) -> str:
+    def get_selected_version(project: ProjectVersions) -> str:
         return branch.spec.version if branch is not None and project.find(branch.spec.version) else project.selected
 
     matches = [
-        version.digest == current_version(project)
+        version.digest == get_selected_version(project)
         for project in state.projects().values()
         for version in project.versions
         if version.digest.startswith(prefix)

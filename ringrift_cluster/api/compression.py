@@ -45,7 +45,7 @@ async def negotiated_response(call: RequestContext, body: bytes, media_type: str
     return Response(await asyncio.to_thread(zlib.compress, body, LEVEL, _GZIP_FORMAT), status, HEADERS, media_type)
 
 
-def negotiated_stream(
+def build_compressible_stream(
     call: RequestContext, parts: AsyncIterator[bytes], media_type: str, headers: Mapping[str, str] | None = None
 ) -> StreamingResponse:
     """Return a large response that is produced in parts. Do not use it for live streams, because gzip buffers data."""

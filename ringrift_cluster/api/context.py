@@ -66,7 +66,7 @@ class RouteMetrics:
     #: One count per entry of `LATENCY_BUCKETS_S`, plus an overflow bucket.
     buckets: list[int] = field(default_factory=lambda: [0] * (len(LATENCY_BUCKETS_S) + 1))
 
-    def count(self, status: int, seconds: float) -> None:
+    def record_request(self, status: int, seconds: float) -> None:
         self.by_status[status] = self.by_status.get(status, 0) + 1
         self.seconds += seconds
         self.buckets[bisect_left(LATENCY_BUCKETS_S, seconds)] += 1

@@ -44,7 +44,7 @@ JOIN = Security(_token, scopes=[Scope.JOIN])
 STREAM = Depends(_supplied_by_route)
 
 
-def unsupported_dependencies(dependant: Dependant) -> list[str]:
+def find_unsupported_dependencies(dependant: Dependant) -> list[str]:
     """Return the dependencies of a route that `ApiRoute` does not implement. FastAPI's resolver never runs them."""
     calls = (dependency.call for dependency in dependant.dependencies)
     return [

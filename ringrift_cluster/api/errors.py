@@ -47,7 +47,7 @@ def rejection_to_problem(rejected: Rejected) -> Problem:
     return Problem(rejected.code if rejected.code in ERROR_KINDS else Code.CONFLICT, rejected.detail)
 
 
-def cluster_response_headers(call: RequestContext, given: Iterable[Header]) -> list[Header]:
+def build_cluster_response_headers(call: RequestContext, given: Iterable[Header]) -> list[Header]:
     """Return the headers to add to a response: the applied Raft log index and the current leader."""
     headers = [(b"connection", b"close")] if call.close_connection else []
     if b"ringrift-index" in dict(given):
@@ -59,7 +59,7 @@ def cluster_response_headers(call: RequestContext, given: Iterable[Header]) -> l
     return headers
 
 
-def problem_response(problem: Problem, services: Services, instance: str) -> Response:
+def build_problem_response(problem: Problem, services: Services, instance: str) -> Response:
     """Return the HTTP response for a Problem. `instance` is the path of the request."""
     leader = services.replica.status().leader_id
     hint = LeaderHint(leader, services.leader_address()) if leader else None

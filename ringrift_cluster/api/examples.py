@@ -226,25 +226,27 @@ _FIELDS: dict[str, object] = {
 }
 
 
-def _example_value(kind: inspect.Type, name: str = "") -> Any:
+def _build_example_value(kind: inspect.Type, name: str = "") -> Any:
     """Return an example value of type `kind`, as plain data, for a field called `name`."""
     match kind:
         case inspect.Metadata():
-            return _example_value(kind.type, name)
+            return _build_example_value(kind.type, name)
         case inspect.UnionType():
-            return _example_value(kind.types[0], name)
+            return _build_example_value(kind.types[0], name)
         case inspect.StructType() | inspect.DataclassType():
             if kind.cls in _PARTS:
                 return to_plain_data(_PARTS[kind.cls])
             return {
-                field.encode_name: _example_value(field.type, field.name) for field in kind.fields if field.required
+                field.encode_name: _build_example_value(field.type, field.name)
+                for field in kind.fields
+                if field.required
             }
         case inspect.ListType() | inspect.VarTupleType():
-            return [_example_value(kind.item_type, name)]
+            return [_build_example_value(kind.item_type, name)]
         case inspect.TupleType():
-            return [_example_value(item_type, name) for item_type in kind.item_types]
+            return [_build_example_value(item_type, name) for item_type in kind.item_types]
         case inspect.DictType():
-            return {_example_value(kind.key_type, name): _example_value(kind.value_type, f"{name}.")}
+            return {_build_example_value(kind.key_type, name): _build_example_value(kind.value_type, f"{name}.")}
         case inspect.EnumType():
             return next(iter(kind.cls)).value
         case inspect.LiteralType():
@@ -268,5 +270,5 @@ def example_response(kind: type, bodies: Sequence[type]) -> object:
     return (
         Outcome(_RESULTS[bodies[0]], 1204)
         if kind is Outcome
-        else msgspec.convert(_example_value(inspect.type_info(kind)), kind)
+        else msgspec.convert(_build_example_value(inspect.type_info(kind)), kind)
     )

@@ -12,15 +12,16 @@ from statemachine.commands import Command, Effect, command_wire_name, required_f
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import StartSearch
 from statemachine.commands.work import AddWork, AddWork2
+from statemachine.feature_levels import BASE_LEVEL
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 
 
-def required_level(command: Command) -> int:
+def required_level_including_settings(command: Command) -> int:
     """Return the feature level that a command requires. A setting change requires the level of its group."""
     effect = unwrap_command(command)
     if isinstance(effect, ChangeSetting):
-        return settings_codec.GROUP_LEVELS.get(effect.name.partition("/")[0], 1)
+        return settings_codec.GROUP_LEVELS.get(effect.name.partition("/")[0], BASE_LEVEL)
     return required_feature_level(effect)
 
 
@@ -39,25 +40,26 @@ def describe_feature(effect: Effect) -> str:
     return effect.feature or f"the command {command_wire_name(effect)}"
 
 
-async def feature_level_errors(call: RequestContext, commands: Iterable[Command]) -> dict[int, str]:
+async def find_feature_level_errors(call: RequestContext, commands: Iterable[Command]) -> dict[int, str]:
     """Return an error message, by command index, for each command that requires a higher feature level."""
     state = call.services.replica.live_state()
     if state and state.cluster.feature_level >= SUPPORTED_FEATURE_LEVEL:
         return {}
-    gated_commands = {index: command for index, command in enumerate(commands) if required_level(command) > 1}
-    if not gated_commands or (
-        state and state.cluster.feature_level >= max(map(required_level, gated_commands.values()))
-    ):
+    commands = list(commands)
+    required_levels = [required_level_including_settings(command) for command in commands]
+    known_level = state.cluster.feature_level if state else BASE_LEVEL
+    if known_level >= max(required_levels, default=BASE_LEVEL):
         return {}
     # Use a linearizable read, because this node may not have applied a recent increase of the level yet.
     level = await read_state(
         call, lambda state: state.cluster.feature_level, View(consistency=Consistency.LINEARIZABLE)
     )
-    return {
-        index: f"{describe_feature(unwrap_command(command))} {level_required_message(required_level(command), level)}"
-        for index, command in gated_commands.items()
-        if required_level(command) > level
-    }
+    errors = {}
+    for index, required_level in enumerate(required_levels):
+        if required_level > level:
+            feature = describe_feature(unwrap_command(commands[index]))
+            errors[index] = f"{feature} {level_required_message(required_level, level)}"
+    return errors
 
 
 def level_required_message(needed: int, level: int) -> str:

@@ -30,7 +30,7 @@ from ringrift_cluster.api.writes import record_audit_event
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import NOT_SENT
-from ringrift_cluster.protocol.problems import ERROR_KINDS, BrokenOff, Problem, read_problem
+from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, StreamInterrupted, read_problem
 from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, IncompleteResponse
 from ringrift_cluster.relay.protocol import (
     MAX_BODY_BYTES,
@@ -102,7 +102,7 @@ class ForwardBody(Struct, frozen=True, forbid_unknown_fields=True):
 class NodeResponse:
     """The response of another node. The owner must call `leave`, whether or not it reads the whole body.
 
-    `pieces` yields the body in chunks, and raises BrokenOff if it is interrupted. Empty chunks are keep-alives.
+    `pieces` yields the body in chunks, and raises StreamInterrupted if it is interrupted. Empty chunks are keep-alives.
     """
 
     head: ResponseHead
@@ -182,12 +182,12 @@ async def send_directly(call: RequestContext, node: str, request: ForwardedReque
     except TunnelBusy as error:
         raise Problem("busy", str(error)) from None
     except NoResponse as error:
-        raise _no_response_problem(request, str(error)) from None
+        raise _build_no_response_error(request, str(error)) from None
 
-    async def leave() -> None:
+    async def close_tunnel_response() -> None:
         answer.release()
 
-    return NodeResponse(answer.head, _translate_stream_errors(answer.pieces), leave)
+    return NodeResponse(answer.head, _translate_stream_errors(answer.pieces), close_tunnel_response)
 
 
 async def _send_to_own_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
@@ -253,7 +253,7 @@ async def _send_via_voter(
     except httpx.HTTPError as error:
         if request.method == "GET":
             raise RetryableForwardError("no_channel", f"the voter at {url} did not respond") from None
-        raise _no_response_problem(
+        raise _build_no_response_error(
             request, f"the voter that forwards requests to {node} did not respond: {error!r}"
         ) from None
     try:
@@ -263,13 +263,13 @@ async def _send_via_voter(
             if problem.code in NOT_FORWARDED:
                 raise RetryableForwardError(problem.code, problem.detail)
             raise Problem(problem.code if problem.code in ERROR_KINDS else "unreachable", problem.detail)
-        chunks = _frame_payloads(response)
+        chunks = _read_frame_payloads(response)
         return NodeResponse(
             decode_response_head(await anext(chunks, b"")), _translate_stream_errors(chunks), response.aclose
         )
     except (httpx.HTTPError, BrokenFrame) as error:
         await response.aclose()
-        raise _no_response_problem(
+        raise _build_no_response_error(
             request, f"the response from {node} was interrupted: {str(error) or type(error).__name__}"
         ) from None
     except asyncio.CancelledError:
@@ -277,7 +277,7 @@ async def _send_via_voter(
         raise
 
 
-async def _frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes, None]:
+async def _read_frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes, None]:
     """Yield the payloads of a framed response. Raises HTTPError or BrokenFrame."""
     frames = ChannelDecoder()
     async for data in response.aiter_raw():
@@ -288,16 +288,16 @@ async def _frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes, Non
 
 
 async def _translate_stream_errors(pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-    """Yield the chunks of `pieces`, converting transport errors to BrokenOff."""
+    """Yield the chunks of `pieces`, converting transport errors to StreamInterrupted."""
     try:
         async with aclosing(pieces):
             async for chunk in pieces:
                 yield chunk
     except (IncompleteResponse, NoResponse, BrokenFrame, httpx.HTTPError) as error:
-        raise BrokenOff(str(error) or type(error).__name__) from error
+        raise StreamInterrupted(str(error) or type(error).__name__) from error
 
 
-def _no_response_problem(request: ForwardedRequest, message: str) -> Problem:
+def _build_no_response_error(request: ForwardedRequest, message: str) -> Problem:
     return Problem("unreachable" if request.method == "GET" else "outcome_unknown", message)
 
 
@@ -314,10 +314,10 @@ async def _handle_error_response(node: str, request: ForwardedRequest, answer: N
         except UNDECODABLE:
             raise Problem("unreachable", f"cannot decode the response from {node!r}") from None
         document.pop("leader", None)
-        return _buffered_response(answer.head, msgspec.json.encode(document))
+        return _build_response_from_bytes(answer.head, msgspec.json.encode(document))
     problem = read_problem(body)
     detail = problem.detail[:DETAIL_CHARS] or f"node {node!r} responded with status {status}"
-    raise Problem(problem.code, detail) if problem.code in ERROR_KINDS else _no_response_problem(request, detail)
+    raise Problem(problem.code, detail) if problem.code in ERROR_KINDS else _build_no_response_error(request, detail)
 
 
 async def _read_error_body(answer: NodeResponse) -> bytes:
@@ -329,19 +329,19 @@ async def _read_error_body(answer: NodeResponse) -> bytes:
                 body += chunk
                 if len(body) > MAX_ERROR_BYTES:
                     break
-    except (TimeoutError, BrokenOff) as error:
+    except (TimeoutError, StreamInterrupted) as error:
         log.info("event=refusal_not_read reason=%s", error)
     return body
 
 
-def _buffered_response(head: ResponseHead, body: bytes) -> NodeResponse:
-    async def pieces() -> AsyncGenerator[bytes, None]:
+def _build_response_from_bytes(head: ResponseHead, body: bytes) -> NodeResponse:
+    async def yield_whole_body() -> AsyncGenerator[bytes, None]:
         yield body
 
-    async def leave() -> None:
+    async def do_nothing() -> None:
         return
 
-    return NodeResponse(head, pieces(), leave)
+    return NodeResponse(head, yield_whole_body(), do_nothing)
 
 
 # Responses to the client
@@ -374,21 +374,21 @@ def to_streaming_response(answer: NodeResponse) -> ForwardedResponse:
 def as_framed_response(answer: NodeResponse) -> ForwardedResponse:
     """Return the response in frames, so that the forwarding node can detect a truncated or stalled response."""
 
-    async def frames() -> AsyncGenerator[bytes, None]:
+    async def encode_response_frames() -> AsyncGenerator[bytes, None]:
         yield encode_message(answer.head)
         async with aclosing(answer.pieces) as pieces:
             async for piece in pieces:
                 yield encode_frame(piece)
 
-    return ForwardedResponse(frames(), answer.leave, FRAMES_MEDIA_TYPE)
+    return ForwardedResponse(encode_response_frames(), answer.leave, FRAMES_MEDIA_TYPE)
 
 
 def response_with_deadline(answer: NodeResponse, seconds: float) -> NodeResponse:
-    """Return a response that raises BrokenOff if it is not complete within `seconds`, regardless of keep-alives."""
+    """Return a response that raises StreamInterrupted unless it ends within `seconds`, despite keep-alives."""
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + seconds
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def stream_until_deadline() -> AsyncGenerator[bytes, None]:
         async with aclosing(answer.pieces) as parts:
             while True:
                 try:
@@ -399,10 +399,10 @@ def response_with_deadline(answer: NodeResponse, seconds: float) -> NodeResponse
                 if chunk is None:
                     return
                 if clock() >= deadline_s:
-                    raise BrokenOff(f"the response did not complete within {seconds:g} s")
+                    raise StreamInterrupted(f"the response did not complete within {seconds:g} s")
                 yield chunk
 
-    return replace(answer, pieces=pieces())
+    return replace(answer, pieces=stream_until_deadline())
 
 
 # Helpers for routes that may forward their request

@@ -76,7 +76,7 @@ def complete_openapi_document(document: dict[str, Any], routes: Iterable[ApiRout
         for method in route.methods:
             operation = document["paths"][route.path_format][method.lower()]
             operation |= {
-                "operationId": _operation_id(route),
+                "operationId": _build_operation_id(route),
                 "parameters": [
                     *operation.get("parameters", ()),
                     *_build_parameter_specs(route.query, schemas, components),
@@ -84,14 +84,17 @@ def complete_openapi_document(document: dict[str, Any], routes: Iterable[ApiRout
                 "responses": _build_route_responses(route, schemas),
             }
             if route.bodies:
-                content = {"schema": _union_schema(route.bodies, schemas), "example": body_example(route)}
+                content = {
+                    "schema": _build_union_schema(route.bodies, schemas),
+                    "example": build_request_body_example(route),
+                }
                 operation["requestBody"] = {"required": True, "content": {JSON: content}}
             if route.scope is not None:
                 operation |= {"security": [{}, {"token": []}], "x-scope": route.scope}
                 operation["description"] += f"\n\nRequires the `{route.scope}` scope if authentication is enabled."
     for kind in {route.query for route in documented_routes if route.query is not None}:
         # The query Struct's fields are listed as parameters, so nothing refers to its schema.
-        del components[_component_name(schemas[kind])]
+        del components[_referenced_component_name(schemas[kind])]
     _simplify_tuple_schemas(components)
     document["components"]["schemas"] = components
     return document
@@ -107,21 +110,21 @@ def _simplify_tuple_schemas(schema: Any) -> None:
         _simplify_tuple_schemas(child)
 
 
-def body_example(route: ApiRoute) -> Any:
+def build_request_body_example(route: ApiRoute) -> Any:
     """Return the example request body of a route as plain data."""
     return to_plain_data(examples.EXAMPLES[route.bodies[0]])
 
 
-def success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
+def describe_success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
     """Return the media types of a route's successful responses, by status."""
     declared: dict[int, dict[str, Any]] = {int(k): v for k, v in route.responses.items() if "codes" not in v}
-    if not route.answers:
+    if not route.response_types:
         return {status: response["content"] for status, response in declared.items()}
-    example = to_plain_data(examples.example_response(route.answers[0], route.bodies))
+    example = to_plain_data(examples.example_response(route.response_types[0], route.bodies))
     return {status: {JSON: {"example": example}} for status in (route.status_code or 200, *declared)}
 
 
-def _error_codes(route: ApiRoute) -> Iterator[str]:
+def _list_possible_error_codes(route: ApiRoute) -> Iterator[str]:
     """Yield the error codes that a route can return, based on its method, scope and parameters."""
     yield from ("request_timeout", "uri_too_long", "headers_too_large", "stale", "halted", "unexpected")
     if route.scope is not None:
@@ -148,12 +151,12 @@ def _error_codes(route: ApiRoute) -> Iterator[str]:
 
 def _build_route_responses(route: ApiRoute, schemas: dict[Any, Any]) -> dict[str, Any]:
     responses: dict[int, dict[str, Any]] = {}
-    for status, content in success_responses(route).items():
-        if route.answers:
-            content = {JSON: {"schema": _union_schema(route.answers, schemas), **content[JSON]}}
+    for status, content in describe_success_responses(route).items():
+        if route.response_types:
+            content = {JSON: {"schema": _build_union_schema(route.response_types, schemas), **content[JSON]}}
         responses[status] = {"description": route.summary, "headers": _HEADERS, "content": {**content}}
     by_status: dict[int, dict[str, None]] = {}
-    for code in _error_codes(route):
+    for code in _list_possible_error_codes(route):
         by_status.setdefault(problems.ERROR_KINDS[code].status, {})[str(code)] = None
     for status, codes in by_status.items():
         text = "; ".join(f"`{code}`: {problems.ERROR_KINDS[code].title}" for code in codes)
@@ -162,7 +165,7 @@ def _build_route_responses(route: ApiRoute, schemas: dict[Any, Any]) -> dict[str
     return {str(status): response for status, response in sorted(responses.items())}
 
 
-def _operation_id(route: ApiRoute) -> str:
+def _build_operation_id(route: ApiRoute) -> str:
     name = f"{' '.join(sorted(route.methods))} {route.path_format}"
     return re.sub(r"[^a-z0-9]+", "_", name.lower()).strip("_")
 
@@ -171,7 +174,9 @@ def _build_type_schemas(routes: Iterable[ApiRoute]) -> tuple[dict[Any, Any], dic
     """Return the schema of each type, and the named components that the schemas refer to."""
     kinds: dict[Any, None] = {ProblemDocument: None}
     for route in routes:
-        kinds |= dict.fromkeys((*route.bodies, *route.answers, *((route.query,) if route.query is not None else ())))
+        kinds |= dict.fromkeys(
+            (*route.bodies, *route.response_types, *((route.query,) if route.query is not None else ()))
+        )
     schemas, components = msgspec.json.schema_components(list(kinds), ref_template=_REF)
     for schema in components.values():
         # If the body is a single command, the path identifies the command, so its `kind` tag is optional.
@@ -180,11 +185,11 @@ def _build_type_schemas(routes: Iterable[ApiRoute]) -> tuple[dict[Any, Any], dic
     return dict(zip(kinds, schemas, strict=True)), components
 
 
-def _union_schema(kinds: Sequence[Any], schemas: dict[Any, Any]) -> Any:
+def _build_union_schema(kinds: Sequence[Any], schemas: dict[Any, Any]) -> Any:
     return schemas[kinds[0]] if len(kinds) == 1 else {"anyOf": [schemas[kind] for kind in kinds]}
 
 
-def _component_name(reference: dict[str, Any]) -> str:
+def _referenced_component_name(reference: dict[str, Any]) -> str:
     return str(reference["$ref"].rpartition("/")[2])
 
 
@@ -194,7 +199,7 @@ def _build_parameter_specs(
     if kind is None:
         return []
     parameters = []
-    for name, schema in components[_component_name(schemas[kind])]["properties"].items():
+    for name, schema in components[_referenced_component_name(schemas[kind])]["properties"].items():
         parameter: dict[str, Any] = {"name": name, "in": "query", "required": False, "schema": schema}
         if "description" in schema:
             parameter["description"] = schema["description"]

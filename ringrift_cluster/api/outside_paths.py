@@ -27,7 +27,7 @@ _OUTSIDE_PATH = re.compile(r"""(?:^|[\s=,;"'@])(?:/(?!\s)|~)|:/(?!/)|file:/|(?<!
 _ESCAPE = re.compile(r"\\(?:(?:x|u00|U000000)(?P<hex>[0-9A-Fa-f]{2})|(?P<octal>[0-7]{1,3})|(?P<other>.?))", re.DOTALL)
 
 
-def names_outside_path(value: str) -> bool:
+def contains_path_outside_job(value: str) -> bool:
     """Return whether a value names a path outside the job's directory, other than that of a data file.
 
     The program may or may not decode backslash escapes, as in JSON, so every form of the value is checked.

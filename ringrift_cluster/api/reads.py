@@ -50,31 +50,31 @@ async def read_state(call: RequestContext, query: Callable[[State], T], view: Vi
 
 
 async def read_state_per_key(
-    call: RequestContext, things: Callable[[State], Sequence[K]], query: Callable[[State, K], T], view: View = View()
+    call: RequestContext, list_keys: Callable[[State], Sequence[K]], query: Callable[[State, K], T], view: View = View()
 ) -> list[T]:
-    """Run `query` for each key that `things` returns, splitting the work into several reads if it is slow.
+    """Run `query` for each key that `list_keys` returns, splitting the work into several reads if it is slow.
 
     The result for each key comes from a single state. Every result is at least as recent as `view` requires.
     """
     monotonic_s = call.services.monotonic_s
     results: list[T] = []
 
-    def begin(state: State) -> Sequence[K]:
-        left = things(state)
-        query_remaining(state, left)
-        return left
+    def list_keys_and_start_queries(state: State) -> Sequence[K]:
+        all_keys = list_keys(state)
+        query_remaining_keys(state, all_keys)
+        return all_keys
 
-    def query_remaining(state: State, left: Sequence[K]) -> None:
+    def query_remaining_keys(state: State, all_keys: Sequence[K]) -> None:
         deadline_s = monotonic_s() + SLICE_S
-        for key in islice(left, len(results), None):
+        for key in islice(all_keys, len(results), None):
             results.append(query(state, key))
             if monotonic_s() >= deadline_s:
                 return
 
-    keys = await read_state(call, begin, view)
+    keys = await read_state(call, list_keys_and_start_queries, view)
     index = call.index
     while len(results) < len(keys):
-        await read_state(call, partial(query_remaining, left=keys))
+        await read_state(call, partial(query_remaining_keys, all_keys=keys))
     call.index = index
     return results
 
@@ -90,7 +90,7 @@ def unknown_config_error(key: str, known: Iterable[str]) -> Problem:
     return Problem(Code.NOT_FOUND, f"unknown game config {key!r}{hint}")
 
 
-def requested_configs(state: State, config: str) -> list[str]:
+def resolve_config_filter(state: State, config: str) -> list[str]:
     """Return `[config]`, or all game configs if `config` is empty. Raises Problem if the config is unknown."""
     known_configs = sorted({*state.configs(), *state.totals, *state.index.standings})
     if config and config not in {*known_configs, *(group for _, group, _ in state.index.groups())}:

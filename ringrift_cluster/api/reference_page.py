@@ -52,49 +52,56 @@ def render_reference_page(document: Json) -> str:
     parts = [
         '<!doctype html><html lang="en"><meta charset="utf-8">',
         f'<meta name="viewport" content="width=device-width, initial-scale=1"><title>{title}</title>',
-        f"<style>{STYLE}</style><header><h1>{title}</h1>{_paragraphs(document['info']['description'])}",
+        f"<style>{STYLE}</style><header><h1>{title}</h1>{_render_paragraphs(document['info']['description'])}",
         "<p>In the examples, <code>$API</code> is the URL of a node. If authentication is enabled, add ",
         '<code>-H "Authorization: Bearer $TOKEN"</code>. See also the <a href="openapi.json">OpenAPI document</a> ',
         f'and the <a href="./">dashboard</a>.</p></header><nav><ul>{links}</ul></nav><main>',
     ]
     for tag in tags:
-        parts.append(f'<h2 id="{tag["name"]}">{tag["name"]}</h2>{_paragraphs(tag["description"])}')
-        parts += (_operation(*entry) for entry in operations if tag["name"] in entry[2]["tags"][:1])
+        parts.append(f'<h2 id="{tag["name"]}">{tag["name"]}</h2>{_render_paragraphs(tag["description"])}')
+        parts += (_render_operation(*entry) for entry in operations if tag["name"] in entry[2]["tags"][:1])
     parts.append('<h2 id="schemas">schemas</h2>')
     for name, schema in sorted(document["components"]["schemas"].items()):
-        content = _paragraphs(schema.get("description", "")) + (_fields(schema) or f"<p>{_type(schema)}</p>")
-        parts.append(_disclosure(f"schema-{name}", f"<code>{escape(name)}</code>", content))
+        content = _render_paragraphs(schema.get("description", "")) + (
+            _render_schema_fields(schema) or f"<p>{_render_type(schema)}</p>"
+        )
+        parts.append(_render_collapsible_section(f"schema-{name}", f"<code>{escape(name)}</code>", content))
     return "\n".join([*parts, "</main></html>"])
 
 
-def _disclosure(anchor: str, summary: str, content: str) -> str:
+def _render_collapsible_section(anchor: str, summary: str, content: str) -> str:
     # Browsers open a closed element when a link targets its content.
     return f'<details><summary>{summary}</summary><div id="{escape(anchor)}">{content}</div></details>'
 
 
-def _operation(method: str, path: str, operation: Json) -> str:
-    parts = [_paragraphs(operation["description"])]
+def _render_operation(method: str, path: str, operation: Json) -> str:
+    parts = [_render_paragraphs(operation["description"])]
     if parameters := operation["parameters"]:
-        rows = (_field(entry["name"], entry["schema"], required=entry["required"]) for entry in parameters)
-        parts.append(f"<h3>Parameters</h3>{_definitions(rows)}")
+        rows = (_render_field(entry["name"], entry["schema"], required=entry["required"]) for entry in parameters)
+        parts.append(f"<h3>Parameters</h3>{_render_definition_list(rows)}")
     body = operation.get("requestBody", {}).get("content", {})
     if body:
-        parts.append(f"<h3>Request body</h3><p>{_media_types(body)}</p>")
+        parts.append(f"<h3>Request body</h3><p>{_render_media_types(body)}</p>")
     responses = operation["responses"].items()
     rows = (
-        (status, _media_types(response["content"]) if status < "300" else _inline(response["description"]))
+        (
+            status,
+            _render_media_types(response["content"])
+            if status < "300"
+            else _render_inline_code(response["description"]),
+        )
         for status, response in responses
     )
-    parts.append(f"<h3>Responses</h3>{_definitions(rows)}")
-    parts.append(f"<h3>Example</h3><pre>{escape(_curl_command(method, path, body))}</pre>")
+    parts.append(f"<h3>Responses</h3>{_render_definition_list(rows)}")
+    parts.append(f"<h3>Example</h3><pre>{escape(_build_curl_example(method, path, body))}</pre>")
     examples = (media.get("example") for _, response in responses for media in response["content"].values())
     if example := next(filter(None, examples), None):
         parts.append(f"<pre>{escape(json.dumps(example))}</pre>")
-    summary = f"<code>{method} {escape(path)}</code> {_inline(operation['summary'])}"
-    return _disclosure(operation["operationId"], summary, "".join(parts))
+    summary = f"<code>{method} {escape(path)}</code> {_render_inline_code(operation['summary'])}"
+    return _render_collapsible_section(operation["operationId"], summary, "".join(parts))
 
 
-def _curl_command(method: str, path: str, body: Json) -> str:
+def _build_curl_example(method: str, path: str, body: Json) -> str:
     url = "$API" + re.sub(r"\{(\w+)\}", lambda match: match[1].upper(), path)
     words = ["curl", url] if method == "GET" else ["curl", "-X", method, url]
     for media in list(body.values())[:1]:
@@ -102,61 +109,63 @@ def _curl_command(method: str, path: str, body: Json) -> str:
     return " ".join(words)
 
 
-def _media_types(content: Json) -> str:
-    return "<br>".join(
-        f"{_type(media['schema'])} (<code>{escape(name)}</code>) {_inline(media['schema'].get('description', ''))}"
-        for name, media in content.items()
-    )
+def _render_media_types(content: Json) -> str:
+    lines = []
+    for name, media in content.items():
+        schema = media["schema"]
+        description = _render_inline_code(schema.get("description", ""))
+        lines.append(f"{_render_type(schema)} (<code>{escape(name)}</code>) {description}")
+    return "<br>".join(lines)
 
 
-def _fields(schema: Json) -> str:
+def _render_schema_fields(schema: Json) -> str:
     required: Sequence[str] = schema.get("required", ())
     properties = schema.get("properties", {}).items()
-    return _definitions(_field(name, field, required=name in required) for name, field in properties)
+    return _render_definition_list(_render_field(name, field, required=name in required) for name, field in properties)
 
 
-def _field(name: str, schema: Json, *, required: bool) -> tuple[str, str]:
-    facts = [_type(schema), *(["required"] if required else []), *_constraints(schema)]
-    description = f"<br>{_inline(schema['description'])}" if "description" in schema else ""
+def _render_field(name: str, schema: Json, *, required: bool) -> tuple[str, str]:
+    facts = [_render_type(schema), *(["required"] if required else []), *_describe_constraints(schema)]
+    description = f"<br>{_render_inline_code(schema['description'])}" if "description" in schema else ""
     return f"<code>{escape(name)}</code>", ", ".join(facts) + description
 
 
-def _constraints(schema: Json) -> Iterator[str]:
+def _describe_constraints(schema: Json) -> Iterator[str]:
     for keyword, label in CONSTRAINTS.items():
         if keyword in schema and (keyword != "maximum" or schema[keyword] <= MAX_SHOWN_LIMIT):
-            yield f"{label} {_literal(schema[keyword])}"
+            yield f"{label} {_render_json_literal(schema[keyword])}"
 
 
-def _type(schema: Json) -> str:
+def _render_type(schema: Json) -> str:
     """Describe a schema's type, with links to named schemas."""
     if "$ref" in schema:
         name = escape(schema["$ref"].rpartition("/")[2])
         return f'<a href="#schema-{name}">{name}</a>'
     if "enum" in schema:
-        return " or ".join(map(_literal, schema["enum"]))
+        return " or ".join(map(_render_json_literal, schema["enum"]))
     if alternatives := schema.get("anyOf") or schema.get("oneOf"):
-        return " or ".join(map(_type, alternatives))
+        return " or ".join(map(_render_type, alternatives))
     if "prefixItems" in schema:
-        return f"[{', '.join(map(_type, schema['prefixItems']))}]"
+        return f"[{', '.join(map(_render_type, schema['prefixItems']))}]"
     if schema.get("items"):
-        return f"array of {_type(schema['items'])}"
+        return f"array of {_render_type(schema['items'])}"
     if schema.get("additionalProperties"):
-        return f"map of {_type(schema['additionalProperties'])}"
+        return f"map of {_render_type(schema['additionalProperties'])}"
     return escape(schema.get("type", "any"))
 
 
-def _literal(value: object) -> str:
+def _render_json_literal(value: object) -> str:
     return f"<code>{escape(json.dumps(value))}</code>"
 
 
-def _definitions(rows: Iterable[tuple[str, str]]) -> str:
+def _render_definition_list(rows: Iterable[tuple[str, str]]) -> str:
     content = "".join(f"<dt>{term}</dt><dd>{definition}</dd>" for term, definition in rows)
     return f"<dl>{content}</dl>" if content else ""
 
 
-def _paragraphs(text: str) -> str:
-    return "".join(f"<p>{_inline(paragraph)}</p>" for paragraph in text.split("\n\n") if paragraph)
+def _render_paragraphs(text: str) -> str:
+    return "".join(f"<p>{_render_inline_code(paragraph)}</p>" for paragraph in text.split("\n\n") if paragraph)
 
 
-def _inline(text: str) -> str:
+def _render_inline_code(text: str) -> str:
     return re.sub("`([^`]+)`", r"<code>\1</code>", escape(text))

@@ -35,7 +35,7 @@ from starlette.types import Send
 
 from ringrift_cluster.api import compression
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.dependencies import STREAM, reserve_stream_slot, unsupported_dependencies
+from ringrift_cluster.api.dependencies import STREAM, find_unsupported_dependencies, reserve_stream_slot
 from ringrift_cluster.api.examples import EXAMPLES
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.compat.reports import LegacyReport, is_legacy_report
@@ -76,7 +76,7 @@ class CustomBodyDecoder:
     decode: Callable[[bytes], object]
 
 
-def annotation_member_types(hint: Any) -> tuple[Any, ...]:
+def list_annotation_member_types(hint: Any) -> tuple[Any, ...]:
     """Return the Struct types and list types in an annotation, excluding Response classes."""
     kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
     kinds = get_args(kind) if get_origin(kind) in (Union, UnionType) else (kind,)
@@ -91,7 +91,7 @@ def decode_query_string(raw: bytes, kind: type[Struct]) -> Struct:
         if len(pairs) < len(parameters):
             raise ValueError("a parameter is specified more than once")
         return decoding.convert_string_values(pairs, kind)
-    except ValueError as error:  # Includes Undecodable.
+    except ValueError as error:  # Includes RequestDecodeError.
         raise Problem(Code.INVALID, f"invalid query: {error}") from None
 
 
@@ -101,15 +101,15 @@ class _BodyReader:
     def __init__(self, hint: Any) -> None:
         annotations = {type(annotation): annotation for annotation in hint.__metadata__}
         custom_decoder: CustomBodyDecoder | None = annotations.get(CustomBodyDecoder)
-        self.kinds = annotation_member_types(hint)
+        self.kinds = list_annotation_member_types(hint)
         self._kind: Any = reduce(or_, self.kinds)
-        self._old: LegacyReport | None = annotations.get(LegacyReport)
+        self._legacy_format: LegacyReport | None = annotations.get(LegacyReport)
         self._decode_json = custom_decoder.decode if custom_decoder else msgspec.json.Decoder(self._kind).decode
         self._decode_msgpack = None if custom_decoder else msgspec.msgpack.Decoder(self._kind).decode
 
     async def read(self, call: RequestContext) -> object:
         """Read and decode the request body. Raises Problem if it is invalid."""
-        raw = await call.body()
+        raw = await call.read_body()
         media = call.headers.get(b"content-type")
         if not raw and media != MSGPACK:
             # Treat an empty body as an empty object, so that `curl -X POST` works without a body.
@@ -118,28 +118,32 @@ class _BodyReader:
             if media == MSGPACK and self._decode_msgpack is not None:
                 return decoding.decode_msgpack(self._decode_msgpack, raw, self._kind)
             return decoding.decode_json(self._decode_json, raw, self._kind)
-        except decoding.Undecodable as error:
-            payload = decoding.decode_untyped_json(raw) if self._old is not None else None
-            if self._old is None or not is_legacy_report(payload):
-                raise self._invalid_body_problem(error) from None
-            translated = await _translate_legacy_report(call, self._old, payload)
+        except decoding.RequestDecodeError as error:
+            payload = decoding.decode_untyped_json(raw) if self._legacy_format is not None else None
+            if self._legacy_format is None or not is_legacy_report(payload):
+                raise self._build_invalid_body_error(error) from None
+            translated = await _translate_legacy_report(call, self._legacy_format, payload)
         try:
             return decoding.decode_json(self._decode_json, _encode(translated), self._kind)
-        except decoding.Undecodable as error:
-            raise self._invalid_body_problem(error) from None
+        except decoding.RequestDecodeError as error:
+            raise self._build_invalid_body_error(error) from None
 
-    def _invalid_body_problem(self, error: decoding.Undecodable) -> Problem:
+    def _build_invalid_body_error(self, error: decoding.RequestDecodeError) -> Problem:
         is_field_missing = "missing required field" in str(error)
         example = f"; for example {_encode(EXAMPLES[self.kinds[0]]).decode()}" if is_field_missing else ""
         return Problem(Code.INVALID, f"invalid request body: {error}{example}")
 
 
-async def _translate_legacy_report(call: RequestContext, old: LegacyReport, given: dict[str, Any]) -> dict[str, Any]:
+async def _translate_legacy_report(
+    call: RequestContext, legacy_format: LegacyReport, report: dict[str, Any]
+) -> dict[str, Any]:
     """Convert a report in the legacy worker format to the current format. Raises Refused."""
-    node = str(given.get("node_id") or call.caller.peer)
+    node = str(report.get("node_id") or call.caller.peer)
     # Use a linearizable read, because the worker may have claimed the item through another node.
     view = View(consistency=Consistency.LINEARIZABLE)
-    return old.body(await read_state(call, lambda state: old.job(state, given["work_id"], node), view), given)
+    return legacy_format.convert_body(
+        await read_state(call, lambda state: legacy_format.find_job(state, report["work_id"], node), view), report
+    )
 
 
 class ApiRoute(APIRoute):
@@ -165,7 +169,7 @@ class ApiRoute(APIRoute):
                 f"{path}: unsupported parameters {unknown}; "
                 "a route accepts call or state, query, body and path parameters"
             )
-        if unsupported := unsupported_dependencies(self.dependant):
+        if unsupported := find_unsupported_dependencies(self.dependant):
             raise TypeError(
                 f"{path}: the dependency {unsupported[0]} would never run; use only those of `api.dependencies`, "
                 "and call other checks from the route's function"
@@ -177,9 +181,9 @@ class ApiRoute(APIRoute):
         self.scope = next(iter(scopes), None)
         self.reads = "state" in hints
         self.streams = any(dependency is STREAM for dependency in self.dependencies)
-        self.query: type[Struct] | None = annotation_member_types(hints["query"])[0] if "query" in hints else None
+        self.query: type[Struct] | None = list_annotation_member_types(hints["query"])[0] if "query" in hints else None
         #: The types of the JSON response.
-        self.answers = annotation_member_types(hints["return"])
+        self.response_types = list_annotation_member_types(hints["return"])
         self._body = _BodyReader(hints["body"]) if "body" in hints else None
 
     def alias_at_path(self, path: str) -> ApiRoute:
@@ -201,7 +205,7 @@ class ApiRoute(APIRoute):
         """The accepted types of the request body."""
         return self._body.kinds if self._body is not None else ()
 
-    async def answer(self, call: RequestContext, send: Send) -> None:
+    async def serve_request(self, call: RequestContext, send: Send) -> None:
         """Handle one request and send the response. Raises Problem, or any exception that the endpoint raises."""
         scope, max_header_bytes = call.scope, call.services.limits.header_bytes
         if sum(map(len, chain(*scope["headers"]))) > max_header_bytes:

@@ -46,7 +46,7 @@ class NodeHttpServer(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         protocol_class, connections = self.config.http_protocol_class, self._connections
 
-        def connection() -> HasTransport:
+        def create_http_protocol() -> HasTransport:
             return protocol_class(config=self.config, server_state=self.server_state, app_state={})  # type: ignore[call-arg, return-value]
 
         for listening_socket in sockets or ():
@@ -56,7 +56,7 @@ class NodeHttpServer(uvicorn.Server):
             HttpListener(  # type: ignore[misc]
                 listening_socket,
                 self.config.ssl,
-                connection,
+                create_http_protocol,
                 connections.refusals,
                 handshakes=connections.limits.handshakes,
                 free_descriptor=connections.close_longest_idle_connection,
@@ -67,14 +67,14 @@ class NodeHttpServer(uvicorn.Server):
         self.started = True
 
 
-def _cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
+def _create_cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
     """Return a check that rejects cross-site requests, using `request_rejection_reason` with this node's host names.
 
     The reason is also logged, because monitoring tools usually show only the status code.
     """
     quiet_until_s = 0.0
 
-    def guard(method: bytes, headers: Headers) -> str:
+    def explain_request_rejection(method: bytes, headers: Headers) -> str:
         nonlocal quiet_until_s
         local_names = services.names
         reason = request_rejection_reason(method, headers, local_names)
@@ -90,7 +90,7 @@ def _cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
             log.warning("event=request_refused reason=other_site detail=%s", reason)
         return reason
 
-    return guard
+    return explain_request_rejection
 
 
 def create_http_server(
@@ -104,7 +104,7 @@ def create_http_server(
         uvicorn.Config(
             create_app(services),
             # With tokens, no cross-site check is needed: a web page has no token and cannot make the browser send one.
-            http=connections.make_protocol_class(_cross_site_guard(services))
+            http=connections.make_protocol_class(_create_cross_site_guard(services))
             if services.authorizer is None
             else connections.make_protocol_class(),
             ws="none",

@@ -17,22 +17,22 @@ from statemachine.types import MatchResult, Tally
 MAX_POINTS = 200
 
 
-def sprt_status(test: Sprt, sample: ScoreSample) -> SprtStatus:
+def build_sprt_status(test: Sprt, sample: ScoreSample) -> SprtStatus:
     method = "two-sided" if test.two_sided else "one-sided"
     return SprtStatus(method, test.exact, test.elo0, test.elo1, test.normalized, test.llr(sample), *test.bounds)
 
 
-def pair_counts(sample: ScoreSample) -> list[int]:
+def count_game_groups_by_score(sample: ScoreSample) -> list[int]:
     """Return the number of game groups per score, or an empty list if the sample consists of single games."""
     return [count for _, count in sample.scores] if sample.group_games > 1 else []
 
 
-def recorded_matches(state: State, test_id: str) -> list[Match]:
+def list_recorded_matches(state: State, test_id: str) -> list[Match]:
     """Return the matches of a plan or a gating match, oldest first, including voided matches."""
     return list(state.index.test_matches.get(test_id, {}).values())
 
 
-def llr_history(
+def compute_llr_history(
     matches: Sequence[Match], opponent: str, test: Sprt | None, error_rate: float, equal: ScoreSample | None = None
 ) -> list[LlrPoint]:
     """Replay the matches against `opponent`, and return the statistics after up to `MAX_POINTS` of them.
@@ -41,7 +41,7 @@ def llr_history(
     """
     llr: Callable[[ScoreSample], float | None] = test.llr if test else lambda _: None
     points = []
-    for at_ms, result in _cumulative_results(matches, opponent):
+    for at_ms, result in _sample_cumulative_results(matches, opponent):
         sample = build_sample(result.tally, result.histogram)
         sample = sample if equal is None else sample.calibrated_against(equal)
         estimate = estimate_elo_difference(sample, error_rate)
@@ -50,7 +50,7 @@ def llr_history(
     return points
 
 
-def _cumulative_results(matches: Sequence[Match], opponent: str) -> Iterator[tuple[int, MatchResult]]:
+def _sample_cumulative_results(matches: Sequence[Match], opponent: str) -> Iterator[tuple[int, MatchResult]]:
     """Yield the time and the totals against `opponent` after evenly spaced matches, ending with the last match."""
     counted = [match for match in matches if not match.voided and opponent in (match.result.a, match.result.b)]
     tally: tuple[Tally, ...] = ()

@@ -13,7 +13,7 @@ import msgspec
 
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.logs import tail_file
-from ringrift_cluster.protocol.problems import BrokenOff
+from ringrift_cluster.protocol.problems import StreamInterrupted
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Seen, Started, Try
 from statemachine.settings.templates import Template
 
@@ -38,7 +38,7 @@ class TemplateTrial:
         self._stopped = threading.Event()
         self._events = asyncio.Queue[Seen]()
         self._loop = asyncio.get_running_loop()
-        self._thread = threading.Thread(target=self._run, name="trial", daemon=True)
+        self._thread = threading.Thread(target=self._run_trial_and_publish_events, name="trial", daemon=True)
 
     def start(self) -> None:
         self._thread.start()
@@ -50,8 +50,8 @@ class TemplateTrial:
         """Stop the process in the same way that the cluster stops a job."""
         self._stopped.set()
 
-    async def lines(
-        self, closing: Callable[[], bool], beat_s: float = KEEPALIVE_INTERVAL_S
+    async def stream_event_lines(
+        self, closing: Callable[[], bool], keepalive_s: float = KEEPALIVE_INTERVAL_S
     ) -> AsyncGenerator[bytes, None]:
         """Yield one JSON line per trial event, and empty lines as keep-alives while the process runs."""
         idle_s = 0.0
@@ -62,9 +62,11 @@ class TemplateTrial:
                     event = await self._events.get()
             except TimeoutError:
                 if not running:
-                    raise BrokenOff("the trial run ended without a result; see the node log for the cause") from None
+                    raise StreamInterrupted(
+                        "the trial run ended without a result; see the node log for the cause"
+                    ) from None
                 idle_s += POLL_INTERVAL_S
-                if idle_s >= beat_s:
+                if idle_s >= keepalive_s:
                     idle_s = 0.0
                 yield b"" if idle_s else b"\n"
                 continue
@@ -72,14 +74,14 @@ class TemplateTrial:
             yield msgspec.json.encode(event) + b"\n"
             if isinstance(event, Ended | NotTried):
                 return
-        raise BrokenOff("this node is shutting down")
+        raise StreamInterrupted("this node is shutting down")
 
     def _publish_event(self, event: Seen) -> None:
         # After the node has shut down, the event loop is closed and no client is reading.
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self._events.put_nowait, event)
 
-    def _run(self) -> None:
+    def _run_trial_and_publish_events(self) -> None:
         body = self._body
         inputs = {name: Path(path) for name, path in body.inputs.items()}
         try:

@@ -29,7 +29,7 @@ async def serve_while_waiting(
     """Serve requests on a duplicate of the listening socket during the context. `reason` returns why the node waits."""
     started_s = time.monotonic()
 
-    def answer(path: bytes) -> bytes:
+    def build_response_for_path(path: bytes) -> bytes:
         message = reason()
         if path == b"/health":
             # The process is working correctly, so a liveness probe must not restart it.
@@ -41,16 +41,16 @@ async def serve_while_waiting(
             return build_raw_http_response(http.HTTPStatus.SERVICE_UNAVAILABLE, "application/json", body)
         return build_raw_rejection_response(Problem("not_ready", message))
 
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # This task is cancelled when the node stops or restarts, which Python 3.11 would log as an error.
         with contextlib.suppress(OSError, TimeoutError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1:2]
-                writer.write(answer(b"".join(target).partition(b"?")[0]))
+                writer.write(build_response_for_path(b"".join(target).partition(b"?")[0]))
                 await writer.drain()
         writer.close()
 
-    server = await asyncio.start_server(serve, sock=listener.dup(), ssl=tls)
+    server = await asyncio.start_server(handle_connection, sock=listener.dup(), ssl=tls)
     try:
         yield
     finally:

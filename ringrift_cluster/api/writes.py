@@ -10,7 +10,7 @@ import msgspec
 from executors.text import decoder_errors
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.errors import rejection_to_problem
-from ringrift_cluster.api.feature_levels import feature_level_errors
+from ringrift_cluster.api.feature_levels import find_feature_level_errors
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
@@ -62,7 +62,7 @@ async def propose(call: RequestContext, commands: Sequence[Command]) -> list[Res
     earlier entry was already committed, the error is OutcomeUnknown, because the call partly took effect.
     """
     encoded = [_authorize_and_encode(call, command) for command in commands]
-    level_errors = await feature_level_errors(call, (checked.command for checked in encoded))
+    level_errors = await find_feature_level_errors(call, (checked.command for checked in encoded))
     allowed = (
         [checked for index, checked in enumerate(encoded) if index not in level_errors] if level_errors else encoded
     )
@@ -88,7 +88,7 @@ async def _commit_batch(call: RequestContext, batch: Sequence[bytes], done: int)
     return proposed.results
 
 
-def new_resource_id(call: RequestContext, given: str | None, kind: str) -> str:
+def choose_resource_id(call: RequestContext, given: str | None, kind: str) -> str:
     """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""
     return given or call.header(REQUEST_ID) or f"{kind}-{call.services.new_id()}"
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.operations.operation import Asynchronous, Blocking
 from ringrift_cluster.client.session import Answer, Emit, Flow, Next, Open, Send, Session, Step, StreamFlow, Wait
-from ringrift_cluster.client.sockets import BrokenSocket, Sockets
+from ringrift_cluster.client.sockets import BrokenSocket, HttpConnectionPool
 
 if TYPE_CHECKING:
     import ssl
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import httpx
 
     from ringrift_cluster.client.sockets import SocketResponse
-    from ringrift_cluster.client.through_httpx import AsyncResponse, Response, Transported
+    from ringrift_cluster.client.through_httpx import AsyncResponse, CustomTransportSender, Response
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ T = TypeVar("T")
 QUIET_S = 90.0
 
 
-def _tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLContext | None:
+def _create_tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLContext | None:
     """Return a TLS context that trusts the cluster CA if `ca` is given, and the public CAs otherwise.
 
     Returns None if there is no `ca` and no address uses HTTPS. Raises TlsError.
@@ -67,10 +67,10 @@ def _start_flow(flow: Callable[..., T], client: Client | AsyncClient, *args: Any
 
 
 def _wrap_streaming_flow(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
-    def call(self: Client | AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
+    def call_streaming_operation(self: Client | AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
         return self.stream(_start_flow(flow, self, *args, **kwargs))
 
-    return update_wrapper(call, flow)
+    return update_wrapper(call_streaming_operation, flow)
 
 
 class Client(Operations, Blocking):
@@ -98,12 +98,12 @@ class Client(Operations, Blocking):
         transport: httpx.BaseTransport | None = None,
     ) -> None:
         self.session = Session(addresses, token=token, timeout_s=timeout_s, retry_s=retry_s, contact_s=contact_s)
-        tls_context = _tls_context(addresses, ca)
-        self._http: Sockets | Transported = Sockets(tls_context)
+        tls_context = _create_tls_context(addresses, ca)
+        self._http: HttpConnectionPool | CustomTransportSender = HttpConnectionPool(tls_context)
         if transport is not None:
-            from ringrift_cluster.client.through_httpx import Transported
+            from ringrift_cluster.client.through_httpx import CustomTransportSender
 
-            self._http = Transported(transport)
+            self._http = CustomTransportSender(transport)
 
     def close(self) -> None:
         self._http.close()
@@ -118,10 +118,10 @@ class Client(Operations, Blocking):
 
     @staticmethod
     def method(flow: Callable[..., Flow[Any]]) -> Callable[..., Any]:
-        def call(self: Client, /, *args: Any, **kwargs: Any) -> Any:
+        def call_operation(self: Client, /, *args: Any, **kwargs: Any) -> Any:
             return self.run(_start_flow(flow, self, *args, **kwargs))
 
-        return update_wrapper(call, flow)
+        return update_wrapper(call_operation, flow)
 
     stream_method = staticmethod(_wrap_streaming_flow)
 
@@ -200,9 +200,9 @@ class AsyncClient(Operations, Asynchronous):
         transport: httpx.AsyncBaseTransport | None = None,
     ) -> None:
         self.session = Session(addresses, token=token, timeout_s=timeout_s, retry_s=retry_s, contact_s=contact_s)
-        from ringrift_cluster.client.through_httpx import AsyncRequests
+        from ringrift_cluster.client.through_httpx import AsyncRequestSender
 
-        self._http = AsyncRequests(transport, _tls_context(addresses, ca))
+        self._http = AsyncRequestSender(transport, _create_tls_context(addresses, ca))
 
     async def close(self) -> None:
         await self._http.close()
@@ -217,10 +217,10 @@ class AsyncClient(Operations, Asynchronous):
 
     @staticmethod
     def method(flow: Callable[..., Flow[Any]]) -> Callable[..., Any]:
-        async def call(self: AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
+        async def call_operation(self: AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
             return await self.run(_start_flow(flow, self, *args, **kwargs))
 
-        return update_wrapper(call, flow)
+        return update_wrapper(call_operation, flow)
 
     stream_method = staticmethod(_wrap_streaming_flow)
 

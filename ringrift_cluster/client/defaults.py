@@ -11,12 +11,17 @@ DEFAULT_API = "http://127.0.0.1:8770"
 #: Environment variables that hold a token. With the suffix _FILE, each holds the path of a token file instead.
 TOKEN_VARIABLES = ["RINGRIFT_AUTH_TOKEN", "RINGRIFT_CLUSTER_AUTH_TOKEN"]
 #: Environment variables that select the cluster and the credentials for CLI commands.
-OF_COMMANDS = ("RINGRIFT_API", "RINGRIFT_TLS_CA", *TOKEN_VARIABLES, *(f"{name}_FILE" for name in TOKEN_VARIABLES))
+CONNECTION_VARIABLES = (
+    "RINGRIFT_API",
+    "RINGRIFT_TLS_CA",
+    *TOKEN_VARIABLES,
+    *(f"{name}_FILE" for name in TOKEN_VARIABLES),
+)
 
 
 def why_elsewhere() -> str:
     """Return a warning if environment variables point commands at another cluster, or an empty string otherwise."""
-    variables = [name for name in OF_COMMANDS if os.environ.get(name)]
+    variables = [name for name in CONNECTION_VARIABLES if os.environ.get(name)]
     return (
         f"commands in this shell connect to another cluster; to use the new cluster, run: unset {' '.join(variables)}"
         if variables

@@ -74,6 +74,6 @@ def problem_of(status: int, body: bytes) -> ProblemDocument:
     return ProblemDocument("unexpected", f"the node returned HTTP {status} without an error description", status)
 
 
-def error_of(problem: ProblemDocument) -> ClientError:
+def build_client_error(problem: ProblemDocument) -> ClientError:
     """Return the exception that corresponds to a problem document's HTTP status."""
     return _BY_STATUS.get(problem.status, Refused)(problem)

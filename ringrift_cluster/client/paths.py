@@ -5,7 +5,7 @@ from __future__ import annotations
 from urllib.parse import quote
 
 #: The first segment of every API path.
-PAGES = frozenset(
+API_PATH_ROOTS = frozenset(
     {
         "abtest",
         "admin",
@@ -59,7 +59,7 @@ PAGES = frozenset(
     }
 )
 #: Routes under /work that are also valid work item IDs. An item with such an ID is addressed with a `~` prefix.
-OF_WORK = frozenset(
+RESERVED_WORK_PATHS = frozenset(
     {
         "claim",
         "claim_batch",
@@ -77,11 +77,11 @@ OF_WORK = frozenset(
 )
 
 
-def path_of(table: str, name: str) -> str:
+def build_resource_path(table: str, name: str) -> str:
     """Return the API path of a resource, such as `/work/sp-1` for the table `work` and the name `sp-1`.
 
     Slashes are escaped in a name such as `x/../y`, because a proxy would otherwise normalize it to `y`.
     """
     escape_slashes = any(part in ("", ".", "..") for part in name.split("/"))
-    prefix = "~" if table == "work" and name in OF_WORK else ""
+    prefix = "~" if table == "work" and name in RESERVED_WORK_PATHS else ""
     return f"/{table}/{prefix}{quote(name, safe=':@+' if escape_slashes else ':@+/')}"

@@ -18,8 +18,8 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from executors.backoff import Backoff
-from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, error_of, problem_of
-from ringrift_cluster.client.paths import PAGES
+from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, problem_of
+from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
 from ringrift_cluster.protocol.problems import ProblemDocument, read_problem
 from ringrift_cluster.protocol.voters import Leader
@@ -149,14 +149,14 @@ class Session:
         For a list, fetch further pages until the requested limit is reached, because a node may return a short page
         when few records match.
         """
-        result: Any = yield from self._get(path, kind, query, params)
-        while isinstance(query, Cursor) and result.next and (remaining := query.limit - _row_count(result)) > 0:
+        result: Any = yield from self._fetch_one_page(path, kind, query, params)
+        while isinstance(query, Cursor) and result.next and (remaining := query.limit - _count_page_rows(result)) > 0:
             next_query = replace(query, after=result.next, limit=remaining)
-            result = _merge_pages(result, (yield from self._get(path, kind, next_query, params)))
+            result = _merge_pages(result, (yield from self._fetch_one_page(path, kind, next_query, params)))
         return cast(T, result)
 
-    def _get(self, path: str, kind: type[T], query: Struct | None, params: Mapping[str, object]) -> Flow[T]:
-        query_params = _query_params(query, params)
+    def _fetch_one_page(self, path: str, kind: type[T], query: Struct | None, params: Mapping[str, object]) -> Flow[T]:
+        query_params = _build_query_params(query, params)
         wait_s = float(getattr(query, "wait", 0.0))
         if isinstance(query, View) and self.written > query.index:
             wait_s = max(wait_s, _CATCH_UP_S)
@@ -205,9 +205,14 @@ class Session:
         pauses = _BACKOFF.retry_delays()
         ambiguous_problem: ProblemDocument | None = None
         while True:
-            node_url = self._target_node_url(at_leader or (write and self._is_direct))
+            node_url = self._choose_node_url(at_leader or (write and self._is_direct))
             send = Send(
-                method, node_url + path, params or {}, body, self._request_headers(headers), self._timeout_s + timeout_s
+                method,
+                node_url + path,
+                params or {},
+                body,
+                self._build_request_headers(headers),
+                self._timeout_s + timeout_s,
             )
             response = yield Open(send) if opens else send
             problem = self._record_response(node_url, response)
@@ -221,7 +226,7 @@ class Session:
             if not should_retry or self._clock() + wait_s > start_time + self._retry_budget_s():
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
-                raise Unreachable(problem) if isinstance(response, Failed) else error_of(problem)
+                raise Unreachable(problem) if isinstance(response, Failed) else build_client_error(problem)
             yield Wait(wait_s)
 
     def open(self, path: str, params: Mapping[str, str], body: bytes | None = None) -> Flow[None]:
@@ -237,10 +242,10 @@ class Session:
 
     # Node selection
 
-    def _target_node_url(self, at_leader: bool) -> str:
+    def _choose_node_url(self, at_leader: bool) -> str:
         return self.leader_url if at_leader and self.leader_url else self._addresses[0]
 
-    def _leader_url_for(self, address: str | None) -> str | None:
+    def _validate_leader_address(self, address: str | None) -> str | None:
         """Return the URL for a reported leader address, or None if it is invalid or would downgrade from TLS."""
         try:
             url = base_url(address) if address else None
@@ -259,12 +264,14 @@ class Session:
             return
         for _ in range(len(self._addresses)):
             response = yield Send(
-                "GET", f"{self._addresses[0]}/election/leader", headers=self._request_headers(None), timeout_s=3.0
+                "GET", f"{self._addresses[0]}/election/leader", headers=self._build_request_headers(None), timeout_s=3.0
             )
             self._has_contact |= isinstance(response, Answer)
             if isinstance(response, Answer) and response.status == 200:
                 leader = _decode_response(response, Leader)
-                self.leader_url = self._addresses[0] if leader.is_leader else self._leader_url_for(leader.address)
+                self.leader_url = (
+                    self._addresses[0] if leader.is_leader else self._validate_leader_address(leader.address)
+                )
                 self._is_direct = self.leader_url in self._addresses
                 self.trouble = "" if leader.address else f"{self._addresses[0]} reports that there is no leader"
                 return
@@ -272,13 +279,13 @@ class Session:
 
     def _record_response(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
         """Update the session's status from a response and return its problem document, or None on success."""
-        problem = self._check(node_url, response)
+        problem = self._find_problem_and_reroute(node_url, response)
         self.trouble = problem.detail if problem else ""
         if isinstance(response, Answer) and response.status not in _RETRYABLE_STATUSES:
             self.waits_since = None
         return problem
 
-    def _check(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
+    def _find_problem_and_reroute(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
         self._has_contact |= isinstance(response, Answer) or response.sent
         if isinstance(response, Answer) and response.status < 300:
             return None
@@ -290,7 +297,7 @@ class Session:
         if response.status in _RETRYABLE_STATUSES:
             leader_address = _leader_address_from_body(response.body)
             if leader_address and self._clock() >= self._avoid_leader_until:
-                self.leader_url, self._is_direct = self._leader_url_for(leader_address), True
+                self.leader_url, self._is_direct = self._validate_leader_address(leader_address), True
             else:
                 # This node reported no leader, or an unreachable one. Another node may have newer information.
                 self._avoid_node(node_url)
@@ -307,7 +314,7 @@ class Session:
     def _rotate_addresses(self) -> None:
         self._addresses.append(self._addresses.pop(0))
 
-    def _request_headers(self, extra_headers: Mapping[str, str] | None) -> dict[str, str]:
+    def _build_request_headers(self, extra_headers: Mapping[str, str] | None) -> dict[str, str]:
         token = {"authorization": f"Bearer {self._token}"} if self._token else {}
         return {**token, **(extra_headers or {})}
 
@@ -323,14 +330,14 @@ def base_url(address: str) -> str:
         is_valid = False
     if not is_valid:
         raise ValueError(f"{address!r} is not a valid address; use a URL or host:port, such as http://127.0.0.1:8770")
-    if (first_segment := parts.path.strip("/").partition("/")[0]) in PAGES:
+    if (first_segment := parts.path.strip("/").partition("/")[0]) in API_PATH_ROOTS:
         raise ValueError(
             f"{address!r} includes an API path; remove /{first_segment} and use {parts.scheme}://{parts.netloc}"
         )
     return url
 
 
-def _row_count(page: Any) -> int:
+def _count_page_rows(page: Any) -> int:
     """Count the records in a page. If the page has several lists, only the last one is paginated."""
     return len([value for value in astuple(page) if isinstance(value, list)][-1])
 
@@ -341,7 +348,7 @@ def _merge_pages(first: Any, second: Any) -> Any:
     return type(first)(*(a + b if isinstance(a, list) else a | b if isinstance(a, dict) else b for a, b in field_pairs))
 
 
-def _query_params(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:
+def _build_query_params(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:
     """Return the query parameters that differ from their defaults, formatted as strings."""
     values = {name: value for name, value in params.items() if value not in (None, "", False)}
     if query is not None:
@@ -370,7 +377,7 @@ def _decode_response(response: Answer, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(response.body, type=kind)
     except UNDECODABLE as error:
-        raise error_of(
+        raise build_client_error(
             ProblemDocument(
                 "unexpected", f"cannot decode the node's response ({error}); the node may run a different release", 500
             )

@@ -64,7 +64,7 @@ class SocketResponse:
             self._connection.close()
 
 
-class Sockets:
+class HttpConnectionPool:
     """Keeps one idle connection per node. Proxy variables such as HTTP_PROXY do not apply to cluster traffic."""
 
     def __init__(self, trust: ssl.SSLContext | None) -> None:
@@ -90,7 +90,7 @@ class Sockets:
 
     def _take_idle_connection(self, node: tuple[str, str]) -> HTTPConnection | None:
         connection = self._idle.pop(node, None)
-        if connection is not None and _closed_by_node(connection):
+        if connection is not None and _is_closed_by_node(connection):
             connection.close()
             return None
         return connection
@@ -140,7 +140,7 @@ def _describe_error(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-def _closed_by_node(connection: HTTPConnection) -> bool:
+def _is_closed_by_node(connection: HTTPConnection) -> bool:
     """Check whether an idle connection is readable, which means that the node has closed it."""
     poller = select.poll()
     poller.register(connection.sock, select.POLLIN)

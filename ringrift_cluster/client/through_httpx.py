@@ -46,7 +46,7 @@ class Response:
         self._response.close()
 
 
-class Transported:
+class CustomTransportSender:
     """Sends blocking requests through a custom httpx transport, such as a proxy."""
 
     def __init__(self, transport: httpx.BaseTransport) -> None:
@@ -85,7 +85,7 @@ class AsyncResponse:
         await self._response.aclose()
 
 
-class AsyncRequests:
+class AsyncRequestSender:
     """Sends the asynchronous client's requests."""
 
     def __init__(self, transport: httpx.AsyncBaseTransport | None, trust: ssl.SSLContext | None) -> None:

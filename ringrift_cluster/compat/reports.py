@@ -23,14 +23,14 @@ class LegacyReport:
     """
 
     #: Looks up the job for a work item ID and a node ID.
-    job: Callable[[State, str, str], Job]
+    find_job: Callable[[State, str, str], Job]
     #: Converts the remaining fields of the body to the current format.
-    rest: Callable[[dict[str, Any]], dict[str, Any]] = dict
+    convert_other_fields: Callable[[dict[str, Any]], dict[str, Any]] = dict
 
-    def body(self, job: Job, legacy_body: dict[str, Any]) -> dict[str, Any]:
+    def convert_body(self, job: Job, legacy_body: dict[str, Any]) -> dict[str, Any]:
         """Return the report for `job` in the current format."""
         other_fields = {name: value for name, value in legacy_body.items() if name not in ("work_id", "node_id")}
-        return {"job": job.job, "fence": job.fence, **self.rest(other_fields)}
+        return {"job": job.job, "fence": job.fence, **self.convert_other_fields(other_fields)}
 
 
 def is_legacy_report(data: Any) -> TypeGuard[dict[str, Any]]:
@@ -87,7 +87,7 @@ def _convert_completion(report: dict[str, Any]) -> dict[str, Any]:
     """Convert the legacy `result` field of a completion report into `counts` and `metrics`."""
     result = report.pop("result", None)
     if isinstance(result, dict):
-        counts, metrics = counts_and_metrics(result)
+        counts, metrics = split_counts_and_metrics(result)
         for name, converted in (("counts", counts), ("metrics", metrics)):
             explicit = report.get(name, {})
             # A value that is not a JSON object is left unchanged so that the decoder rejects it.
@@ -103,7 +103,7 @@ def _convert_stop_or_release(report: dict[str, Any]) -> dict[str, Any]:
     return {"reason": "", **report}
 
 
-def counts_and_metrics(result: dict[str, Any]) -> tuple[dict[str, int], dict[str, str]]:
+def split_counts_and_metrics(result: dict[str, Any]) -> tuple[dict[str, int], dict[str, str]]:
     """Split a legacy worker's result into counts (integers from 0 to `MAX_COUNT`) and metrics (other values)."""
     counts: dict[str, int] = {}
     metrics: dict[str, str] = {}

@@ -45,7 +45,7 @@ class NodeFiles(Struct, frozen=True):
     next: str
 
 
-class PlanPage(View, frozen=True, kw_only=True):
+class SyncStatusQuery(View, frozen=True, kw_only=True):
     after: Annotated[int, Meta(ge=0, le=2**40, description="The `next` value of the previous response.")] = 0
 
 

@@ -31,28 +31,30 @@ _INVALID_ENUM_VALUE = re.compile(r"Invalid enum value '?(.*?)'?(?: - at `\$(.*)`
 _STEP = re.compile(r"\.([^.\[]+)|\[(?:\.\.\.|\d+)\]")
 
 
-class Undecodable(ValueError):  # noqa: N818 - it represents an error response
+class RequestDecodeError(ValueError):
     """A request cannot be decoded. The message gives the reason and, if a field is unknown, the valid fields."""
 
 
 def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
-    """Decode JSON of type `kind` with `decode`, resolving field aliases. Raises Undecodable."""
+    """Decode JSON of type `kind` with `decode`, resolving field aliases. Raises RequestDecodeError."""
     try:
         return _decode_with_aliases(decode, raw, kind, msgspec.json.decode, msgspec.json.encode)
-    except Undecodable as error:
+    except RequestDecodeError as error:
         if isinstance(error.__cause__, msgspec.ValidationError) or len(raw) > MAX_EXPLAINED_BYTES:
             raise
         try:
             text_files.parse_json(text_files.decode_text(raw))
         except text_files.InvalidTextError as syntax_error:
-            raise Undecodable(f"JSON is malformed: {syntax_error}") from error
+            raise RequestDecodeError(f"JSON is malformed: {syntax_error}") from error
         if text_files.has_byte_order_mark(raw):
-            raise Undecodable("JSON starts with a byte order mark; save or send it as UTF-8 without one") from error
+            raise RequestDecodeError(
+                "JSON starts with a byte order mark; save or send it as UTF-8 without one"
+            ) from error
         raise
 
 
 def decode_msgpack(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
-    """Decode msgpack of type `kind` with `decode`, resolving field aliases. Raises Undecodable."""
+    """Decode msgpack of type `kind` with `decode`, resolving field aliases. Raises RequestDecodeError."""
     return _decode_with_aliases(decode, raw, kind, msgspec.msgpack.decode, msgspec.msgpack.encode)
 
 
@@ -64,10 +66,10 @@ def decode_untyped_json(raw: bytes) -> Any:
         return None
 
 
-def convert_string_values(given: Any, kind: type[T]) -> T:
-    """Convert values that may be strings, such as query parameters or tables saved as JSON. Raises Undecodable."""
+def convert_string_values(values: Any, kind: type[T]) -> T:
+    """Convert values that may be strings, such as query parameters or saved JSON tables. Raises RequestDecodeError."""
     return _decode_with_aliases(
-        lambda data: msgspec.convert(data, kind, strict=False), given, kind, _identity, _identity
+        lambda data: msgspec.convert(data, kind, strict=False), values, kind, _identity, _identity
     )
 
 
@@ -95,9 +97,11 @@ def describe_error(error: Exception, kind: Any = None, root: str = "$") -> str:
     """Return the message of `decoder_errors.explain`, followed by the names or values that `kind` allows."""
     text = decoder_errors.explain(error, root)
     if match := _UNKNOWN_FIELD.fullmatch(str(error)):
-        return text + known_names_hint(match[1], _field_names_at(kind, match[2] or ""), FIELDS.get(match[1], ()))
+        return text + known_names_hint(
+            match[1], _list_field_names_at_path(kind, match[2] or ""), FIELDS.get(match[1], ())
+        )
     if match := _INVALID_ENUM_VALUE.fullmatch(str(error)):
-        return text + known_names_hint(match[1], _allowed_values(kind, match[2] or ""))
+        return text + known_names_hint(match[1], _list_allowed_values(kind, match[2] or ""))
     return text
 
 
@@ -113,29 +117,31 @@ def _decode_with_aliases(
             return decode(payload)
         except UNDECODABLE as error:
             match = _UNKNOWN_FIELD.fullmatch(str(error))
-            canonical_name = _canonical_name(match[1], _field_names_at(kind, match[2] or "")) if match else ""
+            canonical_name = (
+                _resolve_field_alias(match[1], _list_field_names_at_path(kind, match[2] or "")) if match else ""
+            )
             if not match or not canonical_name:
-                raise Undecodable(describe_error(error, kind)) from error
+                raise RequestDecodeError(describe_error(error, kind)) from error
             data = read(payload)
             if not _rename_field(data, match[2] or "", match[1], canonical_name):
-                raise Undecodable(describe_error(error, kind)) from error
+                raise RequestDecodeError(describe_error(error, kind)) from error
             payload = write(data)
-    raise Undecodable(f"too many fields use an alias (limit {MAX_RENAMED}); use the documented field names")
+    raise RequestDecodeError(f"too many fields use an alias (limit {MAX_RENAMED}); use the documented field names")
 
 
-def _canonical_name(name: str, known: list[str]) -> str:
+def _resolve_field_alias(name: str, known: list[str]) -> str:
     return next((candidate for candidate in FIELDS.get(name, ()) if candidate in known), "")
 
 
-def _field_names_at(kind: Any, path: str) -> list[str]:
+def _list_field_names_at_path(kind: Any, path: str) -> list[str]:
     """Return the field names of the objects at `path` within the type `kind`."""
-    struct_types = [struct for node in _types_at(kind, path) for struct in _struct_members(node)]
+    struct_types = [struct for node in _find_types_at_path(kind, path) for struct in _find_structs_in_union(node)]
     return list(dict.fromkeys(field.encode_name for struct in struct_types for field in struct.fields))
 
 
-def _allowed_values(kind: Any, path: str) -> list[str]:
+def _list_allowed_values(kind: Any, path: str) -> list[str]:
     """Return the enum and literal values that are valid at `path` within the type `kind`."""
-    member_types = [member for node in _types_at(kind, path) for member in _union_members(node)]
+    member_types = [member for node in _find_types_at_path(kind, path) for member in _flatten_union(node)]
     enums = [
         str(value.value) for member in member_types if isinstance(member, inspect.EnumType) for value in member.cls
     ]
@@ -144,7 +150,7 @@ def _allowed_values(kind: Any, path: str) -> list[str]:
     ]
 
 
-def _types_at(kind: Any, path: str) -> list[inspect.Type]:
+def _find_types_at_path(kind: Any, path: str) -> list[inspect.Type]:
     """Return the types at `path` within the type `kind`. The path uses msgspec's notation without the leading $."""
     if kind is None:
         return []
@@ -152,28 +158,28 @@ def _types_at(kind: Any, path: str) -> list[inspect.Type]:
     kinds = get_args(kind) if isinstance(kind, UnionType) else (kind,)
     nodes: list[inspect.Type] = [inspect.type_info(member) for member in kinds]
     for step in _STEP.finditer(path):
-        nodes = [child for node in nodes for child in _child_types(node, step[1])]
+        nodes = [child for node in nodes for child in _find_child_types(node, step[1])]
     return nodes
 
 
-def _union_members(node: inspect.Type) -> Iterator[inspect.Type]:
+def _flatten_union(node: inspect.Type) -> Iterator[inspect.Type]:
     """Yield a type without its metadata, or each member if it is a union."""
     if isinstance(node, inspect.Metadata):
-        yield from _union_members(node.type)
+        yield from _flatten_union(node.type)
     elif isinstance(node, inspect.UnionType):
         for member in node.types:
-            yield from _union_members(member)
+            yield from _flatten_union(member)
     else:
         yield node
 
 
-def _struct_members(node: inspect.Type) -> Iterator[inspect.StructType]:
-    return (member for member in _union_members(node) if isinstance(member, inspect.StructType))
+def _find_structs_in_union(node: inspect.Type) -> Iterator[inspect.StructType]:
+    return (member for member in _flatten_union(node) if isinstance(member, inspect.StructType))
 
 
-def _child_types(node: inspect.Type, field: str | None) -> Iterator[inspect.Type]:
+def _find_child_types(node: inspect.Type, field: str | None) -> Iterator[inspect.Type]:
     """Yield the types of `field`, or the element types of a list or map if `field` is None."""
-    for member in _union_members(node):
+    for member in _flatten_union(node):
         if field is not None:
             if isinstance(member, inspect.StructType):
                 yield from (struct_field.type for struct_field in member.fields if struct_field.encode_name == field)
@@ -183,7 +189,7 @@ def _child_types(node: inspect.Type, field: str | None) -> Iterator[inspect.Type
             yield member.value_type
 
 
-def _container_elements(data: Any) -> Iterable[Any]:
+def _get_container_elements(data: Any) -> Iterable[Any]:
     """Return the elements of a list or the values of a map. Other data has none, and the decoder rejects it later."""
     if isinstance(data, dict):
         return data.values()
@@ -191,7 +197,7 @@ def _container_elements(data: Any) -> Iterable[Any]:
 
 
 def _rename_field(data: Any, path: str, name: str, canonical_name: str) -> bool:
-    """Rename the field `name` to `meant` in all objects at `path`. Return False if an object has both fields.
+    """Rename the field `name` to `canonical_name` in all objects at `path`. Return False if an object has both fields.
 
     `board_type` and `num_players` are combined into one config key.
     """
@@ -200,7 +206,7 @@ def _rename_field(data: Any, path: str, name: str, canonical_name: str) -> bool:
         if step[1] is not None:
             objects = [obj[step[1]] for obj in objects if isinstance(obj, dict) and step[1] in obj]
         else:
-            objects = [child for obj in objects for child in _container_elements(obj)]
+            objects = [child for obj in objects for child in _get_container_elements(obj)]
     affected = [obj for obj in objects if isinstance(obj, dict) and name in obj]
     if any(canonical_name in obj or (name == "num_players" and "board_type" not in obj) for obj in affected):
         return False

@@ -39,13 +39,13 @@ class EventQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     ] = 0.0
 
 
-class Choice:
+class EventFilter:
     """A predicate that selects the events matching a query. Raises ValueError for an unknown event kind."""
 
     def __init__(self, query: EventQuery) -> None:
         self._query = query
         kind_names = filter(None, map(str.strip, query.kinds.split(",")))
-        self._kinds = frozenset(pair for name in kind_names for pair in _matching_kinds(name).items())
+        self._kinds = frozenset(pair for name in kind_names for pair in _find_matching_event_kinds(name).items())
         #: Whether the filter depends on an event's work type or game config.
         self.needs_subject = bool(query.type or query.config or any(work_type for _, work_type in self._kinds))
 
@@ -70,7 +70,7 @@ _ALL: Mapping[str, Mapping[str, str]] = {**{kind: {kind: ""} for kind in KINDS},
 _BY_NAME = {_normalize_event_name(name): kinds for name, kinds in _ALL.items()}
 
 
-def _matching_kinds(name: str) -> Mapping[str, str]:
+def _find_matching_event_kinds(name: str) -> Mapping[str, str]:
     """Return the event kinds that a full or partial name matches, ignoring case and underscores."""
     normalized = _normalize_event_name(name)
     kinds = _BY_NAME.get(normalized) or {kind: "" for kind in KINDS if normalized and normalized in kind.lower()}

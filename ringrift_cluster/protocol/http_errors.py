@@ -24,11 +24,11 @@ def describe_error(error: Exception) -> str:
     if "CERTIFICATE_VERIFY_FAILED" in message:
         message = f"the server's certificate is not trusted; pass the cluster's ca.crt with --tls-ca: {message}"
     elif isinstance(error, httpx.ConnectError):
-        message = _os_error_message(error) or message
-    return f"{_address_prefix(error)}{message}"
+        message = _find_os_error_message(error) or message
+    return f"{_format_address_prefix(error)}{message}"
 
 
-def _address_prefix(error: Exception) -> str:
+def _format_address_prefix(error: Exception) -> str:
     """Return the address of a failed request followed by a colon, or an empty string if it is unknown."""
     try:
         url = error.request.url if isinstance(error, httpx.RequestError) else None
@@ -37,7 +37,7 @@ def _address_prefix(error: Exception) -> str:
     return f"{url.scheme}://{url.netloc.decode()}: " if url is not None else ""
 
 
-def _os_error_message(error: BaseException) -> str:
+def _find_os_error_message(error: BaseException) -> str:
     """Return the operating system's error message for a failed connection, which httpx omits from its own message."""
     cause: BaseException | None = error
     while cause is not None:

@@ -6,13 +6,13 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Cursor, OfConfig
+from ringrift_cluster.protocol.base import Cursor, GameConfigSelector
 from statemachine.types import Count, Id, Priority, Text
 
 PlanReason = Annotated[str, Meta(max_length=200)]
 
 
-class NewPlan(OfConfig, frozen=True, kw_only=True):
+class NewPlan(GameConfigSelector, frozen=True, kw_only=True):
     """The game config and the priority of a new tournament or A/B test."""
 
     #: The priority of the evaluation jobs. Default: slightly below the priority of gating matches.

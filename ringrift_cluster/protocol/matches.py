@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Cursor, Requested, Seconds
+from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, Seconds
 from statemachine.query_results import Deviation, Repeated
 from statemachine.schema.matches import Match
 from statemachine.types import Id, Short
@@ -22,7 +22,7 @@ class NodeResults(Struct, frozen=True):
     audits: list[Repeated]
 
 
-class NodeVoiding(Requested, frozen=True, kw_only=True):
+class NodeVoiding(DeduplicatedRequest, frozen=True, kw_only=True):
     """A request to exclude a node's matches from the ratings."""
 
     node_id: Id

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Cursor, Requested, View
+from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Derivation, Model
 from statemachine.types import Digest, Id, Short
@@ -68,7 +68,7 @@ class ModelView(Struct, frozen=True):
 ModelName = Annotated[str, Meta(min_length=1, max_length=64)]
 
 
-class Promotion(Requested, frozen=True, kw_only=True):
+class Promotion(DeduplicatedRequest, frozen=True, kw_only=True):
     """A request to promote a candidate or rejected model. `previous` guards against a concurrent change of champion."""
 
     config: Id

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Cursor, Requested, View
+from ringrift_cluster.protocol.base import Cursor, DeduplicatedRequest, View
 from statemachine.artifacts.last_copies import LastCopySummary
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
@@ -70,11 +70,11 @@ class GpuUses(Struct, frozen=True):
     gpus: list[GpuUse]
 
 
-class OfNode(View, frozen=True, kw_only=True):
+class NodeIdFilter(View, frozen=True, kw_only=True):
     node_id: Annotated[str, Meta(max_length=128, description="Filter by node.")] = ""
 
 
-class DrainedGpu(Requested, frozen=True, kw_only=True):
+class DrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
     node_id: Id
     #: The UUID of the GPU.
     gpu: Id
@@ -83,12 +83,12 @@ class DrainedGpu(Requested, frozen=True, kw_only=True):
     for_seconds: Annotated[float, Meta(ge=0, le=10**9)] = 0
 
 
-class UndrainedGpu(Requested, frozen=True, kw_only=True):
+class UndrainedGpu(DeduplicatedRequest, frozen=True, kw_only=True):
     node_id: Id
     gpu: Id
 
 
-class Drain(Requested, frozen=True, kw_only=True):
+class Drain(DeduplicatedRequest, frozen=True, kw_only=True):
     #: Default: the node that receives the request.
     node_id: Id | None = None
     reason: Short = ""
@@ -96,14 +96,14 @@ class Drain(Requested, frozen=True, kw_only=True):
     deadline_seconds: Annotated[float, Meta(ge=0, le=10**7)] = 0
 
 
-class Undrain(Requested, frozen=True, kw_only=True):
+class Undrain(DeduplicatedRequest, frozen=True, kw_only=True):
     #: Default: the node that receives the request.
     node_id: Id | None = None
     reason: Short = ""
 
 
 # Defaults are omitted because releases before 0.4.0 reject the field `force`.
-class Removal(Requested, frozen=True, kw_only=True, omit_defaults=True):
+class Removal(DeduplicatedRequest, frozen=True, kw_only=True, omit_defaults=True):
     node_id: Id
     reason: Short = ""
     force: Annotated[bool, Meta(description="Remove the node even if it has the last copy of a file.")] = False

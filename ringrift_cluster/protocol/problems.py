@@ -130,11 +130,11 @@ class Problem(Exception):  # noqa: N818 - it represents an error response
         self.headers = headers
 
 
-class Disconnected(Exception):  # noqa: N818 - a normal condition that is not reported
+class ClientDisconnected(Exception):  # noqa: N818 - a normal condition that is not reported
     """The client disconnected before it had sent the whole request body."""
 
 
-class BrokenOff(Exception):  # noqa: N818 - the client sees only a closed connection
+class StreamInterrupted(Exception):  # noqa: N818 - the client sees only a closed connection
     """A streaming response was interrupted, and must not appear complete to the client."""
 
 

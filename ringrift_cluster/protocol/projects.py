@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Requested
+from ringrift_cluster.protocol.base import DeduplicatedRequest
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Short, Text
 
@@ -41,7 +41,7 @@ class ProjectList(Struct, frozen=True):
     projects: list[ProjectView]
 
 
-class NewVersion(Requested, frozen=True, kw_only=True):
+class NewVersion(DeduplicatedRequest, frozen=True, kw_only=True):
     """Registers a code version that was uploaded as an artifact of kind `project`."""
 
     project: Annotated[str, Meta(min_length=1, max_length=32)]
@@ -52,7 +52,7 @@ class NewVersion(Requested, frozen=True, kw_only=True):
     select: bool = True
 
 
-class Selection(Requested, frozen=True, kw_only=True):
+class Selection(DeduplicatedRequest, frozen=True, kw_only=True):
     """Selects the code version that new jobs use. `version` is a commit or digest prefix, `previous` or `newest`."""
 
     version: Short

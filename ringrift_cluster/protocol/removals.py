@@ -6,11 +6,11 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from ringrift_cluster.protocol.base import Requested
+from ringrift_cluster.protocol.base import DeduplicatedRequest
 from statemachine.types import Short
 
 
-class FileRemoval(Requested, frozen=True, kw_only=True):
+class FileRemoval(DeduplicatedRequest, frozen=True, kw_only=True):
     """Files to remove. Either all of them are removed, or none."""
 
     #: Each entry is a sha256, a prefix of at least 8 digits, or the name under which games were added.

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from ringrift_cluster.protocol.base import Cursor, OfConfig, Scalar
+from ringrift_cluster.protocol.base import Cursor, GameConfigSelector, Scalar
 from ringrift_cluster.protocol.work import NewWork
 from statemachine.commands.searches import MAX_CONFIRMATIONS, ParameterName
 from statemachine.types import Id, Natural, SearchId, Short
@@ -25,7 +25,7 @@ class Range(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True)
     choices: tuple[Scalar, ...] = ()
 
 
-class SearchStart(OfConfig, frozen=True, kw_only=True):
+class SearchStart(GameConfigSelector, frozen=True, kw_only=True):
     """A request to search for the parameters that minimize or maximize `measure`.
 
     `evaluation` is the work item that evaluates one candidate. If it is omitted, external workers evaluate the

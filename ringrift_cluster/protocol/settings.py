@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Raw, Struct
 
-from ringrift_cluster.protocol.base import Requested
+from ringrift_cluster.protocol.base import DeduplicatedRequest
 from statemachine.types import Id
 
 
@@ -24,7 +24,7 @@ class SettingList(Struct, frozen=True):
     settings: list[SettingView]
 
 
-class Change(Requested, frozen=True, kw_only=True):
+class Change(DeduplicatedRequest, frozen=True, kw_only=True):
     """A new value for a setting. `expected_version` guards against concurrent changes; -1 disables the check."""
 
     value: Raw
@@ -32,7 +32,7 @@ class Change(Requested, frozen=True, kw_only=True):
     by: Annotated[str, Meta(max_length=256)] = ""
 
 
-class SettingRemoval(Requested, frozen=True, kw_only=True):
+class SettingRemoval(DeduplicatedRequest, frozen=True, kw_only=True):
     """A request to remove a setting. `name` has the form controller/NAME."""
 
     name: Id

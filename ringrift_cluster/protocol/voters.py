@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from ringrift_cluster.protocol.base import Requested
+from ringrift_cluster.protocol.base import DeduplicatedRequest
 from ringrift_cluster.protocol.status import NotReady
 from statemachine.types import Id
 
@@ -90,7 +90,7 @@ class Quorum(Struct, frozen=True):
     releases: dict[str, int]
 
 
-class VoterChange(Requested, frozen=True, kw_only=True):
+class VoterChange(DeduplicatedRequest, frozen=True, kw_only=True):
     node_id: Id
 
 

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct, structs
 
-from ringrift_cluster.protocol.base import Config, Cursor, Page, Requested, Scalar, Seconds
+from ringrift_cluster.protocol.base import Config, Cursor, DeduplicatedRequest, Page, Scalar, Seconds
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Derivation
@@ -131,7 +131,7 @@ class Cancel(Struct, frozen=True, forbid_unknown_fields=True):
     reason: Short = ""
 
 
-class Retry(Requested, frozen=True, kw_only=True):
+class Retry(DeduplicatedRequest, frozen=True, kw_only=True):
     work_id: Id
     reason: Short = ""
 

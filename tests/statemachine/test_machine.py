@@ -131,9 +131,9 @@ def test_a_row_that_cannot_be_moved_does_not_hold_up_the_clock_for_all_the_other
             raise ValueError("cannot")
         real(txn, row)
 
-    real = machine.ON_DUE["work"]
+    real = machine.DEADLINE_HANDLERS["work"]
     cluster = given(item("poison", ttl_ms=1_000), item("w1", ttl_ms=2_000))
-    monkeypatch.setitem(machine.ON_DUE, "work", picky)
+    monkeypatch.setitem(machine.DEADLINE_HANDLERS, "work", picky)
     cluster.advance_time(4_000)
     assert (cluster.status("poison"), cluster.status("w1")) == ("pending", "expired")
     assert cluster.machine.internal_errors == 2
@@ -143,7 +143,7 @@ def test_a_row_that_cannot_be_moved_does_not_hold_up_the_clock_for_all_the_other
 
 
 def test_a_thousand_rows_move_at_once_and_the_rest_with_the_next_step(monkeypatch):
-    monkeypatch.setattr(machine, "MAX_DUE", 10)
+    monkeypatch.setattr(machine, "MAX_DEADLINES_PER_ENTRY", 10)
     cluster = given(*(item(f"w{n}", ttl_ms=500) for n in range(25)))
     expired = []
     for _ in range(4):

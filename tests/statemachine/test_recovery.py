@@ -7,7 +7,7 @@ from msgspec import UNSET
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
 from statemachine.indexes.deadlines import lease_end_ms
-from statemachine.machine import FENCE_LEAP, MAX_EARLIER_IDS
+from statemachine.machine import MAX_EARLIER_IDS, RECOVERY_FENCE_JUMP
 from statemachine.types import VoterInfo
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -78,7 +78,7 @@ def test_no_fence_is_given_out_twice():
     new.advance_time(left(new) + 2_000)
     for cluster in (old, new):
         cluster.apply_steps(node("gpu-2"), item("x"), bound("x", "gpu-2"))
-    assert new.job("x").fence > FENCE_LEAP + held
+    assert new.job("x").fence > RECOVERY_FENCE_JUMP + held
     assert new.job("x").fence != old.job("x").fence
     new.assert_refused(late, Code.STALE_FENCE)
 

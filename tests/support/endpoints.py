@@ -47,17 +47,17 @@ class Endpoint:
 
     @property
     def answers(self) -> tuple[Any, ...]:
-        return self.route.answers
+        return self.route.response_types
 
     @property
     def example(self) -> Any:
         """The example request body, as plain data."""
-        return openapi.body_example(self.route)
+        return openapi.build_request_body_example(self.route)
 
     @property
     def shown(self) -> dict[int, dict[str, Any]]:
         """The documented media types of the response by status code, excluding error responses."""
-        return openapi.success_responses(self.route)
+        return openapi.describe_success_responses(self.route)
 
     @property
     def answer(self) -> Any:

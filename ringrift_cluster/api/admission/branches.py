@@ -34,7 +34,7 @@ CONTROL = "control"
 
 def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...]:
     """Return the specs of an experiment's runs and of its control runs. Raises Problem if the request is invalid."""
-    config = _parent_config(state, body.parent)
+    config = _require_parent_config(state, body.parent)
     if not body.changes and not body.version:
         raise Problem(Code.INVALID, "a branch must differ from its parent; specify a field and its value, or a version")
     if 0 < body.gpu_hours < MIN_GPU_HOURS:
@@ -49,8 +49,8 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     ):
         raise Problem(Code.INVALID, f"a branch must differ from its parent, but {body.parent} already has these values")
     from_scratch = changes_architecture(changes)
-    names = [*_run_names(body.name, body.runs)]
-    controls = _run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
+    names = [*_generate_run_names(body.name, body.runs)]
+    controls = _generate_run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
     _check_name_length(body, (*names, *controls))
     if not from_scratch and not queries.champion_digest(state, body.parent):
         text = f"{body.parent} has no champion to branch from yet; wait until `ringrift-node models` shows one"
@@ -60,16 +60,16 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     # If the branch is enabled while its parent is disabled, the control runs must be enabled too.
     control_changes = {path: text for path, text in changes.items() if path == "enabled"}
 
-    def run(name: str) -> BranchSpec:
+    def build_run_spec(name: str) -> BranchSpec:
         return BranchSpec(f"{body.parent}.{name}", body.parent, body.name, machine_ms=machine_ms, anew=from_scratch)
 
     return (
-        *(replace(run(run_name), changes=changes, version=version) for run_name in names),
-        *(replace(run(run_name), changes=control_changes, control=True) for run_name in controls),
+        *(replace(build_run_spec(run_name), changes=changes, version=version) for run_name in names),
+        *(replace(build_run_spec(run_name), changes=control_changes, control=True) for run_name in controls),
     )
 
 
-def _parent_config(state: State, parent: str) -> GameConfig:
+def _require_parent_config(state: State, parent: str) -> GameConfig:
     config = state.config(parent)
     if (branch := state.branches.get(parent)) is not None:
         raise Problem(
@@ -95,7 +95,7 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
 
     Raises Problem if the request is invalid.
     """
-    config = _parent_config(state, body.parent)
+    config = _require_parent_config(state, body.parent)
     if changes_architecture(body.vary):
         raise Problem(
             Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"
@@ -124,7 +124,7 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
     return StartPopulation(tuple(members), body.vary, round(body.gpu_hours * HOUR_MS), seed)
 
 
-def _run_names(name: str, runs: int) -> list[str]:
+def _generate_run_names(name: str, runs: int) -> list[str]:
     return [name, *(f"{name}-{number}" for number in range(2, runs + 1))]
 
 
@@ -134,7 +134,7 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
     value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
     changes = {}
     for path, requested_value in body.changes.items():
-        if path not in value and (full_paths := _parameter_paths(state, value, path)):
+        if path not in value and (full_paths := _find_parameter_paths(state, value, path)):
             raise Problem(Code.INVALID, f"{path!r} is a stage parameter; did you mean {' or '.join(full_paths)}?")
         template = (
             state.template(template_name)
@@ -170,7 +170,7 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
     return changes
 
 
-def _parameter_paths(state: State, config: dict[str, Any], parameter: str) -> list[str]:
+def _find_parameter_paths(state: State, config: dict[str, Any], parameter: str) -> list[str]:
     """Return the full path of a parameter in each stage that sets it or whose template uses it, training first."""
     prefixes = ["training.stage", "selfplay.stage", "gate.stage", "initial"]
     prefixes += [f"steps.{step['name']}.stage" for step in config.get("steps", ())]

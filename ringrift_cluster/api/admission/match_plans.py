@@ -14,7 +14,7 @@ from executors.text.suggestions import find_similar_names, similar_ids_hint
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import paginate, read_state
-from ringrift_cluster.api.writes import commit_command, commit_with_audit_event, new_resource_id
+from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
@@ -52,14 +52,14 @@ async def start_plan(
     form: Format,
     games: int,
     sprt: OneSidedSprt | None = None,
-    **more: int,
+    **extra_fields: int,
 ) -> tuple[StartPlan, Outcome]:
-    """Start a match plan for the players named in `words`. `more` holds additional fields of the StartPlan command."""
-    plan = new_resource_id(call, name, "plan")
+    """Start a match plan for the players named in `words`. `extra_fields` are passed on to StartPlan."""
+    plan = choose_resource_id(call, name, "plan")
     if len(words) > MAX_PLAYERS:
         raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(words)}")
 
-    def complete(state: State) -> StartPlan:
+    def build_start_command(state: State) -> StartPlan:
         roster = PlayerNameResolver(state, body.key)
         players = roster.resolve_player_names(words)
         if not 2 <= len(players) <= MAX_PLAYERS:
@@ -71,10 +71,10 @@ async def start_plan(
                 text = "both players have the same files and options; commit your changes, or give one an option"
             raise Problem(Code.INVALID, f"duplicate player {name!r}; {text}")
         participants, note = tuple(players), body.description
-        spec = StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **more)
+        spec = StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **extra_fields)
         return StartPlan2(**structs.asdict(spec), sprt=sprt, options=roster.options) if sprt or roster.options else spec
 
-    command = await read_state(call, complete)
+    command = await read_state(call, build_start_command)
     return command, await commit_command(call, command)
 
 
@@ -103,20 +103,20 @@ def is_ab_test(row: Plan) -> bool:
     return row.spec.format in TESTS
 
 
-def page_of_tests(
+def paginate_gauntlets_or_plans(
     rows: dict[str, T], query: PlanFilter, keep: Callable[[T], bool] = lambda row: True
 ) -> tuple[list[T], str]:
     """Return a page of the gauntlets or plans that match the query, newest first, and the cursor of the next page."""
 
-    def wanted(row: T) -> bool:
+    def matches_query(row: T) -> bool:
         return query.config in ("", row.spec.config) and query.status in ("", row.status) and keep(row)
 
-    return paginate(rows, query, wanted)
+    return paginate(rows, query, matches_query)
 
 
-def page_of_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
+def paginate_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
     """Return a page of tournaments or A/B tests, newest first, and the cursor of the next page."""
-    return page_of_tests(state.plans, query, lambda row: is_ab_test(row) is tests)
+    return paginate_gauntlets_or_plans(state.plans, query, lambda row: is_ab_test(row) is tests)
 
 
 async def read_plan(call: RequestContext, name: str, view: View = View(), *, tests: bool) -> PlanDisplayData:
@@ -148,13 +148,13 @@ async def record_external_games(
 ) -> Outcome:
     """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
-    def ask(state: State) -> tuple[PlanDisplayData, str, str, bool]:
+    def read_plan_and_players(state: State) -> tuple[PlanDisplayData, str, str, bool]:
         (plan_rows,) = snapshot_plans(state, [find_plan(state, name, tests=tests)])
         names = dict(zip(plan_rows.plan.spec.players, words, strict=True)) if tests else plan_rows.names
         a, b = (_resolve_player(names, word) for word in words)
         return plan_rows, a, b, body.game_id in state.matches
 
-    plan_rows, a, b, is_retry = await read_state(call, ask)
+    plan_rows, a, b, is_retry = await read_state(call, read_plan_and_players)
     result = MatchResult(a, b, (_build_game_tally(body, words, (a, b)),))
     meeting = match
     if not is_retry and plan_rows.plan.status is PlanStatus.RUNNING:

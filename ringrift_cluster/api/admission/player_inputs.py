@@ -17,20 +17,22 @@ VERSION = (("tree_a", "tree_b"),)
 Placeholders = tuple[tuple[str, ...], ...]
 
 
-def is_received(state: State, config: GameConfig, alternatives: Placeholders) -> bool:
+def template_uses_placeholders(state: State, config: GameConfig, alternatives: Placeholders) -> bool:
     """Return whether the evaluation template uses one of the sets of placeholders."""
     template = state.template(config.gate.stage.template)
     used_names = used_parameter_names(template) if template is not None else set()
     return any(used_names.issuperset(names) for names in alternatives)
 
 
-def require_received(state: State, config: GameConfig, alternatives: Placeholders, word: str, subject: str) -> None:
+def require_template_placeholders(
+    state: State, config: GameConfig, alternatives: Placeholders, word: str, subject: str
+) -> None:
     """Raise Problem unless the evaluation program receives `subject` of the player `word`.
 
     Without a template, external workers play the games, and they receive all parameters.
     """
     name = config.gate.stage.template
-    if state.template(name) is not None and not is_received(state, config, alternatives):
+    if state.template(name) is not None and not template_uses_placeholders(state, config, alternatives):
         placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in alternatives[0])
         raise Problem(
             Code.INVALID,

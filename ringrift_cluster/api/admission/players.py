@@ -78,7 +78,7 @@ class PlayerNameResolver:
             except ValueError as error:
                 raise Problem(Code.INVALID, f"player {word[:200]!r}: {error}") from None
             if (span := _GENERATIONS.fullmatch(name)) is None:
-                player = self._resolve_build(name) or self._resolve_player_name(name)
+                player = self._resolve_code_version_player(name) or self._resolve_player_name(name)
                 players.append(self._add_options(player, options, word))
                 continue
             first, last = int(span[1]), int(span[2])
@@ -97,23 +97,29 @@ class PlayerNameResolver:
         """Return the full name of a player with options. Raises Problem if the program would not receive them."""
         if not options:
             return player
-        player_inputs.require_received(self._state, self.config(), player_inputs.OPTIONS, word, "its options")
+        player_inputs.require_template_placeholders(
+            self._state, self.require_config(), player_inputs.OPTIONS, word, "its options"
+        )
         full_name = player_options.with_options(player, options)
         self.options[full_name] = options
         return full_name
 
-    def _resolve_build(self, name: str) -> str:
+    def _resolve_code_version_player(self, name: str) -> str:
         """Return the full name of a player that is a code version, or "" for any other player. Raises Problem."""
-        config = self.config()
+        config = self.require_config()
         template = self._state.template(config.gate.stage.template)
         if template is None or not (name == CURRENT or name.startswith((GIT, BUILD))):
             return ""
-        if not (template.project and player_inputs.is_received(self._state, config, player_inputs.VERSION)):
+        if not (
+            template.project and player_inputs.template_uses_placeholders(self._state, config, player_inputs.VERSION)
+        ):
             if not config.evaluation_only:
                 return ""  # A training project may implement baselines with such names.
             if name == CURRENT:
                 return name
-            player_inputs.require_received(self._state, config, player_inputs.VERSION, name, "its code version")
+            player_inputs.require_template_placeholders(
+                self._state, config, player_inputs.VERSION, name, "its code version"
+            )
             raise Problem(Code.INVALID, f"{self._key} has no code versions; register its project without --in-place")
         if (level := self._state.cluster.feature_level) < AUTOMATIC_PLACEHOLDERS:
             # An older node would not build the version, and might play the template's default in its place.
@@ -132,7 +138,7 @@ class PlayerNameResolver:
 
         Raises Problem if a player is a baseline or uses another engine.
         """
-        names, default_engine = self.short_names(players), self.config().gate.harness
+        names, default_engine = self.short_names(players), self.require_config().gate.harness
         if self.options:
             raise Problem(
                 Code.INVALID, "options cannot be combined with @version, because `[play]` never receives them"
@@ -143,15 +149,17 @@ class PlayerNameResolver:
             if not digest or (engine != default_engine and not version_prefix(player)):
                 text = "if one player specifies a code version, every player must be a model played by a code version"
                 raise Problem(Code.INVALID, f"invalid player {names[player]!r}: {text}")
-            versioned_players.append(player if version_prefix(player) else self._player_for_version(digest, ""))
+            versioned_players.append(
+                player if version_prefix(player) else self._build_versioned_player_name(digest, "")
+            )
         return versioned_players
 
-    def _player_for_version(self, digest: str, word: str) -> str:
+    def _build_versioned_player_name(self, digest: str, word: str) -> str:
         """Return the full name of a model played by code version `word`, or by the current version if `word` is empty.
 
         Raises Problem if the config has no such version.
         """
-        play = self.config().play
+        play = self.require_config().play
         program = self._state.template(play.template) if play is not None else None
         if program is None or not program.project:
             text = "cannot play with a code version, because it has no `[play]` command from a registered project"
@@ -160,7 +168,7 @@ class PlayerNameResolver:
         version = versions.resolve_code_version(self._state, word, program.project)[1].digest if word else str(selected)
         return version_players.versioned_player_name(digest, version)
 
-    def find(self, word: str) -> str:
+    def resolve_gating_player(self, word: str) -> str:
         """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""
         player = self._resolve_player_name(word)
         if version_prefix(player):
@@ -170,7 +178,7 @@ class PlayerNameResolver:
 
     def _resolve_player_name(self, word: str) -> str:
         """Return the full name of a player. Raises Problem, with similar names, if the player is unknown."""
-        gate = self.config().gate
+        gate = self.require_config().gate
         template = self._state.template(gate.stage.template)
         built_in = template is not None and f"{WORKLOADS}.evaluation" in template.argv
         name, at, engine = word.strip().partition("@")
@@ -179,23 +187,29 @@ class PlayerNameResolver:
             is_valid_name = bool(name) and is_valid_id(name) and player_options.SEPARATOR not in name
             known_baseline = name in BASELINES if built_in else is_valid_name
             if not known_baseline or _looks_like_a_model(name):
-                raise Problem(Code.NOT_FOUND, self._unknown_player_message(name, built_in=built_in))
+                raise Problem(Code.NOT_FOUND, self._explain_unknown_player(name, built_in=built_in))
             if at:
                 raise Problem(Code.INVALID, f"the baseline {name!r} does not accept an engine; omit {at + engine!r}")
-            if self.config().evaluation_only:
+            if self.require_config().evaluation_only:
                 subject = f"its name (a branch is written {GIT}{name}, and the selected code version is {CURRENT})"
-                player_inputs.require_received(self._state, self.config(), player_inputs.NAME, word, subject)
+                player_inputs.require_template_placeholders(
+                    self._state, self.require_config(), player_inputs.NAME, word, subject
+                )
             return name
         if digest not in self._state.artifacts:
             raise Problem(
                 Code.CONFLICT, f"the model file of {name!r} ({digest[:12]}) was removed; upload it again first"
             )
         if engine.startswith(version_players.ENGINE):
-            return self._player_for_version(digest, engine.removeprefix(version_players.ENGINE))
-        if self.config().evaluation_only:
-            player_inputs.require_received(self._state, self.config(), player_inputs.NAME, word, "its model")
+            return self._build_versioned_player_name(digest, engine.removeprefix(version_players.ENGINE))
+        if self.require_config().evaluation_only:
+            player_inputs.require_template_placeholders(
+                self._state, self.require_config(), player_inputs.NAME, word, "its model"
+            )
         if engine not in ("", gate.harness):
-            player_inputs.require_received(self._state, self.config(), player_inputs.ENGINE, word, repr(at + engine))
+            player_inputs.require_template_placeholders(
+                self._state, self.require_config(), player_inputs.ENGINE, word, repr(at + engine)
+            )
         if engine and built_in:
             try:
                 parse_engine(engine)
@@ -203,14 +217,14 @@ class PlayerNameResolver:
                 raise Problem(Code.INVALID, f"player {word!r}: {error}") from None
         return f"{digest}@{engine or gate.harness}"
 
-    def model(self, word: str) -> str:
+    def resolve_model_digest(self, word: str) -> str:
         """Return the sha256 of a model. Raises Problem, with similar names, if the model is unknown."""
         name = word.strip()
         # A full digest is not looked up here. If it is unknown, the state machine reports that with more context.
         digest = name if re.fullmatch(HEX, name) else self.find_model(name)
         if not digest:
             if not self._digests:
-                self.config()
+                self.require_config()
             if name == CHAMPION:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no champion yet; run `models` to list its models")
             raise Problem(
@@ -219,7 +233,7 @@ class PlayerNameResolver:
             )
         return digest
 
-    def config(self) -> GameConfig:
+    def require_config(self) -> GameConfig:
         """Return the game config's settings. Raises Problem, listing the known configs, if it does not exist."""
         if self._config is None:
             raise unknown_config_error(self._key, self._state.configs())
@@ -290,7 +304,7 @@ class PlayerNameResolver:
             return f"similar names: {', '.join(suggestions)}"
         return "no similar name was found" if self._digests else "this config has no models yet"
 
-    def _unknown_player_message(self, name: str, *, built_in: bool) -> str:
+    def _explain_unknown_player(self, name: str, *, built_in: bool) -> str:
         baseline_hint = (
             f"or a baseline ({', '.join(BASELINES)})"
             if built_in
@@ -314,7 +328,7 @@ class PlayerNameResolver:
             base = player_options.without_options(player)
             digest = participant_model_digest(base)
             engine = self._engine_display_name(base.partition("@")[2], version_prefix(base))
-            commit = self._revision(version_players.build_prefix(base))
+            commit = self._find_abbreviated_commit(version_players.build_prefix(base))
             name = f"{GIT}{commit}" if commit else generations.get(digest, digest[:12]) or base
             name = name if engine in ("", default_engine) else f"{name}@{engine}"
             names[player] = name + (self._describe_options(player) if base != player else "")
@@ -323,10 +337,10 @@ class PlayerNameResolver:
 
     def _engine_display_name(self, engine: str, version: str) -> str:
         """Return the display name of an engine. A code version is shown as its abbreviated commit, if it has one."""
-        commit = self._revision(version)
+        commit = self._find_abbreviated_commit(version)
         return f"{version_players.ENGINE}{commit}" if commit else engine
 
-    def _revision(self, prefix: str) -> str:
+    def _find_abbreviated_commit(self, prefix: str) -> str:
         """Return the abbreviated commit of the code version with a digest prefix, or "" if it has none."""
         listed = (version for project in self._state.projects().values() for version in project.versions)
         return next((version.revision(10) for version in listed if prefix and version.digest.startswith(prefix)), "")
@@ -352,7 +366,7 @@ def resolve_model(state: State, word: str, config: str = "") -> str:
     if word in state.models:
         return word
     if config:
-        digest = PlayerNameResolver(state, config).model(word)
+        digest = PlayerNameResolver(state, config).resolve_model_digest(word)
         if digest not in state.models:
             raise Problem(Code.NOT_FOUND, f"unknown model {digest!r}")
         return digest

@@ -19,7 +19,7 @@ WORK_TYPES = ("default", "selfplay", "training", "evaluation", "initial")
 FILE_KINDS = ("default", "model", "games", "records", "training-state", "checkpoint")
 
 
-def misspelled_name_message(name: str, level: int) -> str:
+def explain_misspelled_name(name: str, level: int) -> str:
     """Return an error message with a suggestion if `name` is a misspelled setting name, or an empty string."""
     group, separator, key = name.partition("/")
     if group == "controller" and key and key not in POLICIES:
@@ -36,7 +36,7 @@ def misspelled_name_message(name: str, level: int) -> str:
     return ""
 
 
-def misspelled_key_message(state: State, name: str, value: Struct) -> str:
+def explain_misspelled_key(state: State, name: str, value: Struct) -> str:
     """Return an error message if the setting misspells a built-in work type or artifact kind, or an empty string.
 
     Users can define their own types and kinds. A name is therefore rejected only if it is one typo away from a built-in
@@ -44,15 +44,17 @@ def misspelled_key_message(state: State, name: str, value: Struct) -> str:
     """
     setting = state.settings.get(name)
     stored = (
-        {field: keys for field, keys, _ in _keyed_fields(settings_codec.decode(name, setting.value))} if setting else {}
+        {field: keys for field, keys, _ in _list_fields_with_built_in_keys(settings_codec.decode(name, setting.value))}
+        if setting
+        else {}
     )
-    for field, keys, built_in in _keyed_fields(value):
+    for field, keys, built_in in _list_fields_with_built_in_keys(value):
         for key in keys:
             intended = next(
                 (
                     built_in_name
                     for built_in_name in built_in
-                    if key != built_in_name and _one_edit_apart(key.lower(), built_in_name)
+                    if key != built_in_name and _are_one_edit_apart(key.lower(), built_in_name)
                 ),
                 "",
             )
@@ -64,7 +66,7 @@ def misspelled_key_message(state: State, name: str, value: Struct) -> str:
     return ""
 
 
-def _keyed_fields(value: Struct) -> Iterator[tuple[str, Mapping[str, int], tuple[str, ...]]]:
+def _list_fields_with_built_in_keys(value: Struct) -> Iterator[tuple[str, Mapping[str, int], tuple[str, ...]]]:
     """Yield each field of a setting that is keyed by work type or file kind, with its value and the built-in keys."""
     if isinstance(value, st.Timing):
         yield "lease_ms", value.lease_ms, WORK_TYPES
@@ -85,7 +87,7 @@ def _is_in_use(state: State, key: str) -> bool:
     )
 
 
-def _one_edit_apart(given: str, known: str) -> bool:
+def _are_one_edit_apart(given: str, known: str) -> bool:
     """Return whether the names differ by one changed, added, dropped or swapped letter.
 
     A numeric suffix, as in `training2`, is not treated as a typo.

@@ -24,13 +24,13 @@ def resolve_code_version(state: State, word: str, project: str = "") -> tuple[st
         matches = [
             (name, version)
             for name, versions in searched_projects.items()
-            if (version := _newest_or_previous(versions, digits)) is not None
+            if (version := _find_newest_or_previous_version(versions, digits)) is not None
         ]
     else:
         matches = [
             (name, version)
             for name, versions in searched_projects.items()
-            for version in _versions_matching_prefix(versions, digits)
+            for version in _find_versions_by_prefix(versions, digits)
         ]
     if not matches and digits == PREVIOUS:
         raise Problem(Code.NOT_FOUND, "the version list has no previous version; select a version by its commit")
@@ -49,12 +49,12 @@ def resolve_code_version(state: State, word: str, project: str = "") -> tuple[st
     return matches[0]
 
 
-def _newest_or_previous(versions: ProjectVersions, word: str) -> ProjectVersion | None:
+def _find_newest_or_previous_version(versions: ProjectVersions, word: str) -> ProjectVersion | None:
     """Return the newest version if `word` is `newest`, and the previously selected version otherwise."""
     return versions.versions[-1] if word == NEWEST else versions.find(versions.before)
 
 
-def _versions_matching_prefix(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
+def _find_versions_by_prefix(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
     """Return the versions whose digest or commit starts with `digits`.
 
     A commit refers to its clean version, unless only versions with uncommitted changes were uploaded.
@@ -67,7 +67,7 @@ def _versions_matching_prefix(versions: ProjectVersions, digits: str) -> list[Pr
     return list(dict.fromkeys([*by_digest, *(clean or modified)]))
 
 
-def required_versions(state: State) -> set[str]:
+def find_versions_to_keep(state: State) -> set[str]:
     """Return the digests of the versions that must stay listed: in use, or in a running tournament or A/B test."""
     plans = (plan.spec.players for plan in state.plans.values() if plan.status is PlanStatus.RUNNING)
     prefixes = (version_prefix(player) or build_prefix(player) for players in plans for player in players)
@@ -76,7 +76,7 @@ def required_versions(state: State) -> set[str]:
     return versions_in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}
 
 
-def version_list_error(state: State, name: str, new: ProjectVersions) -> str:
+def find_version_list_error(state: State, name: str, new: ProjectVersions) -> str:
     """Return why the project's version list cannot be changed to `new`, or an empty string if it can."""
     file = state.artifacts.get(new.selected)
     if file is None or file.kind != PROJECT:
@@ -87,7 +87,7 @@ def version_list_error(state: State, name: str, new: ProjectVersions) -> str:
         if old is not None
         else set()
     )
-    if still_needed := sorted(removed & required_versions(state)):
+    if still_needed := sorted(removed & find_versions_to_keep(state)):
         reason = "a job is running it, it is playing a match, or it trained a pinned model"
         return f"cannot remove version {still_needed[0][:12]} from the list while {reason}"
     return ""

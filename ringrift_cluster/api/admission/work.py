@@ -101,19 +101,21 @@ def build_add_work_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
     return with_upstream_inputs(command, *takes) if takes else command
 
 
-def with_config_defaults(state: State | None, command: AddWork) -> AddWork:
+def apply_config_defaults(state: State | None, command: AddWork) -> AddWork:
     """Fill in the template, parameters, resource needs and model that the item omits from its game config."""
     return command if state is None else work_defaults.apply_work_defaults(state, command)
 
 
-def sort_by_dependencies(commands: Sequence[AddWork], misfits: Mapping[int, str]) -> tuple[list[int], dict[int, str]]:
+def sort_by_dependencies(
+    commands: Sequence[AddWork], template_errors: Mapping[int, str]
+) -> tuple[list[int], dict[int, str]]:
     """Sort new items so that each follows its dependencies. Return their indexes and the rejection reasons by index.
 
     The rejected items are those in `template_errors`, those that depend on a rejected item, and those blocked by a
     dependency cycle.
     """
     if not any(command.depends_on for command in commands):
-        return [n for n in range(len(commands)) if n not in misfits], dict(misfits)
+        return [n for n in range(len(commands)) if n not in template_errors], dict(template_errors)
     index_by_id = {command.work: n for n, command in enumerate(commands)}
     dependencies = {
         n: [index_by_id[name] for name in one.depends_on if name in index_by_id] for n, one in enumerate(commands)
@@ -125,7 +127,7 @@ def sort_by_dependencies(commands: Sequence[AddWork], misfits: Mapping[int, str]
     except CycleError as error:
         cycle = " -> ".join(commands[n].work for n in reversed(error.args[1]))
     order: list[int] = []
-    rejections = dict(misfits)
+    rejections = dict(template_errors)
     while ready := sorter.get_ready():
         for n in sorted(ready):
             rejected_dependency = next((other for other in dependencies[n] if other in rejections), None)
@@ -140,20 +142,22 @@ def sort_by_dependencies(commands: Sequence[AddWork], misfits: Mapping[int, str]
     return [n for n in order if n not in rejections], rejections
 
 
-async def template_errors(call: RequestContext, commands: Sequence[AddWork]) -> dict[int, str]:
+async def find_template_errors(call: RequestContext, commands: Sequence[AddWork]) -> dict[int, str]:
     """Validate new items against their templates, and return the error messages by item index."""
     state = call.services.replica.live_state()
-    if state is None or not any(template_error(state, command) for command in commands):
+    if state is None or not any(validate_item_against_template(state, command) for command in commands):
         return {}
 
-    def ask(state: State) -> dict[int, str]:
-        return {n: text for n, command in enumerate(commands) if (text := template_error(state, command))}
+    def validate_all_items(state: State) -> dict[int, str]:
+        return {
+            n: text for n, command in enumerate(commands) if (text := validate_item_against_template(state, command))
+        }
 
     # Check again with a linearizable read, because this node may not have applied a recent template change yet.
-    return await read_state(call, ask, View(consistency=Consistency.LINEARIZABLE))
+    return await read_state(call, validate_all_items, View(consistency=Consistency.LINEARIZABLE))
 
 
-def template_error(state: State, command: AddWork) -> str:
+def validate_item_against_template(state: State, command: AddWork) -> str:
     """Return an error message if the item lacks what its template requires or uses an unsupported engine.
 
     Return an empty string if the item is valid.
@@ -198,13 +202,13 @@ class ItemWarningBuilder:
         """Return the warnings for an item, such as parameters that its template does not use or an unknown config."""
         if self._state is None:
             return ""
-        missing = self._missing_dependencies(self._state, command) if command.depends_on else []
+        missing = self._find_missing_dependencies(self._state, command) if command.depends_on else []
         cache_key = command.work_type, command.template, command.config, (*command.params, *missing)
         if cache_key not in self._note_cache:
             self._note_cache[cache_key] = self._build_warning_text(self._state, command, missing)
         return self._note_cache[cache_key]
 
-    def _missing_dependencies(self, state: State, command: AddWork) -> list[str]:
+    def _find_missing_dependencies(self, state: State, command: AddWork) -> list[str]:
         return [name for name in command.depends_on if name not in state.work and name not in self._added]
 
     def _build_warning_text(self, state: State, command: AddWork, missing: Sequence[str]) -> str:

@@ -13,7 +13,7 @@ from ringrift_cluster.api.admission.match_plans import (
     PlanDisplayData,
     cancel_plan,
     find_plan,
-    page_of_plans,
+    paginate_plans,
     read_plan,
     record_external_games,
     snapshot_plans,
@@ -22,7 +22,12 @@ from ringrift_cluster.api.admission.match_plans import (
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.sprt_views import llr_history, pair_counts, recorded_matches, sprt_status
+from ringrift_cluster.api.sprt_views import (
+    build_sprt_status,
+    compute_llr_history,
+    count_game_groups_by_score,
+    list_recorded_matches,
+)
 from ringrift_cluster.controllers.evaluation.pairings import match_evaluations
 from ringrift_cluster.protocol.abtests import (
     DEFAULT_ELO,
@@ -135,8 +140,8 @@ def _build_abtest_view(plan_rows: PlanDisplayData) -> AbTest:
         confidence=1 - error_rate,
         description=spec.note,
         names=names,
-        sprt=sprt_status(test, sample) if test else None,
-        pairs=pair_counts(sample),
+        sprt=build_sprt_status(test, sample) if test else None,
+        pairs=count_game_groups_by_score(sample),
         running_jobs=plan_rows.running_jobs,
         started_at_ms=plan.started_at_ms,
         finished_at_ms=plan.finished_at_ms,
@@ -172,11 +177,13 @@ async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> Sp
 
     def read_plan_and_matches(state: State) -> tuple[PlanDisplayData, list[Match]]:
         plan = find_plan(state, query.test_id, tests=True)
-        return snapshot_plans(state, [plan])[0], recorded_matches(state, plan.spec.plan)
+        return snapshot_plans(state, [plan])[0], list_recorded_matches(state, plan.spec.plan)
 
     plan_rows, matches = await read_state(call, read_plan_and_matches, query)
     view, plan = _build_abtest_view(plan_rows), plan_rows.plan
-    points = await asyncio.to_thread(llr_history, matches, view.b, plan_sprt(plan), plan.spec.error_milli / 1000)
+    points = await asyncio.to_thread(
+        compute_llr_history, matches, view.b, plan_sprt(plan), plan.spec.error_milli / 1000
+    )
     return SprtHistory(view.test_id, view.sprt, view.pairs, points)
 
 
@@ -186,7 +193,7 @@ async def list_abtests(call: CurrentCall, query: Query[PlanFilter]) -> AbTestLis
     validate_status_filter(query.status, PlanStatus)
 
     def read_abtest_page(state: State) -> tuple[list[PlanDisplayData], str]:
-        rows, after = page_of_plans(state, query, tests=True)
+        rows, after = paginate_plans(state, query, tests=True)
         return snapshot_plans(state, rows), after
 
     plans, after = await read_state(call, read_abtest_page, query)

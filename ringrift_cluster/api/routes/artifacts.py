@@ -24,7 +24,7 @@ from ringrift_cluster.api.authorizer import ANONYMOUS
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import feature_level_errors
+from ringrift_cluster.api.feature_levels import find_feature_level_errors
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media, refuses
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
@@ -37,16 +37,16 @@ from ringrift_cluster.protocol.artifacts import (
     ManifestList,
     MissingCopy,
     NodeFiles,
-    PlanPage,
     Received,
     Room,
     Stored,
     Sync,
     SyncStatus,
+    SyncStatusQuery,
 )
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
 from ringrift_cluster.protocol.http_ranges import drop_unsupported_range_header
-from ringrift_cluster.protocol.problems import Disconnected, Problem
+from ringrift_cluster.protocol.problems import ClientDisconnected, Problem
 from statemachine import queries
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.artifacts import replication
@@ -250,7 +250,7 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
             raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
         # Check the feature level first, to avoid receiving gigabytes that would then be rejected.
         for message in (
-            await feature_level_errors(call, [AddGames(digest, 0, query.config, "node", query.games)])
+            await find_feature_level_errors(call, [AddGames(digest, 0, query.config, "node", query.games)])
         ).values():
             raise Problem(Code.INVALID, message)
     if services.files.blobs.path(digest) is None:
@@ -278,7 +278,7 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
         command: AddHolder | RegisterArtifact | AddGames | AddModel = AddHolder(digest, node)
     elif query.games:
         command = AddGames(digest, size, query.config, node, query.games, query.name)
-    elif query.kind == "model" and query.name and not await feature_level_errors(call, [named_model]):
+    elif query.kind == "model" and query.name and not await find_feature_level_errors(call, [named_model]):
         command = named_model
     else:
         kind = query.kind or "file"
@@ -349,7 +349,7 @@ async def _read_body_chunks(call: RequestContext) -> AsyncIterator[bytes]:
     while True:
         message = await call.receive()
         if message["type"] == "http.disconnect":
-            raise Disconnected
+            raise ClientDisconnected
         yield message.get("body", b"")
         if not message.get("more_body", False):
             return
@@ -449,7 +449,7 @@ def _build_sync_status(state: State, plan: CopyPlan, node_id: str, node: Storage
 
 
 @sync_router.get("/sync/status", dependencies=[READ])
-async def get_sync_status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
+async def get_sync_status(call: CurrentCall, query: Query[SyncStatusQuery]) -> SyncStatus:
     """Get the artifact replication status.
 
     The response lists the missing copies and their target nodes. This plan is derived only from the cluster state, and

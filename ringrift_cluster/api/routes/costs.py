@@ -27,7 +27,7 @@ ROWS_PER_READ = 500
 
 
 @router.get("/costs", dependencies=[READ])
-async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
+async def get_cost_report(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
     """Get the bill of the last `hours` hours, with the cost of jobs and of idle time.
 
     `bill` is the cost of the machines while they were up. `total` and `rows` are the part that jobs used, and `idle` is
@@ -55,11 +55,13 @@ async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
     end_ms = call.services.replica.status().clock_ms
     since_ms = end_ms - period_ms
 
-    def recent_jobs(state: State) -> list[Sequence[str]]:
+    def list_recent_job_chunks(state: State) -> list[Sequence[str]]:
         jobs = state.jobs.items()
-        return _chunks([name for name, job in jobs if not job.finished_at_ms or job.finished_at_ms > since_ms])
+        return _split_into_chunks(
+            [name for name, job in jobs if not job.finished_at_ms or job.finished_at_ms > since_ms]
+        )
 
-    def job_charges(state: State, names: Iterable[str]) -> list[JobCharge]:
+    def compute_job_charges(state: State, names: Iterable[str]) -> list[JobCharge]:
         return [
             compute_job_charge(state, job, since_ms, end_ms)
             for name in names
@@ -68,27 +70,27 @@ async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
 
     charges_by_node: dict[str, list[JobCharge]] = defaultdict(list)
     costs_by_key: dict[tuple[str, str], list[Cost]] = defaultdict(list)
-    for chunk in await read_state_per_key(call, recent_jobs, job_charges, query):
+    for chunk in await read_state_per_key(call, list_recent_job_chunks, compute_job_charges, query):
         for charge in chunk:
             charges_by_node[charge.node].append(charge)
             costs_by_key[charge.config, charge.node].append(charge.cost)
     rows = [CostRow(*key, len(job_costs), costs.sum_costs(job_costs)) for key, job_costs in costs_by_key.items()]
-    rows.sort(key=lambda row: (*_highest_first(row.cost), row.config, row.node))
+    rows.sort(key=lambda row: (*_descending_cost_sort_key(row.cost), row.config, row.node))
 
-    def node_names(state: State) -> list[Sequence[str]]:
-        return _chunks([*{*state.peers, *state.prices, *charges_by_node}])
+    def list_node_name_chunks(state: State) -> list[Sequence[str]]:
+        return _split_into_chunks([*{*state.peers, *state.prices, *charges_by_node}])
 
-    def node_bills(state: State, names: Iterable[str]) -> list[NodeCost]:
+    def compute_node_bills(state: State, names: Iterable[str]) -> list[NodeCost]:
         return [compute_node_bill(state, name, charges_by_node.get(name, ()), since_ms, end_ms) for name in names]
 
-    bills = await read_state_per_key(call, node_names, node_bills, query)
+    bills = await read_state_per_key(call, list_node_name_chunks, compute_node_bills, query)
     nodes = [node for chunk in bills for node in chunk if node.bill.machine_ms]
-    nodes.sort(key=lambda node: (*_highest_first(node.bill), node.node))
+    nodes.sort(key=lambda node: (*_descending_cost_sort_key(node.bill), node.node))
     return CostTable(
         hours=period_ms / 3_600_000,
         total=costs.sum_costs(row.cost for row in rows),
         rows=rows,
-        elo=await _elo_gains(call, since_ms),
+        elo=await _compute_elo_gains(call, since_ms),
         currency=currency,
         bill=costs.sum_costs(node.bill for node in nodes),
         idle=costs.sum_costs(node.idle for node in nodes),
@@ -99,11 +101,11 @@ async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
     )
 
 
-def _chunks(names: Sequence[str]) -> list[Sequence[str]]:
+def _split_into_chunks(names: Sequence[str]) -> list[Sequence[str]]:
     return [names[first : first + ROWS_PER_READ] for first in range(0, len(names), ROWS_PER_READ)]
 
 
-def _highest_first(cost: Cost) -> tuple[int, int]:
+def _descending_cost_sort_key(cost: Cost) -> tuple[int, int]:
     return -cost.cent_ms, -cost.machine_ms
 
 
@@ -114,10 +116,10 @@ def _sum_by_config(rows: Iterable[CostRow]) -> list[ConfigCost]:
         job_counts[row.config] += row.jobs
         costs_by_config[row.config].append(row.cost)
     sums = (ConfigCost(config, jobs, costs.sum_costs(costs_by_config[config])) for config, jobs in job_counts.items())
-    return sorted(sums, key=lambda row: (*_highest_first(row.cost), row.config))
+    return sorted(sums, key=lambda row: (*_descending_cost_sort_key(row.cost), row.config))
 
 
-async def _elo_gains(call: RequestContext, since_ms: int) -> dict[str, float]:
+async def _compute_elo_gains(call: RequestContext, since_ms: int) -> dict[str, float]:
     """Return, per config, the Elo gain of the latest champion over the champion at `since_ms`.
 
     If a config had no rated champion at that time, the gain is measured from its first rated champion.

@@ -87,11 +87,11 @@ def build_static_file_response(call: RequestContext, name: str) -> Response:
 class DashboardRoute(ApiRoute):
     """A route that serves the dashboard to clients that accept text/html, and its normal response to other clients."""
 
-    async def answer(self, call: RequestContext, send: Send) -> None:
+    async def serve_request(self, call: RequestContext, send: Send) -> None:
         if re.search(r"\btext/html\b", call.header(b"accept")):
             await build_static_file_response(call, PAGE)(call.scope, call.receive, send)
         else:
-            await super().answer(call, send)
+            await super().serve_request(call, send)
 
 
 router = APIRouter(tags=["status"], route_class=DashboardRoute)

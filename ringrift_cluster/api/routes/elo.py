@@ -5,7 +5,7 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.reads import read_state_per_key, requested_configs
+from ringrift_cluster.api.reads import read_state_per_key, resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
@@ -28,7 +28,9 @@ async def list_elo_rankings(call: CurrentCall, query: Query[RankingQuery]) -> Ra
     the Fisher information.
     """
 
-    tables = await read_state_per_key(call, lambda state: requested_configs(state, query.config), config_results, query)
+    tables = await read_state_per_key(
+        call, lambda state: resolve_config_filter(state, query.config), config_results, query
+    )
     return RankingTable({results.config: await call.services.ratings.of(results) for results in tables})
 
 
@@ -42,7 +44,7 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
 
     generations: dict[str, list[Generation]] = {}
     for results in await read_state_per_key(
-        call, lambda state: requested_configs(state, query.config), config_results, query
+        call, lambda state: resolve_config_filter(state, query.config), config_results, query
     ):
         fit = await call.services.ratings.fit(results)
         rankings = fit.champions if query.champions else fit.models

@@ -16,14 +16,14 @@ from fastapi import APIRouter
 from msgspec import Meta, Struct, structs
 from starlette.responses import StreamingResponse
 
-from ringrift_cluster.api.compression import negotiated_stream
+from ringrift_cluster.api.compression import build_compressible_stream
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
 from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.openapi import declare_response_media
-from ringrift_cluster.api.reads import requested_configs
+from ringrift_cluster.api.reads import resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.protocol.events import Choice, EventQuery
+from ringrift_cluster.protocol.events import EventFilter, EventQuery
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
@@ -67,7 +67,7 @@ async def dump_state(call: CurrentCall, query: Query[DumpQuery]) -> StreamingRes
         raise Problem(Code.NOT_FOUND, f"unknown table {query.table!r}; the tables are {', '.join(TABLES)}")
     index, tables, status = await _copy_tables(call.services, query.table)
     call.index = index
-    return negotiated_stream(
+    return build_compressible_stream(
         call, _encode_dump(index, tables, status, call.services.process.exposure), "application/json"
     )
 
@@ -158,7 +158,7 @@ def read_event_page(state: State, since: int, *, from_first: bool = False) -> Ev
     return EventPage(page_events, page_events[-1].seq if page_events else last_seq, lost)
 
 
-def read_first_event_page(state: State, query: EventQuery, choice: Choice, since: int) -> EventPage:
+def read_first_event_page(state: State, query: EventQuery, choice: EventFilter, since: int) -> EventPage:
     """Return the first page of an event stream.
 
     Raises Problem if the config does not exist, or if events at the current feature level lack the fields that the
@@ -167,7 +167,7 @@ def read_first_event_page(state: State, query: EventQuery, choice: Choice, since
     if choice.needs_subject and not state.cluster.supports(EVENT_DETAILS):
         requirement = level_required_message(EVENT_DETAILS, state.cluster.feature_level)
         raise Problem(Code.INVALID, f"filtering events by work type or config {requirement}")
-    requested_configs(state, query.config)
+    resolve_config_filter(state, query.config)
     if since:
         return read_event_page(state, since)
     if query.last:
@@ -211,7 +211,7 @@ async def list_or_stream_events(call: CurrentCall, query: Query[EventQuery]) -> 
     """
     services = call.services
     try:
-        event_filter = Choice(query)
+        event_filter = EventFilter(query)
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from error
     sse = SSE in call.header(b"accept")
@@ -230,12 +230,19 @@ async def list_or_stream_events(call: CurrentCall, query: Query[EventQuery]) -> 
     )
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
     if not length_s and min(len(first.value.events), query.limit) >= MIN_COMPRESSED_EVENTS:
-        return negotiated_stream(call, stream, NDJSON, headers)
+        return build_compressible_stream(call, stream, NDJSON, headers)
     return StreamingResponse(stream, media_type=SSE if sse else NDJSON, headers=headers)
 
 
 async def stream_encoded_events(
-    services: Services, choice: Choice, left: int, read: Read[EventPage], *, follow: bool, length_s: float, sse: bool
+    services: Services,
+    choice: EventFilter,
+    left: int,
+    read: Read[EventPage],
+    *,
+    follow: bool,
+    length_s: float,
+    sse: bool,
 ) -> AsyncIterator[bytes]:
     """Yield up to `left` encoded events, one page at a time, starting with the page in `read`."""
     encode = encode_sse if sse else encode_ndjson

@@ -8,14 +8,19 @@ from fastapi import APIRouter
 from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.match_plans import page_of_tests
+from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_plans
 from ringrift_cluster.api.admission.players import PlayerNameResolver, short_names
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.sprt_views import llr_history, pair_counts, recorded_matches, sprt_status
-from ringrift_cluster.api.writes import commit_command, commit_with_audit_event, new_resource_id, record_audit_event
+from ringrift_cluster.api.sprt_views import (
+    build_sprt_status,
+    compute_llr_history,
+    count_game_groups_by_score,
+    list_recorded_matches,
+)
+from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event, record_audit_event
 from ringrift_cluster.controllers.evaluation import calibration
 from ringrift_cluster.controllers.evaluation.gauntlets import build_gating_match_command, conclude_without_verdict
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
@@ -59,7 +64,7 @@ def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
     estimate = estimate_elo_difference(sample, INTERVAL_ERROR)
     llr, lower, upper = (round(x, 3) for x in (test.llr(sample), *test.bounds))
     elo, low, high = (round(x, 1) for x in (estimate.elo, estimate.low, estimate.high))
-    return Statistic(llr, lower, upper, elo, low, high, pair_counts(sample))
+    return Statistic(llr, lower, upper, elo, low, high, count_game_groups_by_score(sample))
 
 
 CAP_GAMES = {Thoroughness.QUICK: 20, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
@@ -73,14 +78,20 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
     Raises Problem if there is no model to evaluate or no opponent.
     """
     roster = PlayerNameResolver(state, body.config)
-    gate = roster.config().gate
+    gate = roster.require_config().gate
     candidates = queries.candidate_digests(state, body.config)
-    model = roster.model(body.model) if body.model else candidates[-1] if candidates else None
+    model = roster.resolve_model_digest(body.model) if body.model else candidates[-1] if candidates else None
     if model is None:
         message = f"config {body.config} has no candidate awaiting evaluation; specify a model, such as champion or g12"
         raise Problem(Code.NOT_FOUND, message)
     champion = queries.champion_digest(state, body.config)
-    opponent = roster.find(body.opponent) if body.opponent else f"{champion}@{gate.harness}" if champion else ""
+    opponent = (
+        roster.resolve_gating_player(body.opponent)
+        if body.opponent
+        else f"{champion}@{gate.harness}"
+        if champion
+        else ""
+    )
     if not opponent:
         raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
     mode_games = EXACT_CAP_GAMES if state.cluster.supports(EXACT_LLR) else CAP_GAMES
@@ -106,7 +117,7 @@ async def start_gauntlet(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
     nor rejects the candidate, which still plays its regular gating match. Below feature level 2, every mode plays at
     least `gate.floor_games` games.
     """
-    name = new_resource_id(call, body.gauntlet_id, "gauntlet")
+    name = choose_resource_id(call, body.gauntlet_id, "gauntlet")
     outcome = await commit_command(
         call, await read_state(call, lambda state: build_start_gauntlet_command(state, body, name))
     )
@@ -120,7 +131,7 @@ def list_gauntlets(state: CurrentState, query: Query[GauntletFilter]) -> Gauntle
     """List gating matches, newest first."""
     validate_status_filter(query.status, GauntletStatus)
     rows = {query.gauntlet_id: _find_gauntlet(state, query.gauntlet_id)} if query.gauntlet_id else state.gauntlets
-    gauntlets, after = page_of_tests(rows, query)
+    gauntlets, after = paginate_gauntlets_or_plans(rows, query)
     models = {
         player.partition("@")[0]
         for gauntlet in gauntlets
@@ -145,12 +156,14 @@ async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -
 
     def read_gauntlet_and_matches(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
         gauntlet = _find_gauntlet(state, query.gauntlet_id)
-        return gauntlet, _read_calibration_sample(state, gauntlet), recorded_matches(state, gauntlet.spec.gauntlet)
+        return gauntlet, _read_calibration_sample(state, gauntlet), list_recorded_matches(state, gauntlet.spec.gauntlet)
 
     gauntlet, equal, matches = await read_state(call, read_gauntlet_and_matches, query)
     test, sample = sprt.gauntlet_sprt(gauntlet), sprt.gauntlet_sample(gauntlet, equal)
-    points = await asyncio.to_thread(llr_history, matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal)
-    return SprtHistory(gauntlet.spec.gauntlet, sprt_status(test, sample), pair_counts(sample), points)
+    points = await asyncio.to_thread(compute_llr_history, matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal)
+    return SprtHistory(
+        gauntlet.spec.gauntlet, build_sprt_status(test, sample), count_game_groups_by_score(sample), points
+    )
 
 
 @router.post("/gauntlet/cancel", dependencies=[ADMIN])

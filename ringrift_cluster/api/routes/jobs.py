@@ -35,7 +35,7 @@ from ringrift_cluster.api.writes import commit_all, commit_command
 from ringrift_cluster.compat import reports as old_reports
 from ringrift_cluster.protocol.base import Outcome, Outcomes, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
-from ringrift_cluster.protocol.problems import BrokenOff, Problem
+from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, ReportJob, StopJob
 from statemachine.errors import Code
@@ -259,21 +259,21 @@ async def forward_log(
             call, node, ForwardedRequest("GET", path, urlencode({**params, "offset": bytes_read}))
         )
 
-    async def resume_log_stream(bytes_read: int, interruption: BrokenOff) -> NodeResponse:
-        """Resume an interrupted log stream. Raises BrokenOff if the node does not recover in time."""
+    async def resume_log_stream(bytes_read: int, interruption: StreamInterrupted) -> NodeResponse:
+        """Resume an interrupted log stream. Raises StreamInterrupted if the node does not recover in time."""
         deadline_s = call.services.monotonic_s() + RESUME_TIMEOUT_S
         while call.services.monotonic_s() < deadline_s and not call.services.process.closing():
             try:
                 response = await request_log_from_offset(bytes_read)
             except Problem as problem:
-                interruption = BrokenOff(problem.detail)
+                interruption = StreamInterrupted(problem.detail)
                 if problem.code not in TRANSIENT_CODES:
                     break
             else:
                 if response.head.status == 200:
                     return response
                 await response.leave()
-                interruption = BrokenOff(f"the job's node returned HTTP status {response.head.status}")
+                interruption = StreamInterrupted(f"the job's node returned HTTP status {response.head.status}")
             await asyncio.sleep(RESUME_INTERVAL_S)
         raise interruption
 
@@ -291,7 +291,7 @@ async def forward_log(
                         bytes_read += len(part)
                         yield part
                 return
-            except BrokenOff as interruption:
+            except StreamInterrupted as interruption:
                 await current_response.leave()
                 current_response = await resume_log_stream(bytes_read, interruption)
 

@@ -32,7 +32,7 @@ def list_matches(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
     """
     name, separator, engine = query.player.partition("@")
     if query.config and (name == CHAMPION or GENERATION.fullmatch(name)):
-        name = PlayerNameResolver(state, query.config).model(name)
+        name = PlayerNameResolver(state, query.config).resolve_model_digest(name)
     player_filter = name + separator + engine
 
     def matches_query(match: Match) -> bool:

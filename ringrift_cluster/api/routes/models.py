@@ -174,6 +174,8 @@ async def _read_model_and_champion(call: RequestContext, body: Promotion) -> tup
     """Return the digests of the requested model and the current champion. The latter is empty if there is none."""
 
     def resolve_model_and_champion(state: State) -> tuple[str, str]:
-        return PlayerNameResolver(state, body.config).model(body.model), state.index.champions.get(body.config, "")
+        return PlayerNameResolver(state, body.config).resolve_model_digest(body.model), state.index.champions.get(
+            body.config, ""
+        )
 
     return await read_state(call, resolve_model_and_champion)

@@ -12,7 +12,7 @@ from executors.agent.artifacts.orphans import OrphanHolder
 from executors.storage.store import BlobError
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.feature_levels import feature_level_errors
+from ringrift_cluster.api.feature_levels import find_feature_level_errors
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_all, record_audit_event
@@ -57,7 +57,7 @@ async def register_orphaned_files(call: CurrentCall, body: Body[OrphanRegistrati
     to their artifact stores.
     """
     commands = body.to_commands()
-    for reason in (await feature_level_errors(call, commands)).values():
+    for reason in (await find_feature_level_errors(call, commands)).values():
         raise Problem(Code.INVALID, reason)
     return await commit_all(call, commands)
 

@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.peers import (
     GpuUse,
     GpuUses,
     GpuView,
-    OfNode,
+    NodeIdFilter,
     PeerFilter,
     PeerList,
     PeerView,
@@ -37,7 +37,7 @@ gpus_router = APIRouter(tags=["gpus"], route_class=ApiRoute)
 
 
 @gpus_router.get("/gpus", dependencies=[READ])
-def list_gpus(state: CurrentState, query: Query[OfNode]) -> GpuList:
+def list_gpus(state: CurrentState, query: Query[NodeIdFilter]) -> GpuList:
     """List all GPUs.
 
     The values are those last reported by each node, with utilization and temperature rounded to coarse steps. Exact

@@ -83,7 +83,7 @@ async def add_code_version(call: CurrentCall, body: Body[NewVersion]) -> Selecte
         if not body.select and body.version.digest not in state.artifacts:
             raise Problem(Code.INVALID, f"version {body.version.digest[:12]} has not been uploaded; upload it first")
         add_version = add_and_select_version if body.select else add_unselected_version
-        return body.project, add_version(old, body.version, versions.required_versions(state))
+        return body.project, add_version(old, body.version, versions.find_versions_to_keep(state))
 
     return await _commit_versions(call, build_list_with_new_version, body.request_id)
 
@@ -110,7 +110,7 @@ async def _commit_versions(
     def prepare_version_change(state: State) -> tuple[str, ProjectVersions, str, str, int]:
         project, new_versions = change(state)
         setting, old_versions = state.settings.get(f"project/{project}"), state.project(project)
-        error = versions.version_list_error(state, project, new_versions)
+        error = versions.find_version_list_error(state, project, new_versions)
         return (
             project,
             new_versions,
@@ -132,5 +132,5 @@ async def _commit_versions(
     )
     outcome = await commit_deduplicated(call, command, request_id)
     selected = new_versions.find(new_versions.selected)
-    assert selected is not None  # `version_list_error` has verified that the version exists.
+    assert selected is not None  # `find_version_list_error` has verified that the version exists.
     return Selected(project, selected, previous, outcome.index)

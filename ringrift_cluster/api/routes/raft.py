@@ -36,10 +36,10 @@ class DelegatedResponse(Response):
     def __init__(self, app: AsgiApp, admitted: Callable[[], bool]) -> None:
         super().__init__()
         self._app = app
-        self._admitted = admitted
+        self._is_token_still_valid = admitted
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
-        scope["extensions"] = {**scope.get("extensions", {}), TOKEN_VALID: self._admitted}
+        scope["extensions"] = {**scope.get("extensions", {}), TOKEN_VALID: self._is_token_still_valid}
         await self._app(scope, receive, send)
 
 
@@ -110,7 +110,7 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposalQuery
     Commands are idempotent by ID, so it is safe to resend them after an `outcome_unknown` error. An empty array acts as
     a barrier: the returned index follows all previously acknowledged writes.
     """
-    raw = await call.body()
+    raw = await call.read_body()
     try:
         commands = _decode(raw)
     except UNDECODABLE as error:

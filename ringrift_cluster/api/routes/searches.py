@@ -12,13 +12,13 @@ from msgspec.structs import asdict, replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import similar_ids_hint
-from ringrift_cluster.api.admission.work import build_add_work_command, template_errors, with_config_defaults
+from ringrift_cluster.api.admission.work import apply_config_defaults, build_add_work_command, find_template_errors
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import paginate, read_state, unknown_config_error
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_command, new_resource_id
+from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.comparison import t_quantile
 from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
@@ -73,7 +73,7 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
     Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
     job template reads these parameters as `{name}`. Repeating the same request with the same search ID has no effect.
     """
-    name = new_resource_id(call, body.search_id, "search")
+    name = choose_resource_id(call, body.search_id, "search")
     space = tuple(range_to_dimension(key, parameter) for key, parameter in body.space.items())
     evaluation = _build_evaluation_item(body, name)
     if body.key:
@@ -145,8 +145,8 @@ async def _check_evaluation(call: RequestContext, search: StartSearch) -> None:
         return
     item = search.evaluation
     sample_params = {parameter.name: parameter.choices[0] if parameter.choices else "0" for parameter in search.space}
-    if errors := await template_errors(
-        call, [with_config_defaults(state, replace(item, params=evaluation_params(item, sample_params)))]
+    if errors := await find_template_errors(
+        call, [apply_config_defaults(state, replace(item, params=evaluation_params(item, sample_params)))]
     ):
         raise Problem(Code.INVALID, errors[0])
 

@@ -119,14 +119,14 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
     The value is validated before it is committed. An invalid value is rejected and changes nothing.
     """
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
-    if reason := setting_names.misspelled_name_message(name, level):
+    if reason := setting_names.explain_misspelled_name(name, level):
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
     try:
         decoded = decode_setting(name, _normalize_value(name, bytes(body.value).decode()))
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
-    if reason := await read_state(call, lambda state: setting_names.misspelled_key_message(state, name, decoded)):
+    if reason := await read_state(call, lambda state: setting_names.explain_misspelled_key(state, name, decoded)):
         raise Problem(Code.INVALID, f"setting {name}: {reason}")
     # The state machine validates a template's fields, but only the executor code can check that it is runnable.
     if isinstance(decoded, Template):
@@ -145,7 +145,7 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
     if isinstance(decoded, ProjectVersions):
         project, project_versions = name.partition("/")[2], decoded
         if reason := await read_state(
-            call, lambda state: versions.version_list_error(state, project, project_versions)
+            call, lambda state: versions.find_version_list_error(state, project, project_versions)
         ):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
     await check_feature_level(call, name, decoded)
@@ -181,7 +181,7 @@ async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outco
     if not settings_codec.is_removable(name, level):
         required_level = settings_codec.REMOVAL_LEVELS["controller"]
         raise Problem(Code.INVALID, f"removing the setting {name} {level_required_message(required_level, level)}")
-    if not stored and (reason := setting_names.misspelled_name_message(name, level)):
+    if not stored and (reason := setting_names.explain_misspelled_name(name, level)):
         raise Problem(Code.NOT_FOUND, reason)
     return await commit_deduplicated(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
 

@@ -11,7 +11,7 @@ from executors.engines.player_options import regroup_players
 from ringrift_cluster.api.admission.match_plans import (
     PlanDisplayData,
     cancel_plan,
-    page_of_plans,
+    paginate_plans,
     parse_tournament_format,
     read_plan,
     record_external_games,
@@ -157,7 +157,7 @@ async def record_tournament_result(call: CurrentCall, body: Body[MatchGames]) ->
 def list_tournaments(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
     """List tournaments, newest first."""
     validate_status_filter(query.status, PlanStatus)
-    plans, after = page_of_plans(state, query, tests=False)
+    plans, after = paginate_plans(state, query, tests=False)
     return TournamentList([_summarize_tournament(state, plan) for plan in plans], after)
 
 

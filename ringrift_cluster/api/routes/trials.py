@@ -49,7 +49,7 @@ async def try_template(call: CurrentCall, body: Body[Try]) -> ForwardedResponse:
     _reject_concurrent_trial(services)
     services.trial = trial = TemplateTrial(node, files.trials, template, body, files.program_env_file)
     trial.start()
-    return ForwardedResponse(trial.lines(services.process.closing), trial.stop, "application/x-ndjson")
+    return ForwardedResponse(trial.stream_event_lines(services.process.closing), trial.stop, "application/x-ndjson")
 
 
 def _reject_concurrent_trial(services: Services) -> None:

@@ -12,12 +12,12 @@ from fastapi import APIRouter
 from ringrift_cluster.api.admission.players import short_names
 from ringrift_cluster.api.admission.work import (
     ItemWarningBuilder,
+    apply_config_defaults,
     build_add_work_command,
     decode_items,
     decode_legacy_selfplay_request,
+    find_template_errors,
     sort_by_dependencies,
-    template_errors,
-    with_config_defaults,
 )
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
@@ -25,7 +25,7 @@ from ringrift_cluster.api.errors import rejection_to_problem
 from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import paginate, read_state, split_commas, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute, CustomBodyDecoder
-from ringrift_cluster.api.writes import REQUEST_ID, commit_command, commit_deduplicated, new_resource_id, propose
+from ringrift_cluster.api.writes import REQUEST_ID, choose_resource_id, commit_command, commit_deduplicated, propose
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
@@ -82,7 +82,7 @@ async def add_work_items(
     request_id = call.header(REQUEST_ID)
     state = services.replica.live_state()
     commands = [
-        with_config_defaults(
+        apply_config_defaults(
             state,
             build_add_work_command(
                 item, item.work_id or f"{item.work_type}-{_generate_id_suffix(call, request_id, n)}", at_ms
@@ -90,7 +90,7 @@ async def add_work_items(
         )
         for n, item in enumerate(items)
     ]
-    order, errors = sort_by_dependencies(commands, await template_errors(call, commands))
+    order, errors = sort_by_dependencies(commands, await find_template_errors(call, commands))
     proposed = await propose(call, [commands[n] for n in order])
     notes = ItemWarningBuilder(state, commands)
     results_by_position = dict(zip(order, proposed, strict=True)) | {
@@ -158,7 +158,7 @@ async def claim_work_items(call: CurrentCall, body: Body[Claim]) -> Claimed:
 
     This route is for external workers, which run the items themselves and renew their leases with `POST /work/renew`.
     """
-    claim_id = new_resource_id(call, body.claim_id, "claim")
+    claim_id = choose_resource_id(call, body.claim_id, "claim")
     command = ClaimWork(
         claim=claim_id,
         peer=body.node_id,

@@ -11,7 +11,7 @@ from msgspec import Raw, Struct
 from ringrift_cluster.client.errors import Unreachable
 from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import PAUSE_S, Lines, Resource, operation, stream_operation
-from ringrift_cluster.client.paths import path_of
+from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Emit, Failed, Flow, Next, StreamFlow, Wait
 from ringrift_cluster.protocol.admin import Pause
 from ringrift_cluster.protocol.base import Outcome, View
@@ -85,7 +85,7 @@ class ClusterOperations(Resource):
     @operation
     def setting(self, name: str, view: View = View()) -> Flow[SettingView]:
         """Return one cluster setting with its version."""
-        return self.session.get(path_of("settings", name), SettingView, view)
+        return self.session.get(build_resource_path("settings", name), SettingView, view)
 
     @operation
     def change_setting(self, name: str, value: object, *, expected_version: int = -1, by: str = "") -> Flow[Outcome]:
@@ -94,7 +94,7 @@ class ClusterOperations(Resource):
         """
         encoded = value if isinstance(value, Raw) else Raw(msgspec.json.encode(value))
         body = Change(value=encoded, expected_version=expected_version, by=by)
-        return self.session.change(path_of("settings", name), Outcome, body, method="PUT")
+        return self.session.change(build_resource_path("settings", name), Outcome, body, method="PUT")
 
     @operation
     def remove_setting(self, name: str, *, by: str = "") -> Flow[Outcome]:

@@ -11,7 +11,7 @@ import msgspec
 from ringrift_cluster.client.destinations import draft_for
 from ringrift_cluster.client.errors import Refused
 from ringrift_cluster.client.operations.operation import Resource, operation
-from ringrift_cluster.client.paths import path_of
+from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.artifacts import (
     MAX_UPLOAD_BYTES,
@@ -20,10 +20,10 @@ from ringrift_cluster.protocol.artifacts import (
     ArtifactView,
     ManifestList,
     NodeFiles,
-    PlanPage,
     Stored,
     Sync,
     SyncStatus,
+    SyncStatusQuery,
 )
 from ringrift_cluster.protocol.base import Cursor, Outcome
 from ringrift_cluster.protocol.games import GameQuery, GamesFiles, GamesFilter, Played, Playing, ShownGame
@@ -37,12 +37,12 @@ def stream_artifact(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
     """Append an artifact to an open file, verify its digest and return its size in bytes."""
     import hashlib  # Imported lazily because it loads OpenSSL.
 
-    info = yield from session.get(f"{path_of('artifacts', digest)}/info", ArtifactView)
+    info = yield from session.get(f"{build_resource_path('artifacts', digest)}/info", ArtifactView)
     size, start, hasher = info.artifact.size_bytes, file.tell(), hashlib.sha256()
     while (offset := file.tell() - start) < size:
         response = yield from session.ask(
             "GET",
-            path_of("artifacts", digest),
+            build_resource_path("artifacts", digest),
             params={"bring": "true"},
             headers={"range": f"bytes={offset}-{offset + PIECE_BYTES - 1}"},
             timeout_s=60.0,
@@ -73,7 +73,7 @@ class FileOperations(Resource):
     @operation
     def artifact(self, digest: str) -> Flow[ArtifactView]:
         """Return an artifact's metadata and the nodes that store it."""
-        return self.session.get(f"{path_of('artifacts', digest)}/info", ArtifactView)
+        return self.session.get(f"{build_resource_path('artifacts', digest)}/info", ArtifactView)
 
     @operation
     def upload(self, path: Path, *, kind: str = "file", config: str = "") -> Flow[str]:
@@ -102,7 +102,7 @@ class FileOperations(Resource):
     @operation
     def game(self, file: str, number: int = 1) -> Flow[ShownGame]:
         """Return the positions of one game in a games file. Games are numbered from 1."""
-        return self.session.get(path_of("games", file), ShownGame, GameQuery(number=number))
+        return self.session.get(build_resource_path("games", file), ShownGame, GameQuery(number=number))
 
     @operation
     def play(self, config: str, moves: Sequence[str] = (), *, model: str = "champion", player: int = 1) -> Flow[Played]:
@@ -133,7 +133,12 @@ class FileOperations(Resource):
                 chunk = file.read(PIECE_BYTES)
                 headers = {"content-range": f"bytes {offset}-{offset + len(chunk) - 1}/{size}"} if size else {}
                 response = yield from self.session.ask(
-                    "PUT", path_of("artifacts", digest), params=query, body=chunk, headers=headers, timeout_s=60.0
+                    "PUT",
+                    build_resource_path("artifacts", digest),
+                    params=query,
+                    body=chunk,
+                    headers=headers,
+                    timeout_s=60.0,
                 )
                 if response.status == 201:  # The upload is complete, or the artifact already existed.
                     break
@@ -152,12 +157,12 @@ class FileOperations(Resource):
     @operation
     def node_files(self, node_id: str, *, limit: int = 100, after: str = "") -> Flow[NodeFiles]:
         """List the artifacts stored on one node."""
-        return self.session.get(path_of("manifest", node_id), NodeFiles, Cursor(limit=limit, after=after))
+        return self.session.get(build_resource_path("manifest", node_id), NodeFiles, Cursor(limit=limit, after=after))
 
     @operation
     def sync_status(self, *, after: int = 0) -> Flow[SyncStatus]:
         """Return the replication status: which replicas are missing on which nodes."""
-        return self.session.get("/sync/status", SyncStatus, PlanPage(after=after))
+        return self.session.get("/sync/status", SyncStatus, SyncStatusQuery(after=after))
 
     @operation
     def sync(self, *, reason: str = "") -> Flow[Outcome]:

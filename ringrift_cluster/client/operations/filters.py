@@ -10,7 +10,7 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, get_type_hints, o
 
 from msgspec import Struct, structs
 
-from ringrift_cluster.client.operations.operation import Asynchronous, Blocking, as_seen_by_caller
+from ringrift_cluster.client.operations.operation import Asynchronous, Blocking, wrap_with_public_signature
 from ringrift_cluster.client.session import Flow
 
 Fields = ParamSpec("Fields")
@@ -42,12 +42,12 @@ class FilterOperation(Generic[Fields, F, T]):
 
     @cached_property
     def _flow(self) -> Callable[..., Any]:
-        flow = as_seen_by_caller(self._declared)
+        flow = wrap_with_public_signature(self._declared)
         declared = signature(flow)
         default = declared.parameters["query"].default
 
         @wraps(flow)
-        def start(client: Any, /, query: Any = default, **fields: Any) -> Any:
+        def start_flow_with_filter(client: Any, /, query: Any = default, **fields: Any) -> Any:
             if isinstance(query, str) and "config" in default.__struct_fields__:
                 if "config" in fields:
                     raise TypeError(f"{flow.__name__}() received two configs, {query!r} and {fields['config']!r}")
@@ -61,10 +61,10 @@ class FilterOperation(Generic[Fields, F, T]):
             Parameter(name, Parameter.KEYWORD_ONLY, default=getattr(default, name), annotation=hint)
             for name, hint in get_type_hints(type(default)).items()
         )
-        start.__signature__ = declared.replace(  # type: ignore[attr-defined]
+        start_flow_with_filter.__signature__ = declared.replace(  # type: ignore[attr-defined]
             parameters=[*declared.parameters.values(), *keywords]
         )
-        return start
+        return start_flow_with_filter
 
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...

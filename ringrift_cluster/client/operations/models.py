@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import Resource, operation, with_id
-from ringrift_cluster.client.paths import path_of
+from ringrift_cluster.client.operations.operation import Resource, fill_in_missing_id, operation
+from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
@@ -35,7 +35,7 @@ class ModelOperations(Resource):
 
         If the name matches models in several configs, pass a `ModelQuery` that specifies the config.
         """
-        return self.session.get(path_of("models", digest), ModelView, view)
+        return self.session.get(build_resource_path("models", digest), ModelView, view)
 
     @operation
     def keep_model(self, model: str, config: str = "", *, keep: bool = True) -> Flow[Outcome]:
@@ -60,7 +60,7 @@ class ModelOperations(Resource):
     @operation
     def gauntlet_run(self, run: GauntletRun) -> Flow[Outcome]:
         """Start a gating match (gauntlet) for a candidate model. An ID is generated if none is given."""
-        return self.session.command("/gauntlet/run", with_id(self.session, run, "gauntlet_id", "gauntlet"))
+        return self.session.command("/gauntlet/run", fill_in_missing_id(self.session, run, "gauntlet_id", "gauntlet"))
 
     @filter_operation(GauntletFilter)
     def gauntlet_results(self, query: GauntletFilter = GauntletFilter()) -> Flow[GauntletList]:

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import Resource, operation
-from ringrift_cluster.client.paths import path_of
+from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.admin import RestartOrder, Shutdown, ShuttingDown
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled, View
@@ -20,7 +20,7 @@ from ringrift_cluster.protocol.peers import (
     DrainedGpu,
     GpuList,
     GpuUses,
-    OfNode,
+    NodeIdFilter,
     PeerFilter,
     PeerList,
     PeerView,
@@ -46,7 +46,7 @@ class NodeOperations(Resource):
     @operation
     def peer(self, node_id: str, view: View = View()) -> Flow[PeerView]:
         """Return one node."""
-        return self.session.get(path_of("peers", node_id), PeerView, view)
+        return self.session.get(build_resource_path("peers", node_id), PeerView, view)
 
     @operation
     def doctor(self, node_id: str | None = None) -> Flow[DoctorReport]:
@@ -77,12 +77,12 @@ class NodeOperations(Resource):
     @operation
     def gpus(self, node_id: str = "") -> Flow[GpuList]:
         """List the GPUs of all nodes, or of one node, as last reported."""
-        return self.session.get("/gpus", GpuList, OfNode(node_id=node_id))
+        return self.session.get("/gpus", GpuList, NodeIdFilter(node_id=node_id))
 
     @operation
     def gpu_use(self, node_id: str) -> Flow[GpuUses]:
         """Return the GPU memory usage of the jobs on a node."""
-        return self.session.get(f"{path_of('peers', node_id)}/gpus", GpuUses)
+        return self.session.get(f"{build_resource_path('peers', node_id)}/gpus", GpuUses)
 
     @operation
     def drain_gpu(self, node_id: str, gpu: str, *, reason: str = "", for_s: float = 0.0) -> Flow[Outcome]:

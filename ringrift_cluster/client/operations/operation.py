@@ -35,17 +35,17 @@ class Asynchronous:
     """Marks a client whose operations must be awaited, for the overloads below."""
 
 
-def as_seen_by_caller(flow: Callable[..., Any], iterator: str = "Iterator") -> Callable[..., Any]:
+def wrap_with_public_signature(flow: Callable[..., Any], iterator: str = "Iterator") -> Callable[..., Any]:
     """Wrap a flow function so that `inspect.signature` and `help` show the result type of the client's method."""
 
     @wraps(flow)
-    def start(*args: Any, **kwargs: Any) -> Any:
+    def start_flow(*args: Any, **kwargs: Any) -> Any:
         return flow(*args, **kwargs)
 
     declared = signature(flow)
     result = re.sub(r"^Flow\[(.*)\]$", r"\1", declared.return_annotation).replace("StreamFlow", iterator)
-    start.__signature__ = declared.replace(return_annotation=result)  # type: ignore[attr-defined]
-    return start
+    start_flow.__signature__ = declared.replace(return_annotation=result)  # type: ignore[attr-defined]
+    return start_flow
 
 
 class operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as a decorator.
@@ -56,7 +56,7 @@ class operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as
 
     @cached_property
     def _flow(self) -> Callable[..., Any]:
-        return as_seen_by_caller(self._declared)
+        return wrap_with_public_signature(self._declared)
 
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
@@ -77,7 +77,7 @@ class stream_operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is 
 
     @cached_property
     def _flow(self) -> Callable[..., Any]:
-        return as_seen_by_caller(self._declared)
+        return wrap_with_public_signature(self._declared)
 
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
@@ -86,7 +86,11 @@ class stream_operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is 
     @overload
     def __get__(self, client: Asynchronous, owner: type) -> Callable[P, AsyncIterator[T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
-        flow = as_seen_by_caller(self._declared, "AsyncIterator") if issubclass(owner, Asynchronous) else self._flow
+        flow = (
+            wrap_with_public_signature(self._declared, "AsyncIterator")
+            if issubclass(owner, Asynchronous)
+            else self._flow
+        )
         method = owner.stream_method(flow)
         return method if client is None else MethodType(method, client)
 
@@ -126,6 +130,6 @@ class Lines(Generic[T]):
                 raise Invalid(ProblemDocument("unexpected", f"cannot decode {self._description}: {error}")) from error
 
 
-def with_id(session: Session, new: N, field: str, kind: str) -> N:
+def fill_in_missing_id(session: Session, new: N, field: str, kind: str) -> N:
     """Fill in a generated ID if the request has none, so that retrying the request is idempotent."""
     return new if getattr(new, field) else msgspec.structs.replace(new, **{field: f"{kind}-{session.new_id()}"})

@@ -39,9 +39,9 @@ class OutputOperations(Resource):
         """Download all outputs of a completed work item into a directory, under the names that the job gave them."""
         page = yield from self.session.get("/outputs", OutputList, OutputFilter(work_id=work_id))
         if not page.outputs:
-            raise _not_found(f"{work_id} has no outputs; it has not completed, or it produced no files")
-        paths = [directory / _relative_path(file.path) for file in page.outputs]
-        return (yield from _download_separately(self.session, page.outputs, paths))
+            raise _build_not_found_error(f"{work_id} has no outputs; it has not completed, or it produced no files")
+        paths = [directory / _sanitize_relative_path(file.path) for file in page.outputs]
+        return (yield from _download_as_separate_files(self.session, page.outputs, paths))
 
     @operation
     def download_games(
@@ -64,11 +64,11 @@ class OutputOperations(Resource):
         files = yield from _list_game_files(self.session, config, test_id, kind, newest, suffix)
         if not files:
             advice = "; to keep them, give the evaluation an output of kind `records`" if test_id else ""
-            raise _not_found(f"{test_id or config} has no stored {kind or 'games'}{advice}")
+            raise _build_not_found_error(f"{test_id or config} has no stored {kind or 'games'}{advice}")
         if join:
-            return (yield from _download_joined(self.session, _select_joinable(files, path), path))
-        paths = [path / f"{file.digest[:12]}-{_relative_path(file.path).name}" for file in files]
-        return (yield from _download_separately(self.session, files, paths))
+            return (yield from _download_into_one_file(self.session, _select_joinable_files(files, path), path))
+        paths = [path / f"{file.digest[:12]}-{_sanitize_relative_path(file.path).name}" for file in files]
+        return (yield from _download_as_separate_files(self.session, files, paths))
 
 
 def format_suffix(name: str) -> str:
@@ -78,12 +78,12 @@ def format_suffix(name: str) -> str:
     return (inner if inner[1:2].isalpha() else "") + path.suffix
 
 
-def _relative_path(name: str) -> Path:
+def _sanitize_relative_path(name: str) -> Path:
     """Return a reported output path as a path that cannot leave the target directory."""
     return Path(*[part for part in name.split("/") if part not in ("", ".", "..")] or ["output"])
 
 
-def _not_found(detail: str) -> NotFound:
+def _build_not_found_error(detail: str) -> NotFound:
     return NotFound(ProblemDocument("not_found", detail))
 
 
@@ -119,7 +119,7 @@ def _list_game_files(
             return files[::-1]
 
 
-def _select_joinable(files: Sequence[OutputFile], path: Path) -> Sequence[OutputFile]:
+def _select_joinable_files(files: Sequence[OutputFile], path: Path) -> Sequence[OutputFile]:
     """Return the files that have the format of `path`, or all files if it has no extension. Raises Invalid."""
     suffixes = sorted({format_suffix(file.path) for file in files})
     suffix = format_suffix(path.name) or suffixes[0]
@@ -154,7 +154,9 @@ def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]
     return size
 
 
-def _download_separately(session: Session, files: Sequence[OutputFile], paths: Sequence[Path]) -> Flow[Downloaded]:
+def _download_as_separate_files(
+    session: Session, files: Sequence[OutputFile], paths: Sequence[Path]
+) -> Flow[Downloaded]:
     written, size, games, missing = list[str](), 0, 0, list[str]()
     for file, path in zip(files, paths, strict=True):
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -168,7 +170,7 @@ def _download_separately(session: Session, files: Sequence[OutputFile], paths: S
     return Downloaded(written, size, games, missing)
 
 
-def _download_joined(session: Session, files: Sequence[OutputFile], path: Path) -> Flow[Downloaded]:
+def _download_into_one_file(session: Session, files: Sequence[OutputFile], path: Path) -> Flow[Downloaded]:
     games, missing = 0, list[str]()
     with draft_for(path) as draft:
         with draft.open("w+b") as output:
@@ -180,7 +182,7 @@ def _download_joined(session: Session, files: Sequence[OutputFile], path: Path) 
                     output.truncate(output.seek(start))
                     missing.append(file.path)
                 else:
-                    _end_with(output, _SEPARATORS.get(format_suffix(file.path), b""))
+                    _append_missing_newlines(output, _SEPARATORS.get(format_suffix(file.path), b""))
                     games += file.games
             size = output.tell()
         if len(missing) == len(files):
@@ -189,7 +191,7 @@ def _download_joined(session: Session, files: Sequence[OutputFile], path: Path) 
     return Downloaded([str(path)], size, games, missing)
 
 
-def _end_with(output: BinaryIO, separator: bytes) -> None:
+def _append_missing_newlines(output: BinaryIO, separator: bytes) -> None:
     """Append the newlines of `separator` that the file does not end with yet."""
     output.seek(max(output.tell() - 4, 0))
     tail = output.read().replace(b"\r", b"")

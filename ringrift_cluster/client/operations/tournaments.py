@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import Resource, operation, with_id
+from ringrift_cluster.client.operations.operation import Resource, fill_in_missing_id, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
 from ringrift_cluster.protocol.base import Outcome, View
@@ -41,7 +41,7 @@ class TournamentOperations(Resource):
     @operation
     def tournament_start(self, new: NewTournament) -> Flow[TournamentStarted]:
         """Start a tournament. An ID is generated if none is given."""
-        request = with_id(self.session, new, "tournament_id", "cup")
+        request = fill_in_missing_id(self.session, new, "tournament_id", "cup")
         return self.session.change("/tournament/start", TournamentStarted, request)
 
     @operation
@@ -68,7 +68,7 @@ class TournamentOperations(Resource):
     @operation
     def abtest_start(self, new: NewAbTest) -> Flow[AbTest]:
         """Start an A/B test between two players. An ID is generated if none is given."""
-        return self.session.change("/abtest/create", AbTest, with_id(self.session, new, "test_id", "test"))
+        return self.session.change("/abtest/create", AbTest, fill_in_missing_id(self.session, new, "test_id", "test"))
 
     @operation
     def abtest(self, test_id: str = "") -> Flow[AbTest]:
@@ -119,7 +119,7 @@ class TournamentOperations(Resource):
     @operation
     def search_start(self, search: SearchStart) -> Flow[Outcome]:
         """Start a CMA-ES search for a program's best parameters. An ID is generated if none is given."""
-        return self.session.command("/cmaes/start", with_id(self.session, search, "search_id", "search"))
+        return self.session.command("/cmaes/start", fill_in_missing_id(self.session, search, "search_id", "search"))
 
     @filter_operation(SearchFilter)
     def searches(self, query: SearchFilter = SearchFilter()) -> Flow[SearchList]:

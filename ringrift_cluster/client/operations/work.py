@@ -8,8 +8,15 @@ import msgspec
 
 from ringrift_cluster.client.errors import OutcomeUnknown
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import PAUSE_S, Lines, Resource, operation, stream_operation, with_id
-from ringrift_cluster.client.paths import path_of
+from ringrift_cluster.client.operations.operation import (
+    PAUSE_S,
+    Lines,
+    Resource,
+    fill_in_missing_id,
+    operation,
+    stream_operation,
+)
+from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Emit, Flow, Next, StreamFlow, Wait
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
@@ -41,7 +48,9 @@ class WorkOperations(Resource):
     @operation
     def work_add(self, item: NewWork) -> Flow[Added]:
         """Queue a work item. An ID is generated if none is given, so that retries do not create duplicates."""
-        return self.session.change("/work/add", Added, with_id(self.session, item, "work_id", item.work_type))
+        return self.session.change(
+            "/work/add", Added, fill_in_missing_id(self.session, item, "work_id", item.work_type)
+        )
 
     @operation
     def work_add_many(self, items: Sequence[NewWork]) -> Flow[AddedItems]:
@@ -52,7 +61,7 @@ class WorkOperations(Resource):
         return self.session.change(
             "/work/add",
             AddedItems,
-            NewItems([with_id(self.session, item, "work_id", item.work_type) for item in items]),
+            NewItems([fill_in_missing_id(self.session, item, "work_id", item.work_type) for item in items]),
         )
 
     @filter_operation(WorkFilter)
@@ -63,12 +72,12 @@ class WorkOperations(Resource):
     @operation
     def work(self, work_id: str, view: View = View()) -> Flow[WorkView]:
         """Return a work item, the reason for its status, and its current or most recent job."""
-        return self.session.get(path_of("work", work_id), WorkView, view)
+        return self.session.get(build_resource_path("work", work_id), WorkView, view)
 
     @operation
     def why(self, work_id: str, view: View = View()) -> Flow[Why]:
         """Explain the current status of a work item."""
-        response = yield from self.session.get(path_of("work", work_id), WorkView, view)
+        response = yield from self.session.get(build_resource_path("work", work_id), WorkView, view)
         return response.why
 
     @filter_operation(PendingPage)
@@ -147,12 +156,12 @@ class WorkOperations(Resource):
     @operation
     def job(self, job_id: str, view: View = View()) -> Flow[JobView]:
         """Return one job."""
-        return self.session.get(path_of("jobs", job_id), JobView, view)
+        return self.session.get(build_resource_path("jobs", job_id), JobView, view)
 
     @operation
     def job_losses(self, job_id: str, *, most: int = 300) -> Flow[JobLosses]:
         """Return the losses that a training job has reported so far, with at most `most` values per series."""
-        return self.session.get(f"{path_of('jobs', job_id)}/losses", JobLosses, LossQuery(most=most))
+        return self.session.get(f"{build_resource_path('jobs', job_id)}/losses", JobLosses, LossQuery(most=most))
 
     @stream_operation
     def job_log(
@@ -163,7 +172,7 @@ class WorkOperations(Resource):
         params = {"tail": str(tail), "stream": stream, "follow": "true" if follow else "false"}
         while True:
             yield from self.session.open(
-                f"{path_of('jobs', job_id)}/log", {**params, "offset": str(offset)} if offset else params
+                f"{build_resource_path('jobs', job_id)}/log", {**params, "offset": str(offset)} if offset else params
             )
             while isinstance(chunk := (yield Next()), bytes):
                 offset += len(chunk)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.api.outside_paths import DATA_EXTENSIONS, names_outside_path
+from ringrift_cluster.api.outside_paths import DATA_EXTENSIONS, contains_path_outside_job
 
 DATA_PATHS = ["/data/books/UHO_4060_v2.epd", "/mnt/nets/b18-s1.bin.gz", "~/games.jsonl", "../sets/a.npz", "books/a"]
 OTHER_PATHS = [
@@ -24,23 +24,23 @@ def spellings(path: str) -> list[str]:
 
 @pytest.mark.parametrize("path", DATA_PATHS)
 def test_a_data_file_may_be_anywhere(path: str) -> None:
-    assert not any(map(names_outside_path, spellings(path)))
+    assert not any(map(contains_path_outside_job, spellings(path)))
 
 
 @pytest.mark.parametrize("path", OTHER_PATHS)
 def test_other_files_must_be_in_the_directory_of_the_job(path: str) -> None:
-    assert all(map(names_outside_path, spellings(path)))
+    assert all(map(contains_path_outside_job, spellings(path)))
 
 
 @pytest.mark.parametrize("value", [r"(?P<loss>\d+\.\d+)\s*$", r'{"name": "a \"b\""}', r"a\tb", "a\\", "8/8/k7 w - -"])
 def test_text_with_backslashes_is_not_a_path(value: str) -> None:
-    assert not names_outside_path(value)
+    assert not contains_path_outside_job(value)
 
 
 @pytest.mark.parametrize("prefix", [r"\/", r"\u002f", r"\x2F", r"\057", r"\U0000002f", r"a\n/", r"\u002e\u002e/"])
 @pytest.mark.parametrize("depth", range(5))
 def test_an_escape_does_not_hide_a_path(prefix: str, depth: int) -> None:
-    assert names_outside_path(prefix.replace("\\", "\\" * 2**depth) + "node-token")
+    assert contains_path_outside_job(prefix.replace("\\", "\\" * 2**depth) + "node-token")
 
 
 def test_the_manual_lists_every_data_extension() -> None:

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from ringrift_cluster.client.session import Send
-from ringrift_cluster.client.sockets import BrokenSocket, Sockets
+from ringrift_cluster.client.sockets import BrokenSocket, HttpConnectionPool
 
 HELLO = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello"
 
@@ -37,7 +37,7 @@ def node(*connections: Sequence[bytes], ended: threading.Event | None = None) ->
         assert not thread.is_alive()
 
 
-def ask(sockets: Sockets, url: str, **headers: str) -> tuple[int, bytes]:
+def ask(sockets: HttpConnectionPool, url: str, **headers: str) -> tuple[int, bytes]:
     with closing(sockets.open(Send("GET", url, headers=headers, timeout_s=10.0), 10.0)) as response:
         return response.status, response.read()
 
@@ -53,7 +53,7 @@ def ask(sockets: Sockets, url: str, **headers: str) -> tuple[int, bytes]:
     ],
 )
 def test_response_is_read_completely_with_any_framing(answer: bytes, found: tuple[int, bytes]) -> None:
-    with node([answer]) as url, closing(Sockets(None)) as sockets:
+    with node([answer]) as url, closing(HttpConnectionPool(None)) as sockets:
         assert ask(sockets, url) == found
 
 
@@ -62,7 +62,7 @@ def test_response_is_read_completely_with_any_framing(answer: bytes, found: tupl
     [b"", b"HTTP/1.1 200 OK\r\n", HELLO[:-1], b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nab", b"?"],
 )
 def test_truncated_response_means_the_request_may_have_arrived(answer: bytes) -> None:
-    with node([answer]) as url, closing(Sockets(None)) as sockets:
+    with node([answer]) as url, closing(HttpConnectionPool(None)) as sockets:
         with pytest.raises(BrokenSocket) as caught:
             ask(sockets, url)
         assert caught.value.failed.sent
@@ -70,14 +70,14 @@ def test_truncated_response_means_the_request_may_have_arrived(answer: bytes) ->
 
 def test_a_connection_is_used_again_until_the_node_ends_it() -> None:
     ended = threading.Event()
-    with node([HELLO, HELLO], [HELLO], ended=ended) as url, closing(Sockets(None)) as sockets:
+    with node([HELLO, HELLO], [HELLO], ended=ended) as url, closing(HttpConnectionPool(None)) as sockets:
         assert [ask(sockets, url), ask(sockets, url)] == [(200, b"hello")] * 2
         assert ended.wait(10)
         assert ask(sockets, url) == (200, b"hello")
 
 
 def test_a_request_that_was_not_sent_is_known_as_such() -> None:
-    with closing(Sockets(None)) as sockets:
+    with closing(HttpConnectionPool(None)) as sockets:
         for url, headers in (("http://127.0.0.1:1/", {}), ("http://127.0.0.1:1/", {"authorization": "a\r\nb: secret"})):
             with pytest.raises(BrokenSocket) as caught:
                 ask(sockets, url, **headers)

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
-from ringrift_cluster.api.admission.work import ItemWarningBuilder, template_error
+from ringrift_cluster.api.admission.work import ItemWarningBuilder, validate_item_against_template
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.work_defaults import (
@@ -57,7 +57,7 @@ def wait(fleet, minutes):
 def queued(fleet, work_type="selfplay", template="", config=CONFIG, **more):
     """Return the command that queues the work item, and the reason for its rejection, if any."""
     item = apply_work_defaults(fleet.state, AddWork("new", work_type, config=config, template=template, **more))
-    return item, template_error(fleet.state, item)
+    return item, validate_item_against_template(fleet.state, item)
 
 
 def test_an_item_without_a_template_gets_that_of_its_stage_with_parameters_and_needs(fleet):
@@ -130,7 +130,7 @@ def test_an_item_that_is_queued_before_the_first_model_waits_for_it_and_has_it(t
     fleet.decide()
     new = AddWork("sp-1", "selfplay", CONFIG, template=template, params={"games": "5"})
     item = apply_work_defaults(fleet.state, new)
-    assert (item.template, item.depends_on, template_error(fleet.state, item)) == (
+    assert (item.template, item.depends_on, validate_item_against_template(fleet.state, item)) == (
         "selfplay",
         (f"initial-{CONFIG}-0",),
         "",

@@ -8,7 +8,7 @@ import pytest
 
 from ringrift_cluster.config import settings_loader
 from ringrift_cluster.projects import manifest
-from ringrift_cluster.protocol.decoding import Undecodable, decode_json
+from ringrift_cluster.protocol.decoding import RequestDecodeError, decode_json
 
 
 class Sample(msgspec.Struct, forbid_unknown_fields=True):
@@ -31,7 +31,7 @@ class Sample(msgspec.Struct, forbid_unknown_fields=True):
     ],
 )
 def test_a_request_error_names_the_field_and_the_requirement(body: bytes, mentions: list[str]):
-    with pytest.raises(Undecodable) as caught:
+    with pytest.raises(RequestDecodeError) as caught:
         decode_json(msgspec.json.Decoder(Sample).decode, body, Sample)
     message = str(caught.value)
     assert all(word in message for word in mentions), message

@@ -10,7 +10,7 @@ import pytest
 
 from ringrift_cluster.api.routes.work import decode_items
 from ringrift_cluster.protocol.decoding import (
-    Undecodable,
+    RequestDecodeError,
     convert_string_values,
     decode_json,
     decode_msgpack,
@@ -50,7 +50,7 @@ class Worded(msgspec.Struct):
     ],
 )
 def test_an_unknown_word_names_the_known_ones_with_the_nearest_first(raw: bytes, said: str) -> None:
-    with pytest.raises(Undecodable, match=said):
+    with pytest.raises(RequestDecodeError, match=said):
         decode_json(msgspec.json.Decoder(Worded).decode, raw, Worded)
 
 
@@ -70,7 +70,7 @@ def read(raw: bytes) -> Outer:
     ],
 )
 def test_an_unknown_field_names_the_known_ones_with_the_nearest_first(raw: bytes, said: str) -> None:
-    with pytest.raises(Undecodable, match=rf"{said}(?!,)"):
+    with pytest.raises(RequestDecodeError, match=rf"{said}(?!,)"):
         read(raw)
 
 
@@ -95,25 +95,25 @@ def test_a_board_and_its_seats_are_a_config_wherever_one_is_taken(raw: bytes, co
 
 
 def test_seats_without_a_board_are_no_config() -> None:
-    with pytest.raises(Undecodable, match=r"num_players.*config"):
+    with pytest.raises(RequestDecodeError, match=r"num_players.*config"):
         read(b'{"num_players": 3}')
 
 
 def test_a_field_that_is_given_under_both_names_is_refused() -> None:
-    with pytest.raises(Undecodable, match="`config_key`"):
+    with pytest.raises(RequestDecodeError, match="`config_key`"):
         read(b'{"config_key": "a", "config": "b"}')
 
 
 def test_another_name_beside_a_value_of_the_wrong_type_is_an_error_of_the_value() -> None:
     kind = list[Outer]
-    with pytest.raises(Undecodable, match="a list, not an integer"):
+    with pytest.raises(RequestDecodeError, match="a list, not an integer"):
         decode_json(msgspec.json.Decoder(kind).decode, b'[{"rows": [{"config_key": "b"}]}, {"rows": 5}]', kind)
 
 
 def test_items_in_a_list_or_an_object_are_told_of_their_own_fields() -> None:
     kind = NewWork | list[NewWork] | NewItems
     for raw in (b'[{"work_type": "a", "paramz": {}}]', b'{"items": [{"work_type": "a", "paramz": {}}]}'):
-        with pytest.raises(Undecodable, match="params, work_type, "):
+        with pytest.raises(RequestDecodeError, match="params, work_type, "):
             decode_json(decode_items, raw, kind)
     (made,) = decode_json(decode_items, b'[{"type": "a", "config_key": "hex8_2p"}]', kind)
     assert (made.work_type, made.config) == ("a", "hex8_2p")
@@ -138,5 +138,5 @@ def test_a_setting_names_its_known_fields() -> None:
     ],
 )
 def test_invalid_json_is_explained(raw: bytes, said: str) -> None:
-    with pytest.raises(Undecodable, match=said):
+    with pytest.raises(RequestDecodeError, match=said):
         read(raw)

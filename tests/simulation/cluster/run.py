@@ -39,7 +39,7 @@ THRESHOLDS = {
     "statemachine.state.MAX_WRITES": 20,
     "statemachine.snapshot_format.FRAME_ROWS": 16,
     "statemachine.indexes.sorted_tuples._MAX_BLOCK_SIZE": 8,
-    "statemachine.machine.MAX_DUE": 3,
+    "statemachine.machine.MAX_DEADLINES_PER_ENTRY": 3,
     "ringrift_cluster.controllers.training.train.MAX_FILES": 8,
     "ringrift_cluster.controllers.garbage_collection.MAX_EXPIRED": 15,
     "ringrift_cluster.scheduler.placement.MAX_PLACEMENTS": 6,

@@ -33,7 +33,7 @@ from ringrift_cluster.api.examples import PEER
 from ringrift_cluster.api.forward import response_with_deadline
 from ringrift_cluster.cli.app import app as commands
 from ringrift_cluster.connections.voters import VoterConnection
-from ringrift_cluster.protocol.problems import BrokenOff, Problem
+from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
 from ringrift_cluster.protocol.status import AgentStatus
 from ringrift_cluster.protocol.trials import Try
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
@@ -358,10 +358,10 @@ async def test_quiet_trial_is_reported_and_crashed_trial_ends_the_response(
     trial = trials.TemplateTrial("a", Path(), Template(argv=("true",)), Try(Raw(b"{}")))
     running = [True]
     monkeypatch.setattr(trial, "is_running", lambda: running[0])
-    lines = trial.lines(lambda: False, beat_s=trials.POLL_INTERVAL_S)
+    lines = trial.stream_event_lines(lambda: False, keepalive_s=trials.POLL_INTERVAL_S)
     assert await anext(lines) == b"\n"
     running[0] = False
-    with pytest.raises(BrokenOff):
+    with pytest.raises(StreamInterrupted):
         await anext(lines)
 
 

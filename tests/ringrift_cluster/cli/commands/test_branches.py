@@ -103,7 +103,7 @@ def test_a_model_of_a_branch_is_a_player_by_the_name_of_the_branch_and_by_its_di
         players = PlayerNameResolver(fleet.state, key).resolve_player_names([player, other])
         assert {name.partition("@")[0] for name in players} == {ours, theirs}
     with raises_with(Problem, "connect4_2p.slwo"):
-        PlayerNameResolver(fleet.state, GAME).find("connect4_2p.slwo")
+        PlayerNameResolver(fleet.state, GAME).resolve_gating_player("connect4_2p.slwo")
 
 
 def test_several_runs_and_other_nets_get_control_runs_which_end_with_them(cli: Cli, fleet: Fleet) -> None:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from executors.engines import player_options
 from ringrift_cluster.api.admission.players import PlayerNameResolver
-from ringrift_cluster.api.admission.versions import required_versions
+from ringrift_cluster.api.admission.versions import find_versions_to_keep
 from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.manager import POLICIES
@@ -67,7 +67,7 @@ def test_one_command_registers_a_project_and_tests_two_commits(cli: Any, voter: 
         state.project("engine").versions, key=lambda v: (v.clean, v.commit == head(repository))
     )
     assert state.project("engine").selected == state.project("engine").versions[-1].digest == current.digest
-    assert {base.digest, patch.digest} <= required_versions(state)
+    assert {base.digest, patch.digest} <= find_versions_to_keep(state)
     test = json.loads(cli("abtest", "show", "t", "--json"))
     assert test["names"][test["a"]] == f"git:{patch.commit[:10]},Hash=64,Skill Level=3"
     params = advance_match_plans(state)[0].params

@@ -15,7 +15,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.fleet.create import format_created_cluster
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.client.defaults import DEFAULT_API, OF_COMMANDS, OwnCluster
+from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, OwnCluster
 from ringrift_cluster.fleet.workflows.create import CreatedCluster
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from tests.support.messages import mentions
@@ -69,7 +69,7 @@ def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
 
 
 def test_required_manual_steps_are_printed_after_cluster_creation(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in OF_COMMANDS:
+    for name in CONNECTION_VARIABLES:
         monkeypatch.delenv(name, raising=False)
     made = CreatedCluster(
         "https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install gpu-1=ADDRESS", [], []
