@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 from urllib.parse import quote
 
 import httpx
@@ -90,6 +91,15 @@ STALE_STATE_CODES = frozenset(
 )
 
 
+class _ControllerRunResult(NamedTuple):
+    #: The index of the Raft log entry with the last proposal, or of the state that was read if there was no proposal.
+    log_index: int
+    duration_s: float
+    #: Whether a command was rejected for a reason other than slightly stale state.
+    has_persistent_rejection: bool
+    command_count: int
+
+
 class ControllerManager:
     """Runs every controller in its own loop. The controllers act only while this node is the leader."""
 
@@ -119,7 +129,7 @@ class ControllerManager:
         """Run the controller loops until cancelled, restarting any loop that fails."""
         async with asyncio.TaskGroup() as group:
             for name, (policy, every_s) in self._policies.items():
-                group.create_task(self._run_supervised(name, partial(self._loop, name, policy, every_s)))
+                group.create_task(self._run_supervised(name, partial(self._run_controller_loop, name, policy, every_s)))
             group.create_task(self._run_supervised("liveness", self._run_liveness_probes))
             group.create_task(self._run_supervised("target_elo", self._record_ratings))
 
@@ -130,7 +140,7 @@ class ControllerManager:
         status = self._replica.status()
         return status.role == "leader" and status.ready
 
-    async def _loop(self, name: str, policy: Policy, every_s: float) -> None:
+    async def _run_controller_loop(self, name: str, policy: Policy, every_s: float) -> None:
         report = self.reports[name]
         while True:
             if not self._is_leader():
@@ -138,26 +148,24 @@ class ControllerManager:
                 await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
             try:
-                index, duration_s, refused, count = await self._run_controller_once(name, policy)
+                run = await self._run_controller_once(name, policy)
             except ReplicaError as error:
                 # The leader has changed or the proposal queue is full. The next run recomputes the commands.
                 report.record_failure(error)
                 await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
             report.record_success(self._wall_s())
-            if count >= BATCH and not refused:
-                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_SLEEP_FACTOR * duration_s))
+            has_backlog = run.command_count >= BATCH and not run.has_persistent_rejection
+            if has_backlog:
+                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_SLEEP_FACTOR * run.duration_s))
                 continue
             # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
-            await asyncio.sleep(max(every_s if refused else MIN_PAUSE_S, SLEEP_FACTOR * duration_s))
-            await self._replica.wait_for(index + 1, every_s)
+            min_pause_s = every_s if run.has_persistent_rejection else MIN_PAUSE_S
+            await asyncio.sleep(max(min_pause_s, SLEEP_FACTOR * run.duration_s))
+            await self._replica.wait_for(run.log_index + 1, every_s)
 
-    async def _run_controller_once(self, name: str, policy: Policy) -> tuple[int, float, bool, int]:
-        """Run a controller once and propose its commands.
-
-        Return the resulting Raft log index, the controller's run time in seconds, whether any command was rejected for
-        a persistent reason, and the number of commands.
-        """
+    async def _run_controller_once(self, name: str, policy: Policy) -> _ControllerRunResult:
+        """Run a controller once and propose its commands."""
         report = self.reports[name]
 
         def decide(state: State) -> tuple[bool, list[Command], float]:
@@ -170,20 +178,21 @@ class ControllerManager:
         read_result = await self._replica.read(decide)
         report.enabled, commands, duration_s = read_result.value
         index = read_result.index
-        refused = False
+        has_persistent_rejection = False
         for batch in self._batch_commands(name, commands):
             index, codes = await self._propose_batch(name, batch)
-            refused |= not STALE_STATE_CODES.issuperset(codes)
-        return index, duration_s, refused, len(commands)
+            if not STALE_STATE_CODES.issuperset(codes):
+                has_persistent_rejection = True
+        return _ControllerRunResult(index, duration_s, has_persistent_rejection, len(commands))
 
     def _batch_commands(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
-        return split_into_batches(
-            self._encode_commands(name, commands), lambda encoded: len(encoded[1]), BATCH, BATCH_BYTES
-        )
+        encoded_commands = self._encode_commands(name, commands)
+        return split_into_batches(encoded_commands, lambda encoded: len(encoded[1]), BATCH, BATCH_BYTES)
 
     def _encode_commands(self, name: str, commands: Sequence[Command]) -> Iterator[tuple[Command, bytes]]:
-        """Yield each command with its encoding. Skip commands that the Raft log cannot accept, which would block the
-        rest.
+        """Yield each command with its encoding.
+
+        Commands that the Raft log cannot accept are skipped, because they would block the others.
         """
         for command in commands:
             data = encode_command(command)
@@ -218,7 +227,7 @@ class ControllerManager:
     async def _record_ratings(self) -> None:
         """Fit the ratings of configs with a `target_elo` in a worker thread, whenever their results have changed."""
         report = self.reports["target_elo"]
-        fitted: list[target_elo.RatingFitInput] = []
+        fitted_inputs: list[target_elo.RatingFitInput] = []
         while True:
             await asyncio.sleep(LEADER_POLL_INTERVAL_S * 4)
             if not self._is_leader():
@@ -227,14 +236,16 @@ class ControllerManager:
             start_s = self._monotonic_s()
             try:
                 inputs = (await self._replica.read(target_elo.collect_rating_inputs)).value
-                commands = await asyncio.to_thread(target_elo.fit_ratings, inputs) if inputs != fitted else []
+                commands = []
+                if inputs != fitted_inputs:
+                    commands = await asyncio.to_thread(target_elo.fit_ratings, inputs)
                 duration_s = self._monotonic_s() - start_s
                 for batch in self._batch_commands("target_elo", commands):
                     await self._propose_batch("target_elo", batch)
             except ReplicaError as error:
                 report.record_failure(error)
                 continue
-            fitted = inputs
+            fitted_inputs = inputs
             report.record_success(self._wall_s())
             # The fit competes with the consensus thread for the GIL, so it is throttled like any other controller.
             await asyncio.sleep(SLEEP_FACTOR * duration_s)
@@ -247,27 +258,37 @@ class ControllerManager:
                 report.mark_idle()
                 continue
             try:
-                node_id = self._replica.status().node_id
-                suspects = await self._replica.read(partial(suspect_probes.suspects_to_probe, leader=node_id))
-                witnesses = await asyncio.gather(*(self._probe_suspect(suspect, node_id) for suspect in suspects.value))
-                pairs = zip(suspects.value, witnesses, strict=True)
-                commands = [
-                    VouchForPeer(probed.peer, probed.incarnation, witness) for probed, witness in pairs if witness
-                ]
+                commands = await self._probe_due_suspects()
                 # Probes take up to 2 seconds, so check that this node is still the leader.
-                for batch in self._batch_commands("liveness", commands) if self._is_leader() else ():
-                    await self._propose_batch("liveness", batch)
+                if self._is_leader():
+                    for batch in self._batch_commands("liveness", commands):
+                        await self._propose_batch("liveness", batch)
             except ReplicaError as error:
                 report.record_failure(error)
                 continue
             report.record_success(self._wall_s())
+
+    async def _probe_due_suspects(self) -> list[Command]:
+        """Probe the suspect nodes, and return a command for each node that responded."""
+        node_id = self._replica.status().node_id
+        read_result = await self._replica.read(partial(suspect_probes.suspects_to_probe, leader=node_id))
+        suspects = read_result.value
+        witnesses = await asyncio.gather(*(self._probe_suspect(suspect, node_id) for suspect in suspects))
+        return [
+            VouchForPeer(suspect.peer, suspect.incarnation, witness)
+            for suspect, witness in zip(suspects, witnesses, strict=True)
+            if witness
+        ]
 
     async def _probe_suspect(self, suspect: SuspectNode, node_id: str) -> str:
         """Return the name of a node that can reach the suspect, or "" if none can. This node is tried first."""
         if await is_node_reachable(self._http, suspect.peer, suspect.address):
             return node_id
         results = await asyncio.gather(*(self._probe_via_node(address, suspect.peer) for _, address in suspect.helpers))
-        return next((name for (name, _), reachable in zip(suspect.helpers, results, strict=True) if reachable), "")
+        for (helper_name, _), is_reachable in zip(suspect.helpers, results, strict=True):
+            if is_reachable:
+                return helper_name
+        return ""
 
     async def _probe_via_node(self, helper: str, peer: str) -> bool:
         """Ask the node at the address `helper` to probe `peer`, and return whether `peer` responded."""

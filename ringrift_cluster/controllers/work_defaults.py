@@ -31,9 +31,12 @@ def apply_work_defaults(state: State, command: AddWork) -> AddWork:
     """Return the work item with its defaults filled in. A resubmitted item gets the same defaults as the original."""
     existing = state.work.get(command.work)
     if existing is not None:
-        existing_params = existing.spec.params if existing.spec.template and not command.template else {}
+        existing_params = {}
+        if existing.spec.template and not command.template:
+            existing_params = existing.spec.params
         command = _apply_default_template(state, command, existing.spec.template, existing_params)
-        return with_default_inputs(state, replace(command, needs=command.needs or existing.spec.needs))
+        command = replace(command, needs=command.needs or existing.spec.needs)
+        return with_default_inputs(state, command)
     config = state.config(command.config)
     if config is None and not command.template:
         return command
@@ -43,10 +46,11 @@ def apply_work_defaults(state: State, command: AddWork) -> AddWork:
         stage_item = _apply_stage_defaults(state, command, stage)
         # If only the model is missing, use the template, so that the item is rejected until a model exists. An item
         # that is left to external workers might never run.
-        command = stage_item if missing_arguments(state, stage_item) in ("", "{model}") else command
+        if missing_arguments(state, stage_item) in ("", "{model}"):
+            command = stage_item
     command = _apply_default_template(state, command, command.template, {})
     if command.needs is None and command.template and config is not None:
-        command = replace(command, needs=_default_resource_needs(state, config, command))
+        command = replace(command, needs=_find_default_resource_needs(state, config, command))
     return with_default_inputs(state, command)
 
 
@@ -56,42 +60,49 @@ def missing_arguments(state: State, command: AddWork) -> str:
     if template is None:
         return f"the setting template/{command.template}"
     names = input_names(command)
-    if missing := templates.missing_placeholders(template, command, names):
-        return " and ".join(f"{{{name}}}" for name in missing)
-    missing_lists = [
-        prefix for prefix in templates.input_list_prefixes(template) if not any(n.startswith(prefix) for n in names)
-    ]
+    placeholders = templates.missing_placeholders(template, command, names)
+    if placeholders:
+        return " and ".join(f"{{{name}}}" for name in placeholders)
+    for prefix in templates.input_list_prefixes(template):
+        if not any(name.startswith(prefix) for name in names):
+            return f"inputs {prefix}..."
     config = state.config(command.config)
-    if missing_lists or (
-        config is not None and not names and command.work_type in [step.name for step in config.steps]
-    ):
-        return f"inputs {missing_lists[0] if missing_lists else 'games'}..."
+    is_preprocessing = config is not None and any(step.name == command.work_type for step in config.steps)
+    if is_preprocessing and not names:
+        return "inputs games..."
     return ""
 
 
 def missing_for_stage(state: State, command: AddWork) -> str:
     """Describe what a work item without a template is missing to run its stage's template, or return ""."""
     config = state.config(command.config)
-    stage = config.stages.get(command.work_type) if config is not None else None
-    stage_item = _apply_stage_defaults(state, command, stage) if stage is not None else command
-    missing = missing_arguments(state, stage_item) if stage_item.template else ""
-    return f"{missing} for its config's template {stage_item.template!r}" if missing else ""
+    if config is not None and command.work_type in config.stages:
+        command = _apply_stage_defaults(state, command, config.stages[command.work_type])
+    if not command.template:
+        return ""
+    missing = missing_arguments(state, command)
+    if not missing:
+        return ""
+    return f"{missing} for its config's template {command.template!r}"
 
 
 def external_worker_note(state: State, command: AddWork) -> str:
     """Explain why a work item without a template waits for an external worker."""
     missing = missing_for_stage(state, command)
     detail = f", and is missing {missing}" if missing else ""
-    hint = _template_hint(state, command)
+    hint = _suggest_config_or_template(state, command)
     return f"the item has no template{detail}; it waits for an external worker to claim it{hint}"
 
 
-def _template_hint(state: State, command: AddWork) -> str:
+def _suggest_config_or_template(state: State, command: AddWork) -> str:
     """Return a hint on how to run a work item on the cluster, if it has no config and no external worker handles it."""
     if command.config or has_active_worker(state, command.work_type, command.config):
         return ""
-    config = next((name for name, settings in state.configs().items() if command.work_type in settings.stages), "")
-    suggestion = f"a config, such as {config}, or a template" if config else "a template"
+    suggestion = "a template"
+    for key, config in state.configs().items():
+        if command.work_type in config.stages:
+            suggestion = f"a config, such as {key}, or a template"
+            break
     return f"; to run it on the cluster's own nodes, specify {suggestion}"
 
 
@@ -109,8 +120,10 @@ def typo_warnings(state: State, command: AddWork) -> list[str]:
 
 def input_names(command: AddWork) -> list[str]:
     """Return the names of a work item's inputs, including those that other items produce."""
-    takes = command.takes if isinstance(command, AddWork2) else ()
-    return [*(source.name for source in command.inputs), *(source.name for source in takes)]
+    names = [source.name for source in command.inputs]
+    if isinstance(command, AddWork2):
+        names += [take.name for take in command.takes]
+    return names
 
 
 def unsupported_engine_reason(state: State, name: str, params: Mapping[str, str]) -> str:
@@ -128,33 +141,37 @@ def unsupported_engine_reason(state: State, name: str, params: Mapping[str, str]
 
 
 def stage_problem(state: State, config: GameConfig) -> str:
-    """Describe the first obsolete parameter name or unsupported engine in a config's stages. Return "" if there is
-    none.
-    """
-    by_games = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
+    """Describe the first obsolete parameter name or unsupported engine in a config's stages, or return ""."""
+    schedules = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
     for kind, stage in config.stages.items():
-        for params in (stage.params, *by_games.get(kind, {}).values()):
-            if obsolete_names := params.keys() - rename_obsolete_params(state.template(stage.template), params).keys():
+        template = state.template(stage.template)
+        scheduled_params = schedules.get(kind, {}).values()
+        for params in (stage.params, *scheduled_params):
+            obsolete_names = params.keys() - rename_obsolete_params(template, params).keys()
+            if obsolete_names:
                 old = min(obsolete_names)
                 return (
                     f"{kind}: the template {stage.template!r} expects the parameter {PARAMETERS[old]} instead of {old}"
                 )
-            if reason := unsupported_engine_reason(state, stage.template, params):
+            reason = unsupported_engine_reason(state, stage.template, params)
+            if reason:
                 return f"{kind}: {reason}"
     return ""
 
 
 def templates_for_engine(state: State, engine: str, template: str) -> list[str]:
-    """Return the templates that support an engine, best first. If any share a project with `template`, return only
-    those.
+    """Return the templates that support an engine, best first.
+
+    If any of them share a project with `template`, return only those.
     """
-    ranked = [
-        (engine_modes.program_preference_rank(program), name)
-        for name, candidate in state.templates().items()
-        if (program := engine_modes.find_program(candidate.argv)) is not None and engine in program.engines
-    ]
+    ranked = []
+    for name, candidate in state.templates().items():
+        program = engine_modes.find_program(candidate.argv)
+        if program is not None and engine in program.engines:
+            ranked.append((engine_modes.program_preference_rank(program), name))
     names = [name for _, name in sorted(ranked)]
-    return [name for name in names if _same_project(state, name, template)] or names
+    names_in_project = [name for name in names if _are_from_same_project(state, name, template)]
+    return names_in_project or names
 
 
 def _apply_stage_defaults(state: State, command: AddWork, stage: Stage) -> AddWork:
@@ -167,9 +184,9 @@ def _apply_stage_defaults(state: State, command: AddWork, stage: Stage) -> AddWo
     program = engine_modes.find_program(template.argv) if template is not None else None
     engine = params.get("engine", "")
     if engine and program is not None and program.engine_name_in_program(engine) is None:
-        for name in templates_for_engine(state, engine_modes.canonical_engine_name(engine), stage.template)[:1]:
-            if _same_project(state, name, stage.template):
-                return with_default_inputs(state, replace(command, template=name, params=params))
+        alternatives = templates_for_engine(state, engine_modes.canonical_engine_name(engine), stage.template)
+        if alternatives and _are_from_same_project(state, alternatives[0], stage.template):
+            return with_default_inputs(state, replace(command, template=alternatives[0], params=params))
     return with_default_inputs(state, replace(command, template=stage.template, params={**stage.params, **params}))
 
 
@@ -185,33 +202,35 @@ def rename_obsolete_params(template: Template | None, params: dict[str, str]) ->
     if template is None or not PARAMETERS.keys() & params.keys():
         return params
     template_params = templates.used_parameter_names(template)
-    names = {
-        old: new
-        for old, new in PARAMETERS.items()
-        if new in template_params and old not in template_params and new not in params
-    }
-    return {names.get(name, name): value for name, value in params.items()}
+    new_names = {}
+    for old_name, new_name in PARAMETERS.items():
+        reads_only_new_name = new_name in template_params and old_name not in template_params
+        if reads_only_new_name and new_name not in params:
+            new_names[old_name] = new_name
+    return {new_names.get(name, name): value for name, value in params.items()}
 
 
-def _default_resource_needs(state: State, config: GameConfig, command: AddWork) -> Needs | None:
+def _find_default_resource_needs(state: State, config: GameConfig, command: AddWork) -> Needs | None:
     """Return the resource needs of the stage with the same template, or with the same work type and project."""
     stages = config.stages
     for stage in stages.values():
         if stage.template == command.template:
             return stage.needs
     same_type_stage = stages.get(command.work_type)
-    return (
-        same_type_stage.needs
-        if same_type_stage is not None and _same_project(state, same_type_stage.template, command.template)
-        else None
-    )
+    if same_type_stage is not None and _are_from_same_project(state, same_type_stage.template, command.template):
+        return same_type_stage.needs
+    return None
 
 
-def _same_project(state: State, a: str, b: str) -> bool:
+def _are_from_same_project(state: State, first_name: str, second_name: str) -> bool:
     """Return whether two templates run programs from the same project, which can read each other's files."""
-    first, second = state.template(a), state.template(b)
-    sources = {template.tree or template.project for template in (first, second) if template is not None}
-    return first is not None and second is not None and len(sources) == 1 and "" not in sources
+    first = state.template(first_name)
+    second = state.template(second_name)
+    if first is None or second is None:
+        return False
+    first_source = first.tree or first.project
+    second_source = second.tree or second.project
+    return first_source != "" and first_source == second_source
 
 
 def with_default_inputs(state: State, command: AddWork) -> AddWork:
@@ -225,32 +244,40 @@ def with_default_inputs(state: State, command: AddWork) -> AddWork:
     template_params = templates.used_parameter_names(template)
     if engine_modes.weight_arguments(template.argv, {**template.defaults, **command.params}):
         template_params.add(WEIGHTS)
-    wanted = template_params.difference(command.params, template.defaults, input_names(command))
+    missing_names = template_params.difference(command.params, template.defaults, input_names(command))
     existing = state.work.get(command.work)
-    if "model" in wanted and (producer := _first_model_producer(state, command.config, existing)):
-        wanted.remove("model")
-        command = with_upstream_inputs(command, Take("model", producer, "model"))
-    existing_inputs = {source.name: source.digest for source in existing.spec.inputs} if existing else None
-    added_inputs = [
-        Input(name, digest)
-        for name, current_digest in DEFAULT_INPUTS.items()
-        if name in wanted
-        and (
-            digest := current_digest(state, command.config)
-            if existing_inputs is None
-            else existing_inputs.get(name, "")
-        )
-    ]
-    return replace(command, inputs=(*command.inputs, *added_inputs)) if added_inputs else command
+    if "model" in missing_names:
+        producer = _find_first_model_producer(state, command.config, existing)
+        if producer:
+            missing_names.remove("model")
+            command = with_upstream_inputs(command, Take("model", producer, "model"))
+
+    added_inputs = []
+    for name, get_current_digest in DEFAULT_INPUTS.items():
+        if name not in missing_names:
+            continue
+        if existing is None:
+            digest = get_current_digest(state, command.config)
+        else:
+            existing_digests = {source.name: source.digest for source in existing.spec.inputs}
+            digest = existing_digests.get(name, "")
+        if digest:
+            added_inputs.append(Input(name, digest))
+    if not added_inputs:
+        return command
+    return replace(command, inputs=(*command.inputs, *added_inputs))
 
 
-def _first_model_producer(state: State, config: str, old: Work | None) -> str:
+def _find_first_model_producer(state: State, config: str, existing: Work | None) -> str:
     """Return the name of the work item that produces the first model for an item, or "" if a champion exists.
 
-    For a resubmitted item (`old`), return the producer that was chosen when it was first queued.
+    For a resubmitted item (`existing`), return the producer that was chosen when it was first queued.
     """
-    if old is not None:
-        return next((take.work for take in old.takes or () if take.name == "model"), "")
+    if existing is not None:
+        for take in existing.takes or ():
+            if take.name == "model":
+                return take.work
+        return ""
     if not state.cluster.supports(CHAINED_WORK) or queries.champion_digest(state, config):
         return ""
     return state.index.unique.get(f"initial/{config}", "")

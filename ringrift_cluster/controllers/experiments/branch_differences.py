@@ -37,13 +37,15 @@ def overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
         for path, new in _decode_overrides(branch)
     ]
     for name, project in state.projects().items():
-        if (branch_version := project.find(spec.version)) is not None:
-            if (old := previous_settings.get(f"project/{name}")) is not None:
-                project = msgspec.json.decode(old[0], type=ProjectVersions)
-            parent_version = project.find(project.selected)
-            overrides.append(
-                OwnSetting(VERSION, branch_version.title, parent_version.title if parent_version is not None else "")
-            )
+        branch_version = project.find(spec.version)
+        if branch_version is None:
+            continue
+        previous_setting = previous_settings.get(f"project/{name}")
+        if previous_setting is not None:
+            project = msgspec.json.decode(previous_setting[0], type=ProjectVersions)
+        parent_version = project.find(project.selected)
+        parent_title = parent_version.title if parent_version is not None else ""
+        overrides.append(OwnSetting(VERSION, branch_version.title, parent_title))
     return overrides
 
 
@@ -53,31 +55,37 @@ def _decode_overrides(branch: Branch) -> list[tuple[str, Any]]:
 
 def current_field_value(state: State, key: str, config: GameConfig, path: str) -> str:
     """Return the current value of a config field. A parameter may come from a schedule or from the job template."""
-    section = find_parent_object(msgspec.json.decode(settings_codec.encode_all_fields(config)), path) or {}
+    fields = msgspec.json.decode(settings_codec.encode_all_fields(config))
+    section = find_parent_object(fields, path) or {}
     *parent_path, name = path.split(".")
     if parent_path[-1:] != [PARAMS]:
         return _format_value(section.get(name, ""))
-    if (scheduled_value := _scheduled_params(state, key, config, parent_path[0]).get(name)) is not None:
+    scheduled_value = _get_scheduled_params(state, key, config, parent_path[0]).get(name)
+    if scheduled_value is not None:
         return f"{scheduled_value} (current scheduled value)"
-    return section.get(name) or _template_default_params(state, config, parent_path[:-1]).get(name, "")
+    return section.get(name) or _get_template_defaults(state, config, parent_path[:-1]).get(name, "")
 
 
-def _template_default_params(state: State, config: GameConfig, steps: list[str]) -> dict[str, str]:
+def _get_template_defaults(state: State, config: GameConfig, stage_path: list[str]) -> dict[str, str]:
     """Return the default parameters of a stage's job template."""
     stages: dict[str, Stage] = {**config.stages, "gate": config.gate.stage}
-    stage = stages.get(steps[1] if steps[0] == "steps" else steps[0])
-    template = state.template(stage.template) if stage is not None else None
-    return template.defaults if template is not None else {}
+    stage_name = stage_path[1] if stage_path[0] == "steps" else stage_path[0]
+    if stage_name not in stages:
+        return {}
+    template = state.template(stages[stage_name].template)
+    if template is None:
+        return {}
+    return template.defaults
 
 
-def _scheduled_params(state: State, key: str, config: GameConfig, stage: str) -> dict[str, str]:
+def _get_scheduled_params(state: State, key: str, config: GameConfig, stage: str) -> dict[str, str]:
     """Return the parameters of a stage that depend on the number of games played."""
     totals = state.totals.get(key) or Totals(key)
     if stage == "training":
         return scheduled_training_params(config.training, totals)
-    return (
-        scheduled_params_at(config.selfplay.params_by_games, totals.champion_game_count) if stage == "selfplay" else {}
-    )
+    if stage == "selfplay":
+        return scheduled_params_at(config.selfplay.params_by_games, totals.champion_game_count)
+    return {}
 
 
 def _format_value(value: Any) -> str:

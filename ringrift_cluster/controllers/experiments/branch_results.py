@@ -104,9 +104,13 @@ class ExperimentComparison(Struct, frozen=True):
 def group_branches(branches: Iterable[Branch]) -> dict[str, RunGroup]:
     """Group experiment branches by parent config and group name, in start order."""
     runs_by_group: dict[str, list[Branch]] = {}
-    for row in sorted(branches, key=lambda row: row.seq):
-        runs_by_group.setdefault(f"{row.spec.parent}.{row.spec.group}", []).append(row)
-    return {key: RunGroup(runs[0].spec.parent, runs[0].spec.group, tuple(runs)) for key, runs in runs_by_group.items()}
+    for branch in sorted(branches, key=lambda branch: branch.seq):
+        runs_by_group.setdefault(f"{branch.spec.parent}.{branch.spec.group}", []).append(branch)
+    groups = {}
+    for key, runs in runs_by_group.items():
+        first_spec = runs[0].spec
+        groups[key] = RunGroup(first_spec.parent, first_spec.group, tuple(runs))
+    return groups
 
 
 def snapshot_family(state: State, parent: str) -> ConfigFamily:
@@ -115,24 +119,36 @@ def snapshot_family(state: State, parent: str) -> ConfigFamily:
     assert config is not None  # Every branch has a parent, and configs are never removed.
     branches = state.index.branches.get(parent, {})
     spent = spending.current_spending(state, {parent, *branches})
-    champions, totals = state.index.champions, state.totals
-    alive = (
-        [name for name, peer in state.peers.items() if peer.status is PeerStatus.ALIVE] if spent[parent].cent_ms else []
-    )
+    standings = {}
+    for key, usage in spent.items():
+        totals = state.totals.get(key)
+        games = totals.games if totals else 0
+        standings[key] = ConfigProgress(usage, games, state.index.champions.get(key, ""))
+
+    differences = {}
+    stall_reasons = {}
+    for key, branch in branches.items():
+        differences[key] = overridden_settings(state, branch)
+        reason = stall_reason(state, branch)
+        if reason:
+            stall_reasons[key] = reason
+
+    populations = {}
+    for population in state.populations.values():
+        if population.spec.parent == parent:
+            populations[population.spec.group] = population
+
+    is_priced = bool(spent[parent].cent_ms) and _are_all_alive_nodes_priced(state)
+    results = config_results(state, parent)
     return ConfigFamily(
-        parent,
-        config,
-        tuple(branches.values()),
-        {
-            key: ConfigProgress(usage, totals[key].games if key in totals else 0, champions.get(key, ""))
-            for key, usage in spent.items()
-        },
-        {key: overridden_settings(state, row) for key, row in branches.items()},
-        config_results(state, parent),
-        bool(alive) and all(costs.hourly_price(state, peer) is not None for peer in alive),
-        {row.spec.group: row for row in state.populations.values() if row.spec.parent == parent},
-        {key: reason for key, row in branches.items() if (reason := stall_reason(state, row))},
+        parent, config, tuple(branches.values()), standings, differences, results, is_priced, populations, stall_reasons
     )
+
+
+def _are_all_alive_nodes_priced(state: State) -> bool:
+    """Return whether at least one node is alive, and the price of each such node is known."""
+    alive_nodes = [name for name, peer in state.peers.items() if peer.status is PeerStatus.ALIVE]
+    return bool(alive_nodes) and all(costs.hourly_price(state, name) is not None for name in alive_nodes)
 
 
 class RatingPool:
@@ -149,13 +165,17 @@ class RatingPool:
         """The Elo rating of every player that is connected to a baseline through games."""
         return {rating.participant: rating.elo for rating in rankings(self._all_results) if rating.anchored}
 
-    def difference(self, us: str, them: str) -> tuple[float, float] | None:
-        """Return the Elo advantage of `us` over `them` and its standard error, or None if no games connect the two."""
-        if (us, them) not in self._differences:
-            ratings = rankings(self._all_results, {them: 0.0})
-            rating = next((rating for rating in ratings if rating.participant == us and rating.anchored), None)
-            self._differences[us, them] = (rating.elo, rating.stderr) if rating is not None else None
-        return self._differences[us, them]
+    def difference(self, player: str, opponent: str) -> tuple[float, float] | None:
+        """Return a player's Elo advantage and its standard error, or None if no games connect it to `opponent`."""
+        pair = player, opponent
+        if pair not in self._differences:
+            difference = None
+            for rating in rankings(self._all_results, {opponent: 0.0}):
+                if rating.participant == player and rating.anchored:
+                    difference = rating.elo, rating.stderr
+                    break
+            self._differences[pair] = difference
+        return self._differences[pair]
 
 
 def compare_experiment(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> list[ExperimentComparison]:
@@ -164,24 +184,29 @@ def compare_experiment(family: ConfigFamily, group: RunGroup, pool: RatingPool) 
     The result is empty until both sides have champions and rating games connect those champions.
     """
     results: list[ExperimentComparison] = []
-    for basis in (MACHINE_TIME, COST) if family.priced else (MACHINE_TIME,):
-        reading = _compare_group(family, group, pool, basis)
-        if reading is not None and (not results or reading.comparison != results[0].comparison):
-            results.append(reading)
+    bases = [MACHINE_TIME]
+    if family.priced:
+        bases.append(COST)
+    for basis in bases:
+        result = _compare_group(family, group, pool, basis)
+        if result is None:
+            continue
+        if not results or result.comparison != results[0].comparison:
+            results.append(result)
     return results
 
 
-def describe_next_step(family: ConfigFamily, group: RunGroup, found: Sequence[ExperimentComparison]) -> str:
+def describe_next_step(family: ConfigFamily, group: RunGroup, results: Sequence[ExperimentComparison]) -> str:
     """Describe the next step for an experiment, or how to obtain a conclusive result."""
     running = [run for run in group.runs if run.status is BranchStatus.RUNNING]
-    if not found:
+    if not results:
         without_champion = [run.branch for run in group.runs if not family.standings[run.branch].champion]
         if without_champion and running:
             return f"{without_champion[0]} has no champion yet. The runs are compared once each has a champion."
         if without_champion:
             return f"{without_champion[0]} ended without a champion, so there is nothing to compare."
         return "The champions have not played each other yet. They will do so in the upcoming rating games."
-    comparison = found[0].comparison
+    comparison = results[0].comparison
     if running and not any(_has_own_champion(family, run) for run in running):
         return f"{group.name} still uses its initial champion. The comparison starts when it promotes its own model."
     if running:
@@ -191,11 +216,11 @@ def describe_next_step(family: ConfigFamily, group: RunGroup, found: Sequence[Ex
     if comparison.verdict == "better" and all(run.taken_over is None for run in group.runs):
         command = f"ringrift-node branch promote {group.parent} {group.name} --reason TEXT"
         return f"Run `{command}` to apply this experiment to {group.parent}."
-    if found[0].players and comparison.settles:
+    if results[0].players and comparison.settles:
         # The number of additional games between the two champions that reduces the variance to a quarter.
         stderr = (comparison.high - comparison.low) / 2 / critical_z_value(SIGNIFICANCE_LEVEL)
         games = math.ceil(3 * (2 * SCALE / stderr) ** 2 / 100) * 100
-        players = " ".join(digest[:12] for digest in found[0].players)
+        players = " ".join(digest[:12] for digest in results[0].players)
         command = f"ringrift-node abtest start {group.parent} {players} --fixed --games {games}"
         return f"Run `{command}` to halve the confidence interval."
     # For a comparison of settings, `sentence` already includes this advice.
@@ -211,7 +236,7 @@ class _RunTimeline(Struct, frozen=True):
     """A run's champions, each with the usage at its promotion, and the usage at the run's start and end."""
 
     key: str
-    line: Sequence[tuple[float, str]]
+    champions: Sequence[tuple[float, str]]
     start: float
     end: float
 
@@ -221,64 +246,83 @@ def _compare_group(family: ConfigFamily, group: RunGroup, pool: RatingPool, basi
     experiments, controls = _split_control_runs(group)
     if not experiments:
         return None
-    sides = [[_branch_run(family, branch, measure) for branch in branches] for branches in (experiments, controls)]
+    experiment_runs = [_build_branch_timeline(family, branch, measure) for branch in experiments]
+    control_runs = [_build_branch_timeline(family, branch, measure) for branch in controls]
     if not controls:
-        sides[1] = [_parent_run(family, experiments[0], measure)]
-    used = min(run.end - run.start for side in sides for run in side)
-    spent = FORMATTERS[basis](used)
-    if len(sides[0]) == len(sides[1]) == 1:
-        players = tuple(timeline_value_at(run.line, run.start + used) or "" for (run,) in sides)
-        comparison = _compare_single_runs(family, pool, experiments[0], *players) if all(players) else None
-        return ExperimentComparison(basis, spent, comparison, players) if comparison is not None else None
-    scores = [_run_scores(family, pool, side, used) for side in sides]
-    if any(len(side_scores) < len(side) for side_scores, side in zip(scores, sides, strict=True)):
+        control_runs = [_build_parent_timeline(family, experiments[0], measure)]
+    all_runs = experiment_runs + control_runs
+    common_usage = min(run.end - run.start for run in all_runs)
+    usage_text = FORMATTERS[basis](common_usage)
+
+    if len(experiment_runs) == 1 and len(control_runs) == 1:
+        players = tuple(timeline_value_at(run.champions, run.start + common_usage) or "" for run in all_runs)
+        if not all(players):
+            return None
+        comparison = _compare_single_runs(family, pool, experiments[0], *players)
+        if comparison is None:
+            return None
+        return ExperimentComparison(basis, usage_text, comparison, players)
+
+    experiment_scores = _score_runs(family, pool, experiment_runs, common_usage)
+    control_scores = _score_runs(family, pool, control_runs, common_usage)
+    if len(experiment_scores) < len(experiment_runs) or len(control_scores) < len(control_runs):
         return None
-    earlier = _earlier_group_scores(family, group, pool, measure)
-    return ExperimentComparison(basis, spent, compare_settings(group.name, *scores, spent=spent, earlier=earlier))
+    earlier = _score_earlier_groups(family, group, pool, measure)
+    comparison = compare_settings(group.name, experiment_scores, control_scores, spent=usage_text, earlier=earlier)
+    return ExperimentComparison(basis, usage_text, comparison)
 
 
 def _split_control_runs(group: RunGroup) -> tuple[list[Branch], list[Branch]]:
     """Split a group into experiment runs and control runs. Omit runs that ended early, unless a side has no others."""
-    experiments, controls = ([run for run in group.runs if run.spec.control is control] for control in (False, True))
-    return _full_length_runs(experiments), _full_length_runs(controls)
+    experiments = [run for run in group.runs if not run.spec.control]
+    controls = [run for run in group.runs if run.spec.control]
+    return _prefer_full_length_runs(experiments), _prefer_full_length_runs(controls)
 
 
-def _full_length_runs(runs: list[Branch]) -> list[Branch]:
+def _prefer_full_length_runs(runs: list[Branch]) -> list[Branch]:
     return [run for run in runs if run.status not in EARLY_END_STATUSES] or runs
 
 
-def _branch_run(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
-    standing, start, takeover = family.standings[branch.branch], measure(branch.start), branch.taken_over
+def _build_branch_timeline(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
+    standing = family.standings[branch.branch]
+    start = measure(branch.start)
     end = max(measure(standing.spent), start)
-    timeline = _promotion_timeline(family, branch.branch, measure)
+    timeline = _list_promotions(family, branch.branch, measure)
     if not branch.spec.anew:
-        timeline = [
-            (start, timeline_value_at(_promotion_timeline(family, family.parent, measure), start) or branch.model),
-            *timeline,
-        ]
+        parent_timeline = _list_promotions(family, family.parent, measure)
+        initial_champion = timeline_value_at(parent_timeline, start) or branch.model
+        timeline.insert(0, (start, initial_champion))
+    takeover = branch.taken_over
     if takeover is not None and takeover.model is not None:
-        timeline = sorted([*timeline, (measure(takeover.model.spent or Spent()), takeover.champion)])
-    if standing.champion and standing.champion != (timeline[-1][1] if timeline else ""):
-        timeline.append((end, standing.champion))
+        timeline.append((measure(takeover.model.spent or Spent()), takeover.champion))
+        timeline.sort()
+    _append_champion_if_missing(timeline, end, standing.champion)
     return _RunTimeline(branch.branch, timeline, start, end)
 
 
-def _parent_run(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
+def _build_parent_timeline(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
     """Return the parent config's run from the start of a branch until now, or until it took over the branch."""
-    standing, start = family.standings[family.parent], measure(branch.start)
-    timeline, end = _promotion_timeline(family, family.parent, measure), measure(standing.spent)
-    adopted_champion = (
-        branch.taken_over.champion if branch.taken_over is not None and branch.taken_over.model is not None else ""
-    )
-    if adopted_champion:
-        since = next(at for at, digest in timeline if digest == adopted_champion)
-        timeline, end = [entry for entry in timeline if entry[0] <= since and entry[1] != adopted_champion], since
-    elif standing.champion and standing.champion != (timeline[-1][1] if timeline else ""):
-        timeline.append((end, standing.champion))
+    standing = family.standings[family.parent]
+    start = measure(branch.start)
+    timeline = _list_promotions(family, family.parent, measure)
+    takeover = branch.taken_over
+    if takeover is not None and takeover.model is not None and takeover.champion:
+        end = next(usage for usage, digest in timeline if digest == takeover.champion)
+        timeline = [(usage, digest) for usage, digest in timeline if usage <= end and digest != takeover.champion]
+    else:
+        end = measure(standing.spent)
+        _append_champion_if_missing(timeline, end, standing.champion)
     return _RunTimeline(family.parent, timeline, start, max(end, start))
 
 
-def _promotion_timeline(family: ConfigFamily, key: str, measure: Measure) -> list[tuple[float, str]]:
+def _append_champion_if_missing(timeline: list[tuple[float, str]], usage: float, champion: str) -> None:
+    """Make a timeline end with the current champion, which after a rollback is not the last promoted model."""
+    last_champion = timeline[-1][1] if timeline else ""
+    if champion and champion != last_champion:
+        timeline.append((usage, champion))
+
+
+def _list_promotions(family: ConfigFamily, key: str, measure: Measure) -> list[tuple[float, str]]:
     """Return the champions of a config, each with the machine time or cost at which it was promoted."""
     models = [model for model in family.table.models.values() if model.config == key and model.promoted_at_ms]
     models.sort(key=lambda model: (measure(model.spent or Spent()), model.promoted_at_ms))
@@ -286,52 +330,64 @@ def _promotion_timeline(family: ConfigFamily, key: str, measure: Measure) -> lis
 
 
 def _compare_single_runs(
-    family: ConfigFamily, pool: RatingPool, branch: Branch, us: str, them: str
+    family: ConfigFamily, pool: RatingPool, branch: Branch, champion: str, other_champion: str
 ) -> Comparison | None:
     """Compare two single runs by their champions. Return None if no games connect the two champions."""
-    name, other = _champion_display_name(family, us), _champion_display_name(family, them)
-    if us == them:
+    name = _format_champion_name(family, champion)
+    other_name = _format_champion_name(family, other_champion)
+    if champion == other_champion:
         return compare_champions(name, name, 0.0, 0.0)
-    if _original_model(family, us).config != branch.branch:
+    if _find_model_before_takeover(family, champion).config != branch.branch:
         name = f"{name} (the initial champion of {branch.spec.group})"
-    elo_difference = pool.difference(rated_player_name(us, family.config), rated_player_name(them, family.config))
-    return compare_champions(name, other, *elo_difference) if elo_difference is not None else None
+    player = rated_player_name(champion, family.config)
+    opponent = rated_player_name(other_champion, family.config)
+    elo_difference = pool.difference(player, opponent)
+    if elo_difference is None:
+        return None
+    return compare_champions(name, other_name, *elo_difference)
 
 
-def _run_scores(family: ConfigFamily, pool: RatingPool, runs: Iterable[_RunTimeline], used: float) -> list[float]:
+def _score_runs(family: ConfigFamily, pool: RatingPool, runs: Iterable[_RunTimeline], run_usage: float) -> list[float]:
     """Return the score of each run with rated champions: their mean Elo over the last quarter of the run."""
     scores = []
     for run in runs:
-        rated = [(at, pool.elo.get(rated_player_name(digest, family.config))) for at, digest in run.line]
-        timeline = [(at, elo) for at, elo in rated if elo is not None]
-        scores.append(final_mean_elo(timeline, run.start, run.start + used))
-    return [score for score in scores if score is not None]
+        elo_timeline = []
+        for usage, digest in run.champions:
+            elo = pool.elo.get(rated_player_name(digest, family.config))
+            if elo is not None:
+                elo_timeline.append((usage, elo))
+        score = final_mean_elo(elo_timeline, run.start, run.start + run_usage)
+        if score is not None:
+            scores.append(score)
+    return scores
 
 
-def _earlier_group_scores(
+def _score_earlier_groups(
     family: ConfigFamily, group: RunGroup, pool: RatingPool, measure: Measure
 ) -> list[list[float]]:
     """Return the scores of other completed groups of identical runs, which are used to estimate run-to-run variance."""
     scores = []
     for other_group in group_branches(family.branches).values():
-        for branches in (
-            _split_control_runs(other_group) if other_group.name not in {group.name, *family.populations} else ()
-        ):
+        if other_group.name == group.name or other_group.name in family.populations:
+            continue
+        for branches in _split_control_runs(other_group):
             if len(branches) > 1 and all(branch.status is BranchStatus.COMPLETED for branch in branches):
-                runs = [_branch_run(family, branch, measure) for branch in branches]
-                scores.append(_run_scores(family, pool, runs, min(run.end - run.start for run in runs)))
+                runs = [_build_branch_timeline(family, branch, measure) for branch in branches]
+                common_usage = min(run.end - run.start for run in runs)
+                scores.append(_score_runs(family, pool, runs, common_usage))
     return scores
 
 
-def _champion_display_name(family: ConfigFamily, digest: str) -> str:
+def _format_champion_name(family: ConfigFamily, digest: str) -> str:
     """Return the display name of a champion, such as `g12 of slow`."""
-    model = _original_model(family, digest)
+    model = _find_model_before_takeover(family, digest)
     return f"g{model.generation} of {model.config.removeprefix(f'{family.parent}.')}"
 
 
-def _original_model(family: ConfigFamily, digest: str) -> Model:
+def _find_model_before_takeover(family: ConfigFamily, digest: str) -> Model:
     """Return a champion's record from the branch that trained it, even if the parent has since adopted the model."""
-    adopted_models = [branch.taken_over.model for branch in family.branches if branch.taken_over is not None]
-    return next(
-        (model for model in adopted_models if model is not None and model.digest == digest), family.table.models[digest]
-    )
+    for branch in family.branches:
+        takeover = branch.taken_over
+        if takeover is not None and takeover.model is not None and takeover.model.digest == digest:
+            return takeover.model
+    return family.table.models[digest]

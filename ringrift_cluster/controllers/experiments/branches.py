@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice, takewhile
+from itertools import islice
 
 from statemachine.accounting import spending
 from statemachine.alarms.failing import MIN_CONSECUTIVE_FAILURES
@@ -23,16 +23,22 @@ def end_branches(state: State) -> list[Command]:
     """End each branch that has exhausted its budget, or whose jobs keep failing while those of its parent succeed."""
     commands: list[Command] = []
     running = [branch for branch in state.branches.values() if branch.status is BranchStatus.RUNNING]
-    spent = spending.current_spending(state, [branch.branch for branch in running]) if running else {}
+    if not running:
+        return []
+    spent = spending.current_spending(state, [branch.branch for branch in running])
     for branch in running:
-        budget = branch.spec.machine_ms
-        if reason := _fatal_failure(state, branch):
-            commands.append(EndBranch(branch.branch, str(BranchStatus.FAILED), reason))
-        elif budget and spent[branch.branch].machine_ms - branch.start.machine_ms >= budget:
-            reason = f"the branch has used its machine-time budget of {budget / HOUR_MS:g} h"
+        failure = _describe_fatal_failure(state, branch)
+        if failure:
+            commands.append(EndBranch(branch.branch, str(BranchStatus.FAILED), failure))
+            continue
+        budget_ms = branch.spec.machine_ms
+        used_ms = spent[branch.branch].machine_ms - branch.start.machine_ms
+        if budget_ms and used_ms >= budget_ms:
+            reason = f"the branch has used its machine-time budget of {budget_ms / HOUR_MS:g} h"
             stall = stall_reason(state, branch)
-            text = f"{reason}; {stall}"[:256] if stall else reason
-            commands.append(EndBranch(branch.branch, str(BranchStatus.COMPLETED), text))
+            if stall:
+                reason = f"{reason}; {stall}"[:256]
+            commands.append(EndBranch(branch.branch, str(BranchStatus.COMPLETED), reason))
     return commands
 
 
@@ -45,7 +51,9 @@ def stall_reason(state: State, branch: Branch) -> str:
     config = state.config(branch.branch)
     if config is not None and not config.enabled:
         return f"config/{branch.spec.parent} is not enabled"
-    return next((_describe_failures(state, stage, names) for stage, names in _failing_stages(state, branch)), "")
+    for stage, names in _iter_failing_stages(state, branch):
+        return _describe_failures(state, stage, names)
+    return ""
 
 
 def settings_conflict(state: State, branch: Branch) -> str:
@@ -58,24 +66,30 @@ def settings_conflict(state: State, branch: Branch) -> str:
     return ""
 
 
-def _fatal_failure(state: State, branch: Branch) -> str:
+def _describe_fatal_failure(state: State, branch: Branch) -> str:
     """Describe the repeated failures that prevent a branch from training.
 
     Return "" if there are none, or if the same stage also fails for the parent config.
     """
-    for stage, names in _failing_stages(state, branch):
-        if len(names) == MIN_CONSECUTIVE_FAILURES and not _recent_failures(
-            state, branch.spec.parent, stage, branch.started_at_ms
-        ):
+    for stage, names in _iter_failing_stages(state, branch):
+        if len(names) != MIN_CONSECUTIVE_FAILURES:
+            continue
+        parent_failures = _list_recently_failed_items(state, branch.spec.parent, stage, branch.started_at_ms)
+        if not parent_failures:
             return _describe_failures(state, stage, names)
     return ""
 
 
-def _failing_stages(state: State, branch: Branch) -> Iterator[tuple[str, list[str]]]:
+def _iter_failing_stages(state: State, branch: Branch) -> Iterator[tuple[str, list[str]]]:
     """Yield each stage of a branch whose latest work items failed, with the names of those items."""
     config = state.config(branch.branch)
-    for stage in config.stages if config is not None else ():
-        if stage != "evaluation" and (names := _recent_failures(state, branch.branch, stage, branch.started_at_ms)):
+    if config is None:
+        return
+    for stage in config.stages:
+        if stage == "evaluation":
+            continue
+        names = _list_recently_failed_items(state, branch.branch, stage, branch.started_at_ms)
+        if names:
             yield stage, names
 
 
@@ -85,7 +99,7 @@ def _describe_failures(state: State, stage: str, names: list[str]) -> str:
     return f"the last {description} failed; {last_failure.work}: {last_failure.reason}"[:256]
 
 
-def _recent_failures(state: State, key: str, stage: str, since_ms: int) -> list[str]:
+def _list_recently_failed_items(state: State, key: str, stage: str, since_ms: int) -> list[str]:
     """Return the work items of a stage that have failed permanently since its last output, newest first."""
     if stage == "selfplay":
         files = state.index.artifacts.get(("games", key), ())
@@ -93,6 +107,11 @@ def _recent_failures(state: State, key: str, stage: str, since_ms: int) -> list[
     else:
         models = state.index.models.get(key, ())
         output_times_ms = [state.models[digest].created_at_ms for _, digest in islice(reversed(models), 1)]
-    since = max([since_ms, *output_times_ms])
-    newest = takewhile(lambda failure: failure[0] > since, reversed(state.index.failed.get((stage, key), ())))
-    return [name for _, name in islice(newest, MIN_CONSECUTIVE_FAILURES)]
+    cutoff_ms = max([since_ms, *output_times_ms])
+    names = []
+    failures = reversed(state.index.failed.get((stage, key), ()))
+    for failed_at_ms, name in islice(failures, MIN_CONSECUTIVE_FAILURES):
+        if failed_at_ms <= cutoff_ms:
+            break
+        names.append(name)
+    return names

@@ -35,8 +35,8 @@ SIMPSON = (1, *(4, 2) * 7, 4, 1)
 
 SINGLE_RUN_CAVEAT = "One run per side is not enough to compare the settings."
 
-#: `Timeline` is a timeline: pairs of machine time or cost and the value from that point on, in ascending order.
 T = TypeVar("T")
+#: Pairs of machine time or cost and the value from that point on, in ascending order.
 Timeline = Sequence[tuple[float, T]]
 #: The scores of runs with identical settings.
 Runs = Sequence[float]
@@ -67,29 +67,32 @@ class RunVariation(Struct, frozen=True):
     freedom: int = 0
 
 
-def timeline_value_at(line: Timeline[T], spent: float) -> T | None:
+def timeline_value_at(timeline: Timeline[T], spent: float) -> T | None:
     """Return the value of a timeline at the given machine time or cost, or None before its first entry."""
     current = None
-    for since, value in line:
+    for since, value in timeline:
         if since > spent:
             break
         current = value
     return current
 
 
-def final_mean_elo(line: Timeline[float], start: float, end: float) -> float | None:
+def final_mean_elo(timeline: Timeline[float], start: float, end: float) -> float | None:
     """Return the mean Elo of a run's champions over the last quarter of the run, or None if it had no champion then.
 
-    `line` holds the machine time of each promotion and the new champion's Elo. The run lasted from `start` to `end`.
+    `timeline` holds the machine time of each promotion and the new champion's Elo. The run lasted from `start` to
+    `end`.
     """
-    since = end - SCORED_FRACTION * (end - start)
-    first = timeline_value_at(line, since)
-    steps = [(since, first)] if first is not None else []
-    steps += [(at, elo) for at, elo in line if since < at < end]
-    spans = [until - at for (at, _), (until, _) in pairwise([*steps, (end, 0.0)])]
-    if not sum(spans):
-        return timeline_value_at(line, end)
-    return fmean([elo for _, elo in steps], spans)
+    scored_from = end - SCORED_FRACTION * (end - start)
+    steps = [(usage, elo) for usage, elo in timeline if scored_from < usage < end]
+    initial_elo = timeline_value_at(timeline, scored_from)
+    if initial_elo is not None:
+        steps.insert(0, (scored_from, initial_elo))
+    boundaries = [usage for usage, _ in steps] + [end]
+    durations = [step_end - step_start for step_start, step_end in pairwise(boundaries)]
+    if not sum(durations):
+        return timeline_value_at(timeline, end)
+    return fmean([elo for _, elo in steps], durations)
 
 
 def compare_champions(champion: str, other: str, elo: float, stderr: float) -> Comparison:
@@ -113,7 +116,9 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> C
         summary = f"No significant difference between {champion} and {other}: {difference:+d} Elo ({low} to {high})."
         detectable_elo = (critical_z_value(SIGNIFICANCE_LEVEL) + critical_z_value(2 - 2 * POWER)) * stderr / 2
         advice = f"Playing 4 times as many games would detect a difference of {_round_up_to_ten(detectable_elo)} Elo."
-    return Comparison(difference, low, high, (1, 1), "champions", _verdict_from_interval(low, high), summary, advice)
+    return Comparison(
+        difference, low, high, (1, 1), "champions", _derive_verdict_from_interval(low, high), summary, advice
+    )
 
 
 def compare_settings(
@@ -130,21 +135,22 @@ def compare_settings(
     is 12 % with two runs per side and 9 % with three.
 
     The significance level applies to a single test of a single branch. Testing after every new run, up to five per
-    side, raises the false positive rate to 10 %. Comparing four branches with one parent raises it to between 12 and 14
-    %.
+    side, raises the false positive rate to 10 %. Comparing four branches with one parent raises it to between 12 %
+    and 14 %.
     """
     counts = len(runs), len(others)
     mean_difference = fmean(runs) - fmean(others)
     difference = round(mean_difference)
     groups = list(earlier)
-    earlier_spread, pooled_spread = pooled_spread_of(groups), pooled_spread_of([runs, others, *groups])
+    earlier_spread = pooled_spread_of(groups)
+    pooled_spread = pooled_spread_of([runs, others, *groups])
     run_counts_text = _format_run_counts(*counts)
     if min(counts) < 2 or not pooled_spread.elo:
         low, high = -int(MAX_ELO_DIFFERENCE), int(MAX_ELO_DIFFERENCE)
         reason = " One run is not enough to compare the settings." if min(counts) < 2 else ""
         summary = f"Inconclusive: {difference:+d} Elo ({run_counts_text}).{reason}"
     else:
-        error, freedom = _welch_standard_error(runs, others)
+        error, freedom = _compute_welch_standard_error(runs, others)
         if earlier_spread.freedom:
             error = max(error, pooled_spread.elo * math.sqrt(1 / counts[0] + 1 / counts[1]))
             freedom = pooled_spread.freedom
@@ -153,13 +159,14 @@ def compare_settings(
         if low <= 0 <= high:
             summary = f"Inconclusive: {difference:+d} Elo ({low} to {high}; {run_counts_text})."
         else:
-            direction, usage_text = "better" if low > 0 else "worse", f" after {spent}" if spent else ""
+            direction = "better" if low > 0 else "worse"
+            usage_text = f" after {spent}" if spent else ""
             details = f"{difference:+d} Elo{usage_text} ({low} to {high}; {run_counts_text})"
             summary = f'"{branch}" learns {direction} than its parent: {details}.'
-    verdict = _verdict_from_interval(low, high)
+    verdict = _derive_verdict_from_interval(low, high)
     advice = ""
     if verdict == "undecided" and pooled_spread.elo:
-        suggested_runs = _next_run_count(min(counts))
+        suggested_runs = _suggest_larger_run_count(min(counts))
         spread = RunVariation(pooled_spread.elo, earlier_spread.freedom)
         detectable_elo = _round_up_to_ten(detectable_difference(suggested_runs, spread))
         advice = f"{suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
@@ -171,8 +178,12 @@ def pooled_spread_of(groups: Iterable[Runs]) -> RunVariation:
     """Return the pooled standard deviation of run scores, given groups of runs with identical settings."""
     repeated_groups = [group for group in groups if len(group) > 1]
     freedom = sum(len(group) - 1 for group in repeated_groups)
-    spread = math.sqrt(sum(map(_sum_of_squares, repeated_groups)) / freedom) if freedom else 0.0
-    return RunVariation(spread, freedom) if spread >= MIN_SPREAD else RunVariation()
+    if not freedom:
+        return RunVariation()
+    spread = math.sqrt(sum(map(_sum_squared_deviations, repeated_groups)) / freedom)
+    if spread >= MIN_SPREAD:
+        return RunVariation(spread, freedom)
+    return RunVariation()
 
 
 def detectable_difference(runs: int, spread: RunVariation) -> float:
@@ -205,39 +216,53 @@ def t_quantile(error: float, freedom: float) -> float:
     remaining_mass = 1 - error
     while remaining_mass > 1e-9:
         step = remaining_mass / density(angle)
-        remaining_mass -= step / 48 * sum(w * density(angle + step * k / 16) for k, w in enumerate(SIMPSON))
+        weighted_density = sum(weight * density(angle + step * index / 16) for index, weight in enumerate(SIMPSON))
+        remaining_mass -= step / 48 * weighted_density
         angle += step
     return math.sqrt(freedom) * math.tan(angle)
 
 
-def _welch_standard_error(a: Runs, b: Runs) -> tuple[float, float]:
+def _compute_welch_standard_error(a: Runs, b: Runs) -> tuple[float, float]:
     """Return the standard error of the difference between two means, and its Welch degrees of freedom."""
-    n, m = len(a) - 1, len(b) - 1
-    x, y = _sum_of_squares(a) / n / len(a), _sum_of_squares(b) / m / len(b)
-    # Both variances are zero if only the earlier runs differ from each other.
-    return math.sqrt(x + y), (x + y) ** 2 / (x * x / n + y * y / m) if x + y else 1.0
+    freedom_a = len(a) - 1
+    freedom_b = len(b) - 1
+    variance_a = _sum_squared_deviations(a) / freedom_a / len(a)
+    variance_b = _sum_squared_deviations(b) / freedom_b / len(b)
+    variance = variance_a + variance_b
+    if not variance:
+        # Both variances are zero if only the earlier runs differ from each other.
+        return 0.0, 1.0
+    freedom = variance**2 / (variance_a * variance_a / freedom_a + variance_b * variance_b / freedom_b)
+    return math.sqrt(variance), freedom
 
 
-def _sum_of_squares(runs: Runs) -> float:
+def _sum_squared_deviations(runs: Runs) -> float:
     mean = fmean(runs)
     return sum((number - mean) ** 2 for number in runs)
 
 
-def _verdict_from_interval(low: int, high: int) -> Literal["better", "worse", "undecided"]:
-    return "better" if low > 0 else "worse" if high < 0 else "undecided"
+def _derive_verdict_from_interval(low: int, high: int) -> Literal["better", "worse", "undecided"]:
+    if low > 0:
+        return "better"
+    if high < 0:
+        return "worse"
+    return "undecided"
 
 
 def _format_run_counts(first_count: int, second_count: int) -> str:
-    return (
-        f"{first_count} run{'s' * (first_count > 1)} per side"
-        if first_count == second_count
-        else f"{first_count} against {second_count} runs"
-    )
+    if first_count != second_count:
+        return f"{first_count} against {second_count} runs"
+    noun = "runs" if first_count > 1 else "run"
+    return f"{first_count} {noun} per side"
 
 
-def _next_run_count(runs: int) -> int:
+def _suggest_larger_run_count(runs: int) -> int:
     """Return the next larger number of runs per side to recommend."""
-    return next((more for more in (3, 5) if more > runs), 2 * runs)
+    if runs < 3:
+        return 3
+    if runs < 5:
+        return 5
+    return 2 * runs
 
 
 def _round_up_to_ten(elo: float) -> int:

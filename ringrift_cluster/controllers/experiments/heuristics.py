@@ -27,7 +27,10 @@ def start_weight_tests(state: State) -> list[Command]:
     """Start an SPRT match for the newest heuristic weights of each config, unless such a match is already running."""
     if not state.cluster.supports(HEURISTIC_PLAYERS):
         return []
-    return [command for key, config in state.configs().items() for command in _start_weights_match(state, key, config)]
+    commands: list[Command] = []
+    for key, config in state.configs().items():
+        commands += _start_weights_match(state, key, config)
+    return commands
 
 
 def build_candidate_evaluation(state: State, key: str, games: int) -> AddWork:
@@ -41,18 +44,21 @@ def build_candidate_evaluation(state: State, key: str, games: int) -> AddWork:
 
 def _start_weights_match(state: State, key: str, config: GameConfig) -> list[Command]:
     files = [digest for _, digest in reversed(state.index.artifacts.get((HEURISTIC, key), ()))]
-    tests = [state.plans.get(heuristics.weights_test_name(digest)) for digest in files]
-    running = any(test is not None and test.status is PlanStatus.RUNNING for test in tests)
-    if not files or tests[0] is not None or running or not is_available(state, files[0]):
+    if not files:
         return []
-    players = (
-        heuristics.weights_player_name(files[0]),
-        heuristics.weights_player_name(heuristics.selfplay_weights_digest(state, key)),
-    )
+    newest = files[0]
+    if heuristics.weights_test_name(newest) in state.plans or not is_available(state, newest):
+        return []
+    for digest in files:
+        test = state.plans.get(heuristics.weights_test_name(digest))
+        if test is not None and test.status is PlanStatus.RUNNING:
+            return []
+    current = heuristics.selfplay_weights_digest(state, key)
+    players = heuristics.weights_player_name(newest), heuristics.weights_player_name(current)
     gate = config.gate
     return [
         StartPlan(
-            plan=heuristics.weights_test_name(files[0]),
+            plan=heuristics.weights_test_name(newest),
             config=key,
             format=Format.SEQUENTIAL,
             players=players,

@@ -16,10 +16,14 @@ def round_history(population: Population) -> PopulationView:
     """Return all rounds, oldest first. A member keeps its initial settings until it is replaced."""
     vary = population.spec.vary
     settings = {entry.branch: varied_values(vary, entry.changes) for entry in population.spec.members}
-    rounds, hours = [], population.spec.machine_ms / HOUR_MS
+    hours = population.spec.machine_ms / HOUR_MS
+    rounds = []
+    strongest = ""
     for entry in population.rounds:
         ranked = sorted(entry.elo.items(), key=lambda rated: -rated[1][0])
         members = [RatedMember(name, elo, stderr, settings[name]) for name, (elo, stderr) in ranked]
+        if members:
+            strongest = members[0].branch
         if entry.weakest:
             settings[entry.weakest] = varied_values(vary, entry.changes)
         rounds.append(
@@ -31,14 +35,16 @@ def round_history(population: Population) -> PopulationView:
                 settings=settings.get(entry.weakest, {}),
             )
         )
-    strongest = next((entry.members[0].branch for entry in reversed(rounds) if entry.members), "")
     return PopulationView(vary, hours, strongest, rounds)
 
 
 def varied_values(vary: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
     """Return the values of the varied settings in human-readable form."""
-    values = {path: msgspec.json.decode(changes[path]) for path in vary}
-    return {path: value if isinstance(value, str) else changes[path] for path, value in values.items()}
+    values = {}
+    for path in vary:
+        value = msgspec.json.decode(changes[path])
+        values[path] = value if isinstance(value, str) else changes[path]
+    return values
 
 
 def describe_next_step(population: Population, *, running: bool, taken_over: bool) -> str:

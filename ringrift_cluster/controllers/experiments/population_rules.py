@@ -63,11 +63,15 @@ def choose_member_replacement(
     """
     if len(ratings) < 2:
         return None
-    weakest, strongest = (choose(ratings, key=lambda name: ratings[name][0]) for choose in (min, max))
-    (low, low_error), (high, high_error) = ratings[weakest], ratings[strongest]
+    weakest = min(ratings, key=lambda name: ratings[name][0])
+    strongest = max(ratings, key=lambda name: ratings[name][0])
+    weakest_elo, weakest_error = ratings[weakest]
+    strongest_elo, strongest_error = ratings[strongest]
     # Ratings relative to their common mean have partly cancelling errors, so scale up the error of a difference.
-    stderr = math.hypot(low_error, high_error) * math.sqrt(len(ratings) / (len(ratings) - 1))
-    if weakest != strongest and (always or high - low > critical_difference(len(ratings)) * stderr):
+    stderr = math.hypot(weakest_error, strongest_error) * math.sqrt(len(ratings) / (len(ratings) - 1))
+    if weakest == strongest:
+        return None
+    if always or strongest_elo - weakest_elo > critical_difference(len(ratings)) * stderr:
         return MemberReplacement(weakest, strongest)
     return None
 
@@ -83,10 +87,10 @@ def critical_difference(members: int) -> float:
     for _ in range(30):
         width = (low + high) / 2
         inside = (normal.cdf(point + width) - lower_cdf for point, lower_cdf in zip(points, cumulative, strict=True))
-        if (
-            sum(weight * probability ** (members - 1) for weight, probability in zip(weights, inside, strict=True))
-            < 1 - SIGNIFICANCE_LEVEL
-        ):
+        coverage = sum(
+            weight * probability ** (members - 1) for weight, probability in zip(weights, inside, strict=True)
+        )
+        if coverage < 1 - SIGNIFICANCE_LEVEL:
             low = width
         else:
             high = width
@@ -102,20 +106,17 @@ def parse_setting_range(name: str, text: str) -> Dimension:
         parsed_range = parse_range(name, text)
         if parsed_range.start is not None:
             raise ValueError("remove `start`; the initial values of a population are spread over the whole range")
-        if (
-            isinstance(parsed_range.low, int)
-            and isinstance(parsed_range.high, int)
-            and not (parsed_range.choices or parsed_range.integer)
-        ):
-            if parsed_range.high - parsed_range.low == 1:
-                low, high = parsed_range.low, parsed_range.high
+        low, high = parsed_range.low, parsed_range.high
+        has_integer_bounds = isinstance(low, int) and isinstance(high, int)
+        if has_integer_bounds and not parsed_range.choices and not parsed_range.integer:
+            if high - low == 1:
                 raise ValueError(f"ambiguous range; use {low}.0..{high}.0 for fractions or {low}|{high} for a choice")
             parsed_range = replace(parsed_range, integer=True)
         setting = range_to_dimension(name, parsed_range)
         if problem := validate_dimension(setting):
             raise ValueError(f"the setting {problem}")
-        largest = max(abs(parsed_range.low), abs(parsed_range.high))
-        if largest > MAX_MAGNITUDE or parsed_range.high - parsed_range.low < largest / 1e9:
+        magnitude = max(abs(low), abs(high))
+        if magnitude > MAX_MAGNITUDE or high - low < magnitude / 1e9:
             raise ValueError("the bounds must be below 1e15 in magnitude and differ within their first 9 digits")
     except ValueError as error:
         raise ValueError(f"{name}={text!r}: {error}") from error
@@ -129,7 +130,8 @@ def initial_values(setting: Dimension, members: int, rng: Random) -> tuple[str, 
         values = [choices[k % len(choices)] for k in range(members)]
     else:
         scale = _RangeScale(setting)
-        values = [scale.text(scale.number((k + rng.random()) / members)) for k in range(members)]
+        positions = [(index + rng.random()) / members for index in range(members)]
+        values = [scale.format_number(scale.position_to_number(position)) for position in positions]
     rng.shuffle(values)
     return tuple(values)
 
@@ -154,22 +156,24 @@ class _RangeScale:
     """Maps a linear or logarithmic range to the interval from 0 to 1."""
 
     def __init__(self, setting: Dimension) -> None:
-        self.one = setting
+        self.setting = setting
         self.low, self.high = float(setting.low), float(setting.high)
         # Widen an integer range so that its bounds cover the same share as the other integers.
         margin = 0.5 if setting.integer else 0.0
-        self.start = self._to_scale_space(self.low - margin)
-        self.length = self._to_scale_space(self.high + margin) - self.start
+        self.start = self._apply_log_if_logarithmic(self.low - margin)
+        self.length = self._apply_log_if_logarithmic(self.high + margin) - self.start
 
-    def _to_scale_space(self, number: float) -> float:
-        return math.log(number) if self.one.log else number
+    def _apply_log_if_logarithmic(self, number: float) -> float:
+        return math.log(number) if self.setting.log else number
 
-    def place(self, number: float) -> float:
-        return (self._to_scale_space(number) - self.start) / self.length
+    def number_to_position(self, number: float) -> float:
+        return (self._apply_log_if_logarithmic(number) - self.start) / self.length
 
-    def number(self, position: float) -> float:
-        transformed = self.start + position * self.length
-        return self.clamp_to_range(math.exp(transformed) if self.one.log else transformed)
+    def position_to_number(self, position: float) -> float:
+        number = self.start + position * self.length
+        if self.setting.log:
+            number = math.exp(number)
+        return self.clamp_to_range(number)
 
     def clamp_to_range(self, number: float) -> float:
         return min(max(number, self.low), self.high)
@@ -177,23 +181,34 @@ class _RangeScale:
     def step_value(self, number: float, up: bool) -> str:
         """Return the value one step above or below `number`, reversing the direction if a bound is too close."""
         number = self.clamp_to_range(number)
-        step = min(math.log(FACTOR) / self.length, MAX_STEP) if self.one.log else STEP
-        position, first, last = map(self.place, (number, self.low, self.high))
-        if (last - position if up else position - first) < step / 2:
-            up = not up
-        moved = self.number(position + step if up else position - step)
-        if self.one.integer and round(moved) == round(number):
-            moved = self.clamp_to_range(number + 1 if up else number - 1)
-        return self.text(moved)
+        step = STEP
+        if self.setting.log:
+            step = min(math.log(FACTOR) / self.length, MAX_STEP)
+        position = self.number_to_position(number)
+        if up:
+            direction = 1
+            distance_to_bound = self.number_to_position(self.high) - position
+        else:
+            direction = -1
+            distance_to_bound = position - self.number_to_position(self.low)
+        if distance_to_bound < step / 2:
+            direction = -direction
+        new_number = self.position_to_number(position + direction * step)
+        if self.setting.integer and round(new_number) == round(number):
+            new_number = self.clamp_to_range(number + direction)
+        return self.format_number(new_number)
 
-    def text(self, number: float) -> str:
+    def format_number(self, number: float) -> str:
         """Format a number with the fewest digits that distinguish it from nearby values."""
-        number = round(number) if self.one.integer else number
+        if self.setting.integer:
+            number = round(number)
+        tolerance = (self.high - self.low) / 100
         for digits in range(DIGITS, 18):
             text = f"{number:.{digits}g}"
-            if self.low <= float(text) <= self.high and abs(float(text) - number) <= (self.high - self.low) / 100:
+            rounded = float(text)
+            if self.low <= rounded <= self.high and abs(rounded - number) <= tolerance:
                 break
-        if self.one.integer or 1e-3 <= abs(number) < 1e15 or not number:
+        if self.setting.integer or 1e-3 <= abs(number) < 1e15 or not number:
             return f"{Decimal(text):f}"
         mantissa, _, exponent = f"{Decimal(text).normalize():e}".partition("e")
         return f"{mantissa}e{int(exponent)}"

@@ -61,16 +61,13 @@ def run_searches(state: State) -> list[Command]:
     for search in state.searches.values():
         if search.status is not SearchStatus.RUNNING:
             continue
-        if search.best is not None and _target_reached(search.spec, search.best.value):
-            commands += _finish_search(
-                state, search, SearchStatus.COMPLETED, f"the target value {search.spec.target} was reached"
-            )
+        if search.best is not None and _is_target_reached(search.spec, search.best.value):
+            reason = f"the target value {search.spec.target} was reached"
+            commands += _finish_search(state, search, SearchStatus.COMPLETED, reason)
+        elif generation_needs_results(search):
+            commands += _evaluate_candidates(state, search)
         else:
-            commands += (
-                _evaluate_candidates(state, search)
-                if generation_needs_results(search)
-                else _next_generation(state, search)
-            )
+            commands += _start_next_generation(state, search)
     return commands
 
 
@@ -79,8 +76,9 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     if status is SearchStatus.COMPLETED and is_confirmation_due(search):
         return _confirm_best_candidate(state, search)
     evaluation = search.spec.evaluation
-    if search.best is None or evaluation is None or not _evaluates_player(evaluation) or status is SearchStatus.FAILED:
-        return [_end_search_command(search, status, reason)]
+    tunes_weights = evaluation is not None and _evaluates_heuristic_weights(evaluation)
+    if search.best is None or evaluation is None or not tunes_weights or status is SearchStatus.FAILED:
+        return [_build_end_search_command(search, status, reason)]
     name = weights_export_item_name(search.spec.search)
     item = state.work.get(name)
     if item is None:
@@ -90,15 +88,16 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_end_search_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
-    return [_end_search_command(search, status, reason)]
+        return [_build_end_search_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+    return [_build_end_search_command(search, status, reason)]
 
 
 def _confirm_best_candidate(state: State, search: Search) -> list[Command]:
     """Queue new evaluations of the best candidate, and record their values when all have finished."""
     assert search.best is not None
     names = confirmation_names(search)
-    if missing_names := [name for name in names if name not in state.work]:
+    missing_names = [name for name in names if name not in state.work]
+    if missing_names:
         return [_build_evaluation(state, search, name, search.best.candidate) for name in missing_names]
     items = [state.work[name] for name in names]
     if any(item.status in OPEN_WORK for item in items):
@@ -119,42 +118,44 @@ def weights_export_item_name(search: str) -> str:
     return f"search/{search}/{heuristic_weights.FILE}"
 
 
-def _end_search_command(search: Search, status: SearchStatus, reason: str) -> EndSearch:
+def _build_end_search_command(search: Search, status: SearchStatus, reason: str) -> EndSearch:
     return EndSearch(search.spec.search, status, reason[:MAX_REASON])
 
 
 def generation_needs_results(search: Search) -> bool:
     """Return whether the current generation still needs evaluation results."""
-    return sum(map(bool, search.values)) < len(search.values) - search.spec.spare
+    result_count = sum(1 for value in search.values if value)
+    required_count = len(search.values) - search.spec.spare
+    return result_count < required_count
 
 
-def _evaluate_candidates(state: State, progress: Search) -> list[Command]:
-    search = progress.spec
-    if search.evaluation is None:
+def _evaluate_candidates(state: State, search: Search) -> list[Command]:
+    spec = search.spec
+    if spec.evaluation is None:
         return []
     commands: list[Command] = []
-    for number, value in enumerate(progress.values):
+    for number, value in enumerate(search.values):
         if value:
             continue
-        name = evaluation_name(search.search, progress.generation, number)
+        name = evaluation_name(spec.search, search.generation, number)
         item = state.work.get(name)
         if item is None:
-            commands.append(_build_evaluation(state, progress, name, progress.candidates[number]))
+            commands.append(_build_evaluation(state, search, name, search.candidates[number]))
         elif item.status not in OPEN_WORK:
-            value, failure = measured_value(item, search.measure)
-            commands.append(TellCandidate(search.search, progress.generation, number, value, failure, source=name))
+            value, failure = measured_value(item, spec.measure)
+            commands.append(TellCandidate(spec.search, search.generation, number, value, failure, source=name))
     return commands
 
 
 def evaluation_params(evaluation: AddWork, candidate: dict[str, str]) -> dict[str, str]:
     """Return the parameters of the work item that evaluates a candidate."""
-    if not _evaluates_player(evaluation):
+    if not _evaluates_heuristic_weights(evaluation):
         return evaluation.params | candidate
     text = heuristic_weights.encode_weights(candidate)
     return {name: text if value == WEIGHTS else value for name, value in evaluation.params.items()}
 
 
-def _evaluates_player(evaluation: AddWork) -> bool:
+def _evaluates_heuristic_weights(evaluation: AddWork) -> bool:
     return WEIGHTS in evaluation.params.values()
 
 
@@ -181,78 +182,87 @@ def score_metric(counts: Mapping[str, int]) -> dict[str, float]:
     return {SCORE: (won + drawn / 2) / games} if games else {}
 
 
-def _next_generation(state: State, progress: Search) -> list[Command]:
+def _start_next_generation(state: State, search: Search) -> list[Command]:
     """End a search, or run its optimizer to generate the next generation of candidates."""
-    search = progress.spec
-    if outcome := search_outcome(progress):
-        return _finish_search(state, progress, *outcome)
-    name = f"search/{search.search}/{progress.generation + 1}/ask"
+    outcome = search_outcome(search)
+    if outcome:
+        return _finish_search(state, search, *outcome)
+    spec = search.spec
+    generation = search.generation + 1
+    name = f"search/{spec.search}/{generation}/ask"
     item = state.work.get(name)
     if item is None:
-        optimizer_input = CandidatesRequest(
-            replace(search, evaluation=None), progress.generation + 1, progress.optimizer, progress.values
-        )
+        request = CandidatesRequest(replace(spec, evaluation=None), generation, search.optimizer, search.values)
         optimizer_item = AddWork(
             work=name,
             work_type="search",
             template=TEMPLATE,
             priority=OPTIMIZER_PRIORITY,
-            params=encode_message_chunks(optimizer_input),
+            params=encode_message_chunks(request),
         )
-        return [optimizer_item] if state.template(TEMPLATE) else [_template_setting_command(), optimizer_item]
+        if state.template(TEMPLATE):
+            return [optimizer_item]
+        return [_build_optimizer_template_command(), optimizer_item]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_end_search_command(progress, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+        return [_build_end_search_command(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+
     try:
-        optimizer_output = decode_message_chunks(item.metrics, CandidatesResponse)
+        response = decode_message_chunks(item.metrics, CandidatesResponse)
     except msgspec.MsgspecError as error:
+        reason = f"cannot decode the optimizer output of {name}: {error}"
+        return [_build_end_search_command(search, SearchStatus.FAILED, reason)]
+    problem = _describe_invalid_candidate_value(spec, response.candidates)
+    if problem:
         return [
-            _end_search_command(progress, SearchStatus.FAILED, f"cannot decode the optimizer output of {name}: {error}")
+            _build_end_search_command(search, SearchStatus.FAILED, f"invalid optimizer output of {name}: {problem}")
         ]
-    if error_text := _candidates_error(search, optimizer_output.candidates):
-        return [_end_search_command(progress, SearchStatus.FAILED, f"invalid optimizer output of {name}: {error_text}")]
-    if optimizer_output.over:
-        return _finish_search(state, progress, SearchStatus.COMPLETED, "the optimizer expects no further improvement")
-    return [
-        BeginGeneration(search.search, progress.generation + 1, optimizer_output.candidates, optimizer_output.optimizer)
-    ]
+    if response.over:
+        return _finish_search(state, search, SearchStatus.COMPLETED, "the optimizer expects no further improvement")
+    return [BeginGeneration(spec.search, generation, response.candidates, response.optimizer)]
 
 
-def _candidates_error(search: StartSearch, candidates: Sequence[Sequence[str]]) -> str:
+def _describe_invalid_candidate_value(spec: StartSearch, candidates: Sequence[Sequence[str]]) -> str:
     """Describe the first value that is not of its dimension's kind, or return an empty string.
 
     The values come from a node and become parameters of jobs on other nodes, where they must not choose code.
     """
     for candidate in candidates:
-        for dimension, value in zip(search.space, candidate, strict=False):
-            if not (value in dimension.choices if dimension.choices else _CANDIDATE_NUMBER.fullmatch(value)):
-                expected = "one of its choices" if dimension.choices else "a number"
+        for dimension, value in zip(spec.space, candidate, strict=False):
+            if dimension.choices:
+                is_valid = value in dimension.choices
+                expected = "one of its choices"
+            else:
+                is_valid = _CANDIDATE_NUMBER.fullmatch(value) is not None
+                expected = "a number"
+            if not is_valid:
                 return f"parameter {dimension.name!r} is {value[:40]!r}; expected {expected}"
     return ""
 
 
-def search_outcome(progress: Search) -> tuple[SearchStatus, str] | None:
+def search_outcome(search: Search) -> tuple[SearchStatus, str] | None:
     """Return the final status and reason if a search ends after its current generation, otherwise None."""
-    search, best = progress.spec, progress.best
-    failed = progress.values.count(FAILED)
-    if 2 * failed > len(progress.values):
-        return (
-            SearchStatus.FAILED,
-            f"{failed} of {len(progress.values)} evaluations failed; last error: {progress.reason}",
-        )
-    if progress.generation >= search.generations:
-        return SearchStatus.COMPLETED, f"the generation limit of {search.generations} was reached"
-    if best is not None and 0 < search.patience <= progress.generation - best.generation:
-        return SearchStatus.COMPLETED, f"no improvement for {search.patience} generation{'s' * (search.patience != 1)}"
+    spec = search.spec
+    failed_count = search.values.count(FAILED)
+    if 2 * failed_count > len(search.values):
+        reason = f"{failed_count} of {len(search.values)} evaluations failed; last error: {search.reason}"
+        return SearchStatus.FAILED, reason
+    if search.generation >= spec.generations:
+        return SearchStatus.COMPLETED, f"the generation limit of {spec.generations} was reached"
+    if search.best is not None and spec.patience > 0:
+        generations_without_improvement = search.generation - search.best.generation
+        if generations_without_improvement >= spec.patience:
+            noun = "generation" if spec.patience == 1 else "generations"
+            return SearchStatus.COMPLETED, f"no improvement for {spec.patience} {noun}"
     return None
 
 
-def _target_reached(search: StartSearch, value: str) -> bool:
-    return bool(search.target) and not is_better(search, search.target, value)
+def _is_target_reached(spec: StartSearch, value: str) -> bool:
+    return bool(spec.target) and not is_better(spec, spec.target, value)
 
 
-def _template_setting_command() -> ChangeSetting:
+def _build_optimizer_template_command() -> ChangeSetting:
     argv = ("{python}", "-m", "executors.workloads.cma_es")
     value = Template(argv=argv, require_counts=("candidates",))
     return ChangeSetting(f"template/{TEMPLATE}", settings_codec.encode(value), expected_version=0, by="searches")

@@ -28,7 +28,10 @@ T = TypeVar("T")
 def split_into_batches(
     items: Iterable[T], size_of: Callable[[T], int], max_items: int, max_bytes: int
 ) -> Iterator[list[T]]:
-    """Split items into batches of at most `most` items and `most_bytes` bytes. An oversized item gets its own batch."""
+    """Split items into batches of at most `max_items` items and `max_bytes` bytes.
+
+    An oversized item gets its own batch.
+    """
     batch: list[T] = []
     free_bytes = max_bytes
     for item in items:
@@ -54,8 +57,8 @@ MAX_BYTES = MAX_COMMAND_BYTES // 2
 @dataclass
 class _PendingHeartbeat:
     beat: Beat
-    since_s: float
-    answers: list[asyncio.Future[int]] = field(default_factory=list)
+    received_at_s: float
+    acknowledgements: list[asyncio.Future[int]] = field(default_factory=list)
 
 
 class HeartbeatCollector:
@@ -82,12 +85,11 @@ class HeartbeatCollector:
         _validate_heartbeat(beat)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         pending = self._waiting.get(beat.peer)
-        if pending is None or pending.beat.incarnation != beat.incarnation:
-            if pending is not None:
-                _fail_pending_heartbeat(
-                    pending,
-                    Refused(Code.STALE_INCARNATION, f"a newer process of node {beat.peer!r} has replaced this one"),
-                )
+        if pending is not None and pending.beat.incarnation != beat.incarnation:
+            message = f"a newer process of node {beat.peer!r} has replaced this one"
+            _fail_pending_heartbeat(pending, Refused(Code.STALE_INCARNATION, message))
+            pending = None
+        if pending is None:
             self._waiting[beat.peer] = _PendingHeartbeat(beat, self._now(), [future])
         else:
             # Counts are cumulative, so the newer heartbeat replaces the older one. Omitted fields keep their old
@@ -102,7 +104,7 @@ class HeartbeatCollector:
                 pending.beat.idle_gpus if beat.idle_gpus is None else beat.idle_gpus,
             )
             pending.beat = merged
-            pending.answers.append(future)
+            pending.acknowledgements.append(future)
         self._wake.set()
         return await future
 
@@ -119,15 +121,12 @@ class HeartbeatCollector:
         waiting, self._waiting = self._waiting, {}
         fresh: list[_PendingHeartbeat] = []
         for pending in waiting.values():
-            if self._now() - pending.since_s > STALE_S:
-                _fail_pending_heartbeat(
-                    pending, NoLeader(f"no leader accepted the heartbeat of {pending.beat.peer!r} within {STALE_S:g} s")
-                )
+            if self._now() - pending.received_at_s > STALE_S:
+                message = f"no leader accepted the heartbeat of {pending.beat.peer!r} within {STALE_S:g} s"
+                _fail_pending_heartbeat(pending, NoLeader(message))
             else:
                 fresh.append(pending)
-        for batch in split_into_batches(
-            fresh, lambda pending: len(msgspec.msgpack.encode(pending.beat)), MAX_BEATS, MAX_BYTES
-        ):
+        for batch in split_into_batches(fresh, _measure_encoded_size, MAX_BEATS, MAX_BYTES):
             await self._propose_batch(batch)
 
     async def _propose_batch(self, batch: list[_PendingHeartbeat]) -> None:
@@ -148,9 +147,13 @@ class HeartbeatCollector:
                 message = f"the heartbeat of {pending.beat.peer!r} was rejected; the node must join the cluster again"
                 _fail_pending_heartbeat(pending, Refused(Code(code), message))
             else:
-                for future in pending.answers:
+                for future in pending.acknowledgements:
                     if not future.done():
                         future.set_result(proposed.index)
+
+
+def _measure_encoded_size(pending: _PendingHeartbeat) -> int:
+    return len(msgspec.msgpack.encode(pending.beat))
 
 
 def _validate_heartbeat(beat: Beat) -> None:
@@ -165,6 +168,6 @@ def _validate_heartbeat(beat: Beat) -> None:
 
 
 def _fail_pending_heartbeat(pending: _PendingHeartbeat, error: Exception) -> None:
-    for future in pending.answers:
+    for future in pending.acknowledgements:
         if not future.done():
             future.set_exception(error)

@@ -35,25 +35,26 @@ def suspects_to_probe(state: State, leader: str) -> list[SuspectNode]:
     last heartbeat or successful probe. SSH hosts are excluded, because their address is that of the node that manages
     them.
     """
-    half_timeout_ms = state.timing.dead_after_ms // 2
-    overdue = [
-        peer
-        for peer in state.peers.values()
-        if peer.status is PeerStatus.SUSPECT
-        and peer.address
-        and peer.role != SSH
-        and state.now_ms - max(peer.heard_at_ms, peer.vouched_at_ms)
-        >= min(half_timeout_ms, state.timing.suspect_after_ms)
-    ][:MAX_PROBES]
+    probe_after_ms = min(state.timing.dead_after_ms // 2, state.timing.suspect_after_ms)
+    overdue = []
+    for peer in state.peers.values():
+        if peer.status is not PeerStatus.SUSPECT or not peer.address or peer.role == SSH:
+            continue
+        last_contact_ms = max(peer.heard_at_ms, peer.vouched_at_ms)
+        if state.now_ms - last_contact_ms >= probe_after_ms:
+            overdue.append(peer)
     if not overdue:
         return []
     alive = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and peer.role != SSH]
     probers = [(peer.peer, peer.address) for peer in alive if peer.address and peer.peer != leader]
 
-    def helpers(suspect: str) -> tuple[tuple[str, str], ...]:
-        def rank(prober: tuple[str, str]) -> bytes:
+    def choose_helpers(suspect: str) -> tuple[tuple[str, str], ...]:
+        def hash_prober(prober: tuple[str, str]) -> bytes:
             return blake2b(f"{suspect} {prober[0]} {state.now_ms}".encode(), digest_size=8).digest()
 
-        return tuple(nsmallest(INDIRECT_PROBERS, probers, key=rank))
+        return tuple(nsmallest(INDIRECT_PROBERS, probers, key=hash_prober))
 
-    return [SuspectNode(peer.peer, peer.incarnation, peer.address, helpers(peer.peer)) for peer in overdue]
+    return [
+        SuspectNode(peer.peer, peer.incarnation, peer.address, choose_helpers(peer.peer))
+        for peer in overdue[:MAX_PROBES]
+    ]
