@@ -73,7 +73,7 @@ def node_job_assignments(state: State, peer: str) -> list[Assignment]:
         job = state.jobs[name]
         if job.claim:
             continue
-        work = speeds.with_job_params(state.work[job.work], job)
+        work = speeds.copy_item_with_job_params(state.work[job.work], job)
         template = state.template(work.spec.template)
         inputs = tuple(_resolve_inputs(state, all_item_inputs(state.artifacts, work)))
         latest_checkpoint = checkpoints.latest_checkpoint(state, work)
@@ -108,7 +108,7 @@ def _resolve_inputs(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedI
         yield ResolvedInput(file.name, file.digest, size_bytes, resolved.holders, resolved.store_nodes)
 
 
-class Overview(Struct, frozen=True):
+class ClusterOverview(Struct, frozen=True):
     """Counters for a status page, all from the indexes."""
 
     cluster: Cluster
@@ -129,7 +129,7 @@ class Overview(Struct, frozen=True):
     evaluation_only_configs: tuple[str, ...]
 
 
-def cluster_overview(state: State) -> Overview:
+def cluster_overview(state: State) -> ClusterOverview:
     """Return the status counters. Runs in O(work types + configs)."""
     by_type: dict[str, dict[str, int]] = {}
     for work_type, _, group in state.index.groups():
@@ -137,7 +137,7 @@ def cluster_overview(state: State) -> Overview:
             if count:
                 counts = by_type.setdefault(work_type, {})
                 counts[str(status)] = counts.get(str(status), 0) + count
-    return Overview(
+    return ClusterOverview(
         cluster=state.cluster,
         peers_total=len(state.peers),
         peers_departed=len(state.index.departed),

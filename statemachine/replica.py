@@ -135,7 +135,7 @@ class ReplicaStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class Configuration:
+class VoterConfiguration:
     """The voters from the entry at `index` on. Index 0 denotes the initial voters, which are not in any entry."""
 
     index: int
@@ -150,7 +150,7 @@ class Configuration:
     def quorum(self) -> int:
         return len(self.voters) // 2 + 1
 
-    def of(self, node: str) -> VoterInfo | None:
+    def find_voter(self, node: str) -> VoterInfo | None:
         """Return the voter with this name, or None."""
         return next((v for v in self.voters if v.node == node), None)
 
@@ -201,7 +201,7 @@ class Replica(Protocol):
         """Transfer leadership to a voter and return the new leader. Raises NoLeader if no voter could take over."""
         ...
 
-    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> Configuration:
+    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> VoterConfiguration:
         """Replicate the log to `voter` until it has caught up, then make it a voter. Call this on the leader.
 
         The request is idempotent. Raises ChangeRefused or NoLeader if nothing was changed, and may also raise
@@ -209,7 +209,7 @@ class Replica(Protocol):
         """
         ...
 
-    async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
+    async def remove_voter(self, name: str, *, request: str = "") -> VoterConfiguration:
         """Remove a voter. Call this on the leader.
 
         A leader that is asked to remove itself transfers leadership and raises NoLeader. The other exceptions are the

@@ -48,7 +48,7 @@ class StringInterner:
     def __init__(self) -> None:
         self._seen: dict[Any, Any] = {}
 
-    def share(self, table: str, rows: list[Row]) -> None:
+    def intern_rows(self, table: str, rows: list[Row]) -> None:
         """Replace the field values of new rows with equal values that were seen before."""
         if table == "work":
             for row in rows:
@@ -261,7 +261,7 @@ def _load_state_machine(head: Header, frames: Iterator[bytes]) -> StateMachine:
             raise SnapshotDamaged(f"table {name!r} is unknown to this release; upgrade to a newer release")
         rows = _decode(decoders[name], raw, f"a row of table {name}")
         count += len(rows)
-        pool.share(name, rows)
+        pool.intern_rows(name, rows)
         tables[name] += rows
     else:
         raise SnapshotDamaged("the end-of-snapshot marker is missing")

@@ -280,12 +280,12 @@ class State:
         value = settings_codec.decode(name, text)
         if isinstance(value, st.Timing):
             old_timing, self.timing = self.timing, value
-            self._reschedule_deadlines(deadlines.tables_due_earlier(old_timing, value))
+            self._reschedule_deadlines(deadlines.tables_with_shortened_deadlines(old_timing, value))
         elif isinstance(value, st.Limits):
             self.limits = value
         elif isinstance(value, st.Retention):
             old_retention, self.retention = self.retention, value
-            self._reschedule_deadlines(deadlines.tables_due_earlier(old_retention, value))
+            self._reschedule_deadlines(deadlines.tables_with_shortened_deadlines(old_retention, value))
         elif isinstance(value, st.Artifacts):
             self.artifact_rules = value
         elif isinstance(value, st.Autoscaling):
@@ -313,7 +313,7 @@ class State:
         try:
             self._keyed[name] = branch_settings.branch_settings(parent, text, branch.spec.changes)
         except ValueError:
-            self._keyed[name] = branch_settings.disabled_settings(parent, text)
+            self._keyed[name] = branch_settings.build_disabled_branch_config(parent, text)
 
     def remove_setting(self, name: str) -> None:
         del self._keyed[name]
@@ -439,11 +439,11 @@ class Txn:
         self.fence += 1
         return self.fence
 
-    def told(self, **detail: str) -> dict[str, str]:
+    def optional_event_details(self, **detail: str) -> dict[str, str]:
         """Return the given event details if the cluster supports `EVENT_DETAILS`, and otherwise no details."""
         return detail if self.cluster.supports(EVENT_DETAILS) else {}
 
-    def subject(self, row: AddWork | Job) -> dict[str, str]:
+    def work_event_details(self, row: AddWork | Job) -> dict[str, str]:
         """Return the event details by which the events of an item and its jobs are filtered: work type and config."""
         return {"type": row.work_type, "config": row.config} if self.cluster.supports(EVENT_DETAILS) else {}
 

@@ -15,7 +15,12 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, earlier_name_prefixes, machine_name_prefix, may_be_ours
+from statemachine.nodes.rentals import (
+    MAX_TRIAL_MACHINES,
+    earlier_name_prefixes,
+    machine_name_prefix,
+    may_be_rented_by_cluster,
+)
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.state import State
@@ -78,7 +83,7 @@ def update_rentals(
     failures, machines = dict(previous.failures), {}
     earlier_prefixes = earlier_name_prefixes(state, cluster_id)
     prefixes = (machine_name_prefix(cluster_id), *earlier_prefixes)
-    listed_names = (name for name in report.copies if may_be_ours(name, cluster_id, earlier_prefixes))
+    listed_names = (name for name in report.copies if may_be_rented_by_cluster(name, cluster_id, earlier_prefixes))
     for name in sorted({*inventory, *previous.machines, *listed_names}):
         old, machine = previous.machines.get(name), inventory.get(name)
         if machine is None:

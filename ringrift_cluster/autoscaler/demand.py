@@ -64,7 +64,7 @@ class WaitingDemand(Struct, frozen=True):
 
 def pending_demands(state: State) -> list[WaitingDemand]:
     """Group the items that are ready to run by program and resource needs, largest group first."""
-    live, unserved = state.index.live, cache(partial(availability.is_artifact_unavailable, state))
+    live, unserved = state.index.count_live_jobs, cache(partial(availability.is_artifact_unavailable, state))
     counts: Counter[tuple[Program, Needs]] = Counter()
     since_ms: dict[tuple[Program, Needs], int] = {}
     program_of = cache(partial(_program_of_new_job, state))

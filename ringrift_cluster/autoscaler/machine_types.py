@@ -18,7 +18,7 @@ from ringrift_cluster.autoscaler.demand import Program, WaitingDemand, can_run
 from ringrift_cluster.autoscaler.offers import MachineOffer, node_of_size, size_of
 from ringrift_cluster.autoscaler.trials import Trial, machines_on_trial, program_of_job
 from statemachine.nodes.rental_use import useful_jobs
-from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, discard_evidence, suspended_programs
+from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, reset_machine_type_record, suspended_programs
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
 from statemachine.state import State
@@ -42,7 +42,7 @@ def update_type_records(
         offered = size_of(offer.facts)
         record = records.get(offer.type, MachineTypeRecord(offered))
         if record.offered != offered:
-            record = replace(discard_evidence(record), offered=offered)
+            record = replace(reset_machine_type_record(record), offered=offered)
         machines = {name: trial for name, trial in trials.items() if trial.type == offer.type}
         for name, trial in machines.items():
             record = _add_evidence(record, name, trial, state.now_ms)

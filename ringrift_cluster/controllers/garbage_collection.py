@@ -10,7 +10,7 @@ from typing import cast
 from ringrift_cluster.controllers.training.state import models_by_stored_state, retained_states
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine import queries
-from statemachine.artifacts.registry import models_in_plans
+from statemachine.artifacts.registry import models_in_running_match_plans
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.feature_levels import OUTPUT_EXPIRY
@@ -64,7 +64,7 @@ def expired_artifacts(state: State) -> Iterator[Expiry]:
     listed_versions: set[str] = set()
     for project in state.projects().values():
         listed_versions.update(version.digest for version in project.versions)
-    digests_in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed_versions)
+    digests_in_use = (state.index.readers, state.index.kept, models_in_running_match_plans(state), listed_versions)
     for digest, reason in _find_artifacts_past_lifetime(state):
         if any(digest in digests for digests in digests_in_use):
             continue
@@ -260,7 +260,7 @@ def _find_expired_pipeline_outputs(state: State, kind: str, key: str) -> Iterato
         step = match["step"]
         work_name, _, _ = job.rpartition(".")
         work = state.work.get(work_name)
-        is_by_product = step is None and (work is None or not chains.is_continued(state, work))
+        is_by_product = step is None and (work is None or not chains.has_later_stage(state, work))
         if is_by_product:
             if job not in jobs and job not in model_jobs:
                 yield digest, "the work item that produced this by-product has been deleted"

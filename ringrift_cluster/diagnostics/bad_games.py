@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from ringrift_cluster.controllers.work_items import numbered_items
-from statemachine.artifacts.removals import training_with_preprocessing
+from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
@@ -26,7 +26,7 @@ def latest_failed_training(state: State, key: str) -> Work | None:
     training_items, _ = numbered_items(state, f"training-{key}-g{(totals.generations if totals else 0) + 1}")
     # The newest training item may be a retry that is still running, so also check its predecessor.
     for training in reversed(training_items[-2:]):
-        chain = training_with_preprocessing(state, training)
+        chain = list_training_and_preprocessing_items(state, training)
         if any(digest not in state.artifacts for digest in chain[-1].reads):
             return None
         if failed := next((item for item in chain if item.status is WorkStatus.FAILED), None):
@@ -37,7 +37,7 @@ def latest_failed_training(state: State, key: str) -> Work | None:
 def suggest_game_files_to_remove(state: State, failed: Work) -> str:
     """Return a message with the suspect game files and the command that removes them, or an empty string."""
     key = failed.spec.config
-    reader = training_with_preprocessing(state, failed)[-1]
+    reader = list_training_and_preprocessing_items(state, failed)[-1]
     games = {
         file.name.partition(".")[0]: state.artifacts[file.digest]
         for file in all_item_inputs(state.artifacts, reader)

@@ -21,9 +21,9 @@ MAX_NAMED = 8
 
 def describe_live_gang(state: State, first_job: Job) -> str:
     """Describe where a gang runs, and which members it is waiting for."""
-    members = gang_members.members(state.jobs, first_job)
+    members = gang_members.list_gang_members(state.jobs, first_job)
     text = f"as gang {first_job.job} on {_format_name_list(member.peer for member in members)}"
-    culprit = gang_members.responsible_job(state.jobs, first_job)
+    culprit = gang_members.find_member_that_failed_gang(state.jobs, first_job)
     if culprit.gang and culprit.gang.failure:
         remaining = _format_name_list(_describe_gang_member(member) for member in members if member.actual in LIVE_JOB)
         cause = culprit.gang.failure.reason.partition("\n")[0]

@@ -97,7 +97,11 @@ class SchedulingExplainer:
     def _describe_unreachable_nodes(self, first_job: Job) -> str:
         """Return a message suffix that says when an item leaves a node without heartbeats, or "" if there is none."""
         state = self._state
-        jobs = (job for job in gang_members.members(state.jobs, first_job) if job.actual in LIVE_JOB and not job.claim)
+        jobs = (
+            job
+            for job in gang_members.list_gang_members(state.jobs, first_job)
+            if job.actual in LIVE_JOB and not job.claim
+        )
         unreachable_jobs = [job for job in jobs if state.peers[job.peer].status is not PeerStatus.ALIVE]
         if not unreachable_jobs:
             return ""
@@ -195,7 +199,7 @@ class SchedulingExplainer:
     def _find_item_obstacle(self, item: Work) -> Obstacle | None:
         """Return the obstacle that blocks an item regardless of the available nodes, if there is one."""
         state = self._state
-        obstacle = item_obstacle(item, state.now_ms, state.work.get, state.index.live)
+        obstacle = item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs)
         if obstacle is None and not item.spec.template:
             messages = [
                 work_defaults.external_worker_note(state, item.spec),

@@ -23,7 +23,7 @@ import msgspec
 from ringrift_cluster.raft.errors import NodeIdMismatch, RaftLogLost
 from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.messages import HandshakeResponse, Hello
-from statemachine.replica import Configuration
+from statemachine.replica import VoterConfiguration
 from statemachine.types import VoterInfo
 
 PROTOCOL = 1
@@ -36,7 +36,7 @@ WELCOME = HandshakeResponse(reason="", detail="")
 class _ConfigurationView:
     """Values derived from one configuration, from this voter's point of view."""
 
-    configuration: Configuration
+    configuration: VoterConfiguration
     names: tuple[str, ...]
     others: tuple[str, ...]
     own: VoterInfo | None
@@ -46,7 +46,7 @@ class Membership:
     """This voter's view of the cluster configuration and of each voter's log identity."""
 
     def __init__(
-        self, node_id: str, bootstrap: tuple[VoterInfo, ...], journal: Journal, log_id: str, base: Configuration
+        self, node_id: str, bootstrap: tuple[VoterInfo, ...], journal: Journal, log_id: str, base: VoterConfiguration
     ):
         """Load the membership state from the journal.
 
@@ -95,7 +95,7 @@ class Membership:
     # Cluster configuration
 
     @property
-    def configuration(self) -> Configuration:
+    def configuration(self) -> VoterConfiguration:
         """The configuration currently in effect."""
         return self._configurations.effective_configuration
 
@@ -115,20 +115,22 @@ class Membership:
         if view is None or view.configuration is not configuration:
             names = tuple(sorted(configuration.names))
             others = tuple(n for n in names if n != self.node_id)
-            view = self._cached_view = _ConfigurationView(configuration, names, others, configuration.of(self.node_id))
+            view = self._cached_view = _ConfigurationView(
+                configuration, names, others, configuration.find_voter(self.node_id)
+            )
         return view
 
     @property
     def quorum(self) -> int:
         return self.configuration.quorum
 
-    def committed_configuration(self, commit: int) -> Configuration:
+    def committed_configuration(self, commit: int) -> VoterConfiguration:
         """Return the latest configuration at or below the index `commit`."""
         return self._configurations.committed_and_later(commit)[0]
 
     def peer_addresses(self, commit: int) -> dict[str, str]:
         """Return the Raft addresses of the other voters, including those whose removal is not committed yet."""
-        if self.configuration.of(self.node_id) is None:
+        if self.configuration.find_voter(self.node_id) is None:
             return {}
         configurations = self._configurations.committed_and_later(commit)
         return {v.node: v.raft for c in configurations for v in c.voters if v.node != self.node_id}
@@ -183,16 +185,16 @@ class Membership:
         if not committed.index:
             return None
         view = self._configuration_view()
-        own_record = view.own if committed is view.configuration else committed.of(self.node_id)
+        own_record = view.own if committed is view.configuration else committed.find_voter(self.node_id)
         if self._record_matches_own_log(own_record):
             self._journal.set_durable_metadata("joining", "")
         elif not self.is_joining and not self._is_listed_without_log_id(committed):
             return f"{self.node_id} is no longer a voter of the cluster (current voters: {_format_voters(committed)})"
         return None
 
-    def _is_listed_without_log_id(self, committed: Configuration) -> bool:
+    def _is_listed_without_log_id(self, committed: VoterConfiguration) -> bool:
         """Return whether the configuration lists this node without a log ID (an initial voter that starts late)."""
-        own_record = committed.of(self.node_id)
+        own_record = committed.find_voter(self.node_id)
         return own_record is not None and not own_record.log_id
 
     # Handshakes
@@ -356,5 +358,5 @@ class Membership:
                 return
 
 
-def _format_voters(configuration: Configuration) -> str:
+def _format_voters(configuration: VoterConfiguration) -> str:
     return ", ".join(sorted(configuration.names))

@@ -23,11 +23,11 @@ from ringrift_cluster.raft.pysyncobj_adapter import LEADER
 from ringrift_cluster.raft.voter_list import apply_configuration
 from statemachine.replica import (
     ChangeRefused,
-    Configuration,
     Halted,
     NoLeader,
     OutcomeUnknown,
     ReplicaError,
+    VoterConfiguration,
     VoterState,
 )
 from statemachine.types import VoterInfo
@@ -35,7 +35,7 @@ from statemachine.types import VoterInfo
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
-Outcome: TypeAlias = Configuration | ReplicaError
+Outcome: TypeAlias = VoterConfiguration | ReplicaError
 Done = Callable[[Outcome], None]
 
 #: Delay after an election before the leader adds the log IDs that it has learned to the configuration.
@@ -80,7 +80,7 @@ class MembershipChangeState:
     led_term: int = 0
     led_since: float = 0.0
     #: The latest configuration that was found to contain every voter's log ID.
-    complete: Configuration | None = None
+    complete: VoterConfiguration | None = None
 
     def joining_node_address(self) -> dict[str, str]:
         """Return the node ID and Raft address of the node that is catching up, if any."""
@@ -99,7 +99,7 @@ def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done
     if _deduplicate_request(voter, f"add {new.node}", request, done):
         return
     refusal = find_error_preventing_change(voter, f"adding {new.node}")
-    existing = configuration.of(new.node)
+    existing = configuration.find_voter(new.node)
     if refusal is None and existing is not None and existing.log_id != new.log_id:
         refusal = ChangeRefused(
             f"{new.node} is already a voter, but has lost the log that it was registered with; run "
@@ -129,7 +129,7 @@ def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
     if _deduplicate_request(voter, f"remove {node}", request, done):
         return
     refusal = find_error_preventing_change(voter, f"removing {node}")
-    if refusal is None and configuration.of(node) is None:
+    if refusal is None and configuration.find_voter(node) is None:
         refusal = ChangeRefused(f"{node} is not a voter (current voters: {_format_voters(configuration.voters)})")
     if refusal is None and len(configuration.voters) == 1:
         refusal = ChangeRefused(f"cannot remove {node}: it is the last voter, and a cluster needs at least one")

@@ -16,7 +16,7 @@ import msgspec
 from ringrift_cluster.raft.errors import VoterRemoved
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry
-from statemachine.replica import Configuration
+from statemachine.replica import VoterConfiguration
 from statemachine.state import State
 from statemachine.types import VoterInfo
 
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
 
-def configuration_from_state(state: State) -> Configuration:
+def configuration_from_state(state: State) -> VoterConfiguration:
     """Return the configuration that has been applied to the state."""
     voter_list = state.voters
-    return Configuration(voter_list.index, voter_list.voters, voter_list.request)
+    return VoterConfiguration(voter_list.index, voter_list.voters, voter_list.request)
 
 
-def decode_configuration(index: int, data: bytes) -> Configuration:
+def decode_configuration(index: int, data: bytes) -> VoterConfiguration:
     """Decode a configuration entry without its type byte. Raises ValueError if the data is not a configuration."""
     try:
         commands = decode_entry(data).commands
@@ -38,24 +38,24 @@ def decode_configuration(index: int, data: bytes) -> Configuration:
         raise ValueError(f"entry {index} cannot be decoded as a voter configuration: {error}") from error
     if len(commands) != 1 or not isinstance(commands[0], ConfigureVoters):
         raise ValueError(f"entry {index} does not contain exactly one voter configuration")
-    return Configuration(index, commands[0].voters, commands[0].request)
+    return VoterConfiguration(index, commands[0].voters, commands[0].request)
 
 
 class ConfigurationHistory:
     """The configurations of one journal, oldest first. The journal reports every change to its entries."""
 
     def __init__(self) -> None:
-        self._initial = Configuration(0, ())
-        self._configurations: list[Configuration] = [self._initial]
+        self._initial = VoterConfiguration(0, ())
+        self._configurations: list[VoterConfiguration] = [self._initial]
         #: Called when a different configuration takes effect.
         self.on_change: Callable[[], None] = lambda: None
 
     @property
-    def effective_configuration(self) -> Configuration:
+    def effective_configuration(self) -> VoterConfiguration:
         """The configuration in effect: the latest one in the log, whether or not it is committed."""
         return self._configurations[-1]
 
-    def committed_and_later(self, commit: int) -> list[Configuration]:
+    def committed_and_later(self, commit: int) -> list[VoterConfiguration]:
         """Return the last committed configuration and all later ones."""
         configurations = self._configurations
         if configurations[-1].index <= commit:
@@ -63,15 +63,15 @@ class ConfigurationHistory:
         first = max((position for position, c in enumerate(configurations) if c.index <= commit), default=0)
         return configurations[first:]
 
-    def set_base_configuration(self, initial_voters: tuple[VoterInfo, ...], base: Configuration) -> None:
+    def set_base_configuration(self, initial_voters: tuple[VoterInfo, ...], base: VoterConfiguration) -> None:
         """Start from the snapshot's configuration, or from the initial voter list if the snapshot has none."""
         previous = self.effective_configuration
-        self._initial = Configuration(0, initial_voters)
+        self._initial = VoterConfiguration(0, initial_voters)
         base = base if base.index else self._initial
         self._configurations = [base, *(c for c in self._configurations if c.index > base.index)]
         self._notify_if_changed(previous)
 
-    def reset_to_snapshot(self, base: Configuration) -> None:
+    def reset_to_snapshot(self, base: VoterConfiguration) -> None:
         """Reset the configurations after a snapshot has replaced the whole log."""
         previous = self.effective_configuration
         self._configurations = [base if base.index else self._initial]
@@ -93,7 +93,7 @@ class ConfigurationHistory:
         """Discard the configurations below `first` after log compaction, except for the latest of them."""
         self._configurations = self.committed_and_later(first - 1)
 
-    def _notify_if_changed(self, previous: Configuration) -> None:
+    def _notify_if_changed(self, previous: VoterConfiguration) -> None:
         if self.effective_configuration != previous:
             self.on_change()
 

@@ -27,7 +27,6 @@ from ringrift_cluster.raft.voter import Voter
 from statemachine.machine import StateMachine
 from statemachine.replica import (
     Busy,
-    Configuration,
     Consistency,
     Halted,
     NoLeader,
@@ -35,6 +34,7 @@ from statemachine.replica import (
     Read,
     ReplicaError,
     ReplicaStatus,
+    VoterConfiguration,
     VoterState,
 )
 from statemachine.state import State
@@ -172,7 +172,7 @@ class RaftReplica:
 
     # Cluster membership
 
-    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> Configuration:
+    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> VoterConfiguration:
         """On the leader, let the node `voter` catch up and then add it as a voter. The request is idempotent.
 
         Raises ChangeRefused or NoLeader if nothing was changed, and may also raise OutcomeUnknown or Halted.
@@ -181,7 +181,7 @@ class RaftReplica:
             partial(membership_change.add_voter, self._voter, voter, request, timeout_s)
         )
 
-    async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
+    async def remove_voter(self, name: str, *, request: str = "") -> VoterConfiguration:
         """On the leader, remove the voter `name`.
 
         If `name` is the leader itself, transfer leadership and raise NoLeader instead. Other errors are the same as for

@@ -303,10 +303,10 @@ class FollowerReplica:
         """Ask the voters to transfer leadership. Raises NoLeader."""
         return await self._run_on_replica_loop(lambda: self.voters.transfer_leadership(target))
 
-    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> rp.Configuration:
+    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> rp.VoterConfiguration:
         raise rp.NoLeader("only the leader can add or remove voters")
 
-    async def remove_voter(self, name: str, *, request: str = "") -> rp.Configuration:
+    async def remove_voter(self, name: str, *, request: str = "") -> rp.VoterConfiguration:
         raise rp.NoLeader("only the leader can add or remove voters")
 
     async def voter_states(self) -> list[rp.VoterState]:

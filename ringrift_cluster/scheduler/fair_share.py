@@ -88,7 +88,7 @@ def config_priorities(
 def _compute_starvation_bonus(state: State, key: str) -> float:
     """Return the starvation term, which grows while a config that has run self-play before has no self-play jobs."""
     end_times = [record.at_ms for record in state.index.usage.get(key, {}).values() if record.work_type == "selfplay"]
-    if not end_times or state.index.live("selfplay", key):
+    if not end_times or state.index.count_live_jobs("selfplay", key):
         return 0.0
     return min((state.now_ms - max(end_times)) / STARVATION_MS_PER_POINT, 5.0)
 

@@ -303,11 +303,11 @@ class _QueueScan:
         state = plan.state
         #: The demand of each (template, needs) pair in the queue. There are few pairs, regardless of the queue length.
         self._demands: dict[tuple[str, Needs | None], NodeRequirements] = {}
-        for template, item_needs in islice(group.asks, limit):
+        for template, item_needs in islice(group.pending_by_requirements, limit):
             if template:
                 needs = item_needs or state.needs_of_template(template)
                 self._demands[template, item_needs] = build_node_requirements(state, work_type, config, needs, template)
-        self._knows_all_demands = len(group.asks) <= limit
+        self._knows_all_demands = len(group.pending_by_requirements) <= limit
 
     def iter_items_in_placement_order(self) -> Iterator[Work]:
         """Return the runnable items in the order in which they should be placed."""

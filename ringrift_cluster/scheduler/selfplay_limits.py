@@ -36,7 +36,7 @@ def selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games_per_job
         return math.inf
     totals = totals_with_shared_games(state, key)
     untrained_games = totals.untrained_game_count if totals else 0
-    if not select_training_window(state, key, 1, there=True):
+    if not select_training_window(state, key, 1, only_available=True):
         # If all game files are lost, training never consumes these games, and they would block self-play indefinitely.
         untrained_games = 0
     return max(math.ceil((selfplay.ahead_games - untrained_games) / games_per_job), 0)

@@ -105,7 +105,7 @@ def reserve_training(
 
 def _is_ready_to_run(state: State, item: Work, is_artifact_unavailable: Callable[[str], bool]) -> bool:
     """Return whether a work item waits for nothing but a node."""
-    if item_obstacle(item, state.now_ms, state.work.get, state.index.live):
+    if item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs):
         return False
     return not input_obstacle(item, is_artifact_unavailable)
 
@@ -189,7 +189,7 @@ def _iter_starving_gangs(state: State) -> Iterator[Work]:
 
 
 def _has_gang_item(state: State, group: WorkGroup) -> bool:
-    for template, item_needs in islice(group.asks, MAX_EXAMINED):
+    for template, item_needs in islice(group.pending_by_requirements, MAX_EXAMINED):
         needs = item_needs or state.needs_of_template(template)
         if needs.nodes > 1:
             return True

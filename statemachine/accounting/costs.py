@@ -38,10 +38,12 @@ def job_cost(state: State, job: Job, since_ms: int = 0, until_ms: int = MAX_TOTA
     if job.peer not in state.prices:
         # Each period is rounded separately. Below level 4, the stored cost must be exactly that of earlier releases.
         periods = periods[:1]
-    return sum_costs(_period_cost(job, *overlap) for overlap in prices.overlapping_periods(periods, start_ms, end_ms))
+    return sum_costs(
+        _job_cost_in_price_period(job, *overlap) for overlap in prices.overlapping_periods(periods, start_ms, end_ms)
+    )
 
 
-def _period_cost(job: Job, period: PricePeriod, duration_ms: int) -> Cost:
+def _job_cost_in_price_period(job: Job, period: PricePeriod, duration_ms: int) -> Cost:
     machine_ms = usage.job_machine_ms(job, job.granted_at_ms + duration_ms)
     if period.microcents is None:
         return Cost(machine_ms, unpriced_ms=machine_ms)

@@ -116,7 +116,7 @@ def _record_period(txn: Txn, name: str, machine: Machine | None, rental: Rental 
     """Append a period to a machine's history if its price, size or uptime status has changed."""
     history = txn.prices.get(name)
     periods = history.periods if history is not None else ()
-    period = _current_period(txn.now_ms, txn.peers.get(name), machine, rental)
+    period = _build_current_price_period(txn.now_ms, txn.peers.get(name), machine, rental)
     if not periods and not period.billed:
         return
     if periods and period == replace(periods[-1], since_ms=txn.now_ms):
@@ -134,7 +134,9 @@ def _record_period(txn: Txn, name: str, machine: Machine | None, rental: Rental 
     txn.prices.put(name, PriceHistory(name, (*retained, period)))
 
 
-def _current_period(now_ms: int, peer: Peer | None, machine: Machine | None, rental: Rental | None) -> PricePeriod:
+def _build_current_price_period(
+    now_ms: int, peer: Peer | None, machine: Machine | None, rental: Rental | None
+) -> PricePeriod:
     is_rented = rental is not None and not rental.gone and not rental.is_queued
     billed = is_rented or (peer is not None and peer.status is not PeerStatus.DEAD)
     gpus, cpu_slots = (len(peer.facts.gpus), peer.facts.cpu_slots) if peer is not None else (0, 0)

@@ -39,15 +39,15 @@ DEFAULT_GAMES = 50
 HOUR_MS = 3_600_000
 
 
-def job_params(work: Work, job: Job) -> Params:
+def resolve_job_params(work: Work, job: Job) -> Params:
     """Return the item's parameters, with `games` set to the number chosen for this job."""
     params = work.spec.params
     return {**params, "games": str(job.games)} if job.games else params
 
 
-def with_job_params(work: Work, job: Job) -> Work:
+def copy_item_with_job_params(work: Work, job: Job) -> Work:
     """Return the work item with the parameters that this job runs it with."""
-    params = job_params(work, job)
+    params = resolve_job_params(work, job)
     return work if params is work.spec.params else replace(work, spec=replace(work.spec, params=params))
 
 

@@ -27,7 +27,7 @@ def is_pipeline_job(state: State, job: Job) -> bool:
     return job.work_type != "evaluation" or state.work[job.work].spec.gauntlet in state.gauntlets
 
 
-def of_job(state: State, job: Job) -> Spent:
+def compute_job_spending(state: State, job: Job) -> Spent:
     """Return a job's spending until it finished, or until now if it is running."""
     if not is_pipeline_job(state, job):
         return Spent()
@@ -47,7 +47,7 @@ def current_spending(state: State, configs: Collection[str]) -> dict[str, Spent]
         for name in names:
             job = state.jobs[name]
             if job.config in spending:
-                spending[job.config] = add_spending(spending[job.config], of_job(state, job))
+                spending[job.config] = add_spending(spending[job.config], compute_job_spending(state, job))
     return spending
 
 
@@ -74,5 +74,5 @@ def record_job_spending(txn: Txn, job: Job) -> None:
     if not txn.cluster.supports(SPENDING_ACCOUNTING):
         return
     totals = config_totals(txn, job.config)
-    job_spending = of_job(txn.state, job)
+    job_spending = compute_job_spending(txn.state, job)
     txn.totals.put(job.config, replace(totals, spent=add_spending(totals.spent or Spent(), job_spending)))

@@ -67,7 +67,7 @@ def _under_replicated_model_alarms(state: State) -> Iterator[Alarm]:
     New models and new storage nodes get `COPY_MS` to catch up. A model without any holder is lost, not
     under-replicated: no copy can be made of it.
     """
-    storage = replication.designated_storage(state)
+    storage = replication.designated_storage_nodes(state)
     settled_ms = state.now_ms - COPY_MS
     stores = state.index.store_nodes.keys() | {holder for holder in state.index.held if holder.startswith(STORE)}
     possible = len(state.index.store_nodes) + sum(peer.joined_at_ms <= settled_ms for peer in storage)

@@ -79,7 +79,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
             size_bytes=cmd.size_bytes,
             kind=kind,
             config=cmd.config,
-            seq=_original_seq(txn, origin) if kind == TRAINING_STATE else txn.next_seq(),
+            seq=_restore_sequence_number(txn, origin) if kind == TRAINING_STATE else txn.next_seq(),
             created_at_ms=txn.now_ms,
             counts=cmd.counts,
             job=RECOVERED + origin.job if keeps_job else "",
@@ -97,7 +97,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
         _add_missing_state(txn, cmd.config, origin)
 
 
-def _original_seq(txn: Txn, origin: Origin) -> int:
+def _restore_sequence_number(txn: Txn, origin: Origin) -> int:
     """Return a row's sequence number in its previous cluster, and make all later rows newer.
 
     Training continues from the newest state, which must not depend on the order in which nodes return.
@@ -110,7 +110,7 @@ def _add_missing_state(txn: Txn, config: str, origin: Origin) -> None:
     """Register a model's state as lost, so that training does not mistake the config for one that never had a state."""
     digest, size_bytes = origin.state, origin.missing_state_bytes
     if digest and size_bytes is not None and digest not in txn.artifacts.rows:
-        seq, job = _original_seq(txn, origin), RECOVERED + origin.job
+        seq, job = _restore_sequence_number(txn, origin), RECOVERED + origin.job
         txn.artifacts.put(digest, Artifact(digest, size_bytes, TRAINING_STATE, config, seq, txn.now_ms, job=job))
 
 
@@ -145,7 +145,7 @@ def _add_model(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
             config=cmd.config,
             generation=generation,
             status=status,
-            seq=_original_seq(txn, origin),
+            seq=_restore_sequence_number(txn, origin),
             created_at_ms=txn.now_ms,
             parent=cmd.parent,
             promoted_at_ms=before_champion_ms if status is ModelStatus.FORMER else 0,

@@ -105,7 +105,7 @@ def _artifact_kind(txn: Txn, output: Output, work: Work) -> str:
 
     Evaluation games are records, which are never trained on. A model that a later stage converts is not a candidate.
     """
-    if output.kind == "model" and chains.is_continued(txn.state, work):
+    if output.kind == "model" and chains.has_later_stage(txn.state, work):
         return "weights"
     if output.kind == "games" and work.spec.work_type == "evaluation" and txn.cluster.supports(GAME_RECORDS):
         return RECORDS
@@ -198,7 +198,7 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     if txn.cluster.supports(RELEASE_REQUIRES_REMAINING_COPY):
         remaining = last_copies.remaining_holders(state)
         other_holders = [holder for holder in other_holders if holder.peer in remaining]
-    store_copies = len(replication.object_stores_holding(artifact))
+    store_copies = len(replication.object_stores_with_valid_copy(artifact))
     if not other_holders and not store_copies:
         raise Refused(Code.CONFLICT, f"cannot release {cmd.digest}: {cmd.peer} has the last valid copy on a live node")
     storage = replication.storage_nodes(state)
@@ -262,7 +262,7 @@ def refuse_if_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is needed to reproduce a kept model")
 
 
-def models_in_plans(state: State) -> frozenset[str]:
+def models_in_running_match_plans(state: State) -> frozenset[str]:
     """Return the models and heuristic weights that play in a running tournament or A/B test."""
     running = (row.spec.players for row in state.plans.values() if row.status is PlanStatus.RUNNING)
     return frozenset(model_registry.participant_model_digest(player) for players in running for player in players)

@@ -25,9 +25,9 @@ def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     """Remove the files atomically, and cancel the training items that read them."""
     state = txn.state
     rows = [txn.artifacts.require(digest) for digest in dict.fromkeys(cmd.digests)]
-    affected = list(_trainings_that_read(state, set(cmd.digests)))
+    affected = list(_find_training_items_reading_files(state, set(cmd.digests)))
     released = Counter(digest for item in affected for digest in item.reads)
-    playing = artifact_registry.models_in_plans(state)
+    playing = artifact_registry.models_in_running_match_plans(state)
     for row in rows:
         if checkpoints.is_deletable_checkpoint(state, row):
             raise Refused(
@@ -50,7 +50,7 @@ def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     return {"removed": [row.digest for row in rows], "cancelled": [item.work for item in affected]}
 
 
-def training_with_preprocessing(state: State, training: Work) -> list[Work]:
+def list_training_and_preprocessing_items(state: State, training: Work) -> list[Work]:
     """Return a training item and the preprocessing items that prepare its data, last stage first."""
     chain = [training]
     for item in chain:
@@ -59,13 +59,13 @@ def training_with_preprocessing(state: State, training: Work) -> list[Work]:
     return chain
 
 
-def _trainings_that_read(state: State, digests: Set[str]) -> Iterator[Work]:
+def _find_training_items_reading_files(state: State, digests: Set[str]) -> Iterator[Work]:
     """Yield the unfinished training and preprocessing items of each pipeline that reads one of the files."""
     for key in state.configs():
         training = state.work.get(state.index.unique.get(f"training/{key}", ""))
         if training is None:
             continue
-        chain = training_with_preprocessing(state, training)
+        chain = list_training_and_preprocessing_items(state, training)
         if any(not digests.isdisjoint(item.reads) for item in chain):
             yield from (item for item in chain if item.status in OPEN_WORK)
 

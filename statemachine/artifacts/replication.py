@@ -56,7 +56,7 @@ class CopyPlan(Struct, frozen=True):
     fallbacks: tuple[PlannedCopy, ...] = ()
 
 
-def designated_storage(state: State) -> list[Peer]:
+def designated_storage_nodes(state: State) -> list[Peer]:
     """Return the nodes with the storage label, or the voters if there are none, whatever their status."""
     names = state.index.labelled.get(state.artifact_rules.storage_label) or state.index.voter_peers
     return [state.peers[name] for name in sorted(names)]
@@ -64,7 +64,7 @@ def designated_storage(state: State) -> list[Peer]:
 
 def storage_nodes(state: State) -> dict[str, Peer]:
     """Return the storage nodes that files are copied to: those that are reachable and not draining."""
-    return {p.peer: p for p in designated_storage(state) if p.status in REACHABLE and not p.draining}
+    return {p.peer: p for p in designated_storage_nodes(state) if p.status in REACHABLE and not p.draining}
 
 
 def healthy_holders(state: State, row: Artifact) -> list[Peer]:
@@ -76,7 +76,7 @@ def healthy_holders(state: State, row: Artifact) -> list[Peer]:
     return [p for p in holders if p.status is PeerStatus.ALIVE and not p.draining]
 
 
-def object_stores_holding(row: Artifact) -> list[str]:
+def object_stores_with_valid_copy(row: Artifact) -> list[str]:
     """Return the object stores whose copy of a file is not suspected of corruption."""
     return [h for h in row.holders if h.startswith(STORE) and h not in row.doubted]
 
@@ -113,7 +113,7 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
     for row in islice(state.artifacts.values(), skip, skip + rows):
         examined += 1
         copies = required_copies(state, row.kind)
-        holding_stores = object_stores_holding(row)
+        holding_stores = object_stores_with_valid_copy(row)
         node_copies = sum(holder in targets for holder in row.holders if holder not in row.doubted)
         missing = copies - len(holding_stores) - node_copies
         missing_stores = []

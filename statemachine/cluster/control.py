@@ -86,12 +86,16 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
         return {"version": version}
     txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
     prices.record_setting_change(txn, cmd.name, value)
-    fields = _changed_fields(old.value, value) if old is not None and txn.cluster.supports(EVENT_DETAILS) else ""
+    fields = (
+        _format_changed_setting_fields(old.value, value)
+        if old is not None and txn.cluster.supports(EVENT_DETAILS)
+        else ""
+    )
     txn.emit("SettingChanged", cmd.name, version=str(version + 1), by=cmd.by, fields=fields)
     return {"version": version + 1}
 
 
-def _changed_fields(old: str, new: str) -> str:
+def _format_changed_setting_fields(old: str, new: str) -> str:
     before, after = msgspec.json.decode(old), msgspec.json.decode(new)
     return ",".join(sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name)))
 
@@ -108,7 +112,7 @@ def undecodable_setting_error(commands: Iterable[Command]) -> str:
 
 
 @handles(PauseCluster)
-def pause(txn: Txn, cmd: PauseCluster) -> bool:
+def set_cluster_paused(txn: Txn, cmd: PauseCluster) -> bool:
     cluster = txn.cluster
     if cluster.paused != cmd.paused:
         txn.cluster = replace(cluster, paused=cmd.paused, pause_reason=cmd.reason if cmd.paused else "")

@@ -119,13 +119,15 @@ def revoke_join_token(txn: Txn, cmd: RevokeJoinToken) -> list[str]:
     row = txn.tokens.require(cmd.name)
     if row.scope is not Scope.JOIN:
         raise Refused(Code.INVALID, f"token {cmd.name!r} has scope {row.scope}; only a join token has nodes to revoke")
-    issued = sorted(name for name, token in txn.state.tokens.items() if _is_issued_by(token, row) and not token.ended)
+    issued = sorted(
+        name for name, token in txn.state.tokens.items() if _was_issued_by_join_token(token, row) and not token.ended
+    )
     for name in (cmd.name, *issued):
         revoke_token(txn, RevokeToken(name, cmd.reason))
     return [txn.tokens.require(name).peer for name in issued]
 
 
-def _is_issued_by(node_token: Token, join_token: Token) -> bool:
+def _was_issued_by_join_token(node_token: Token, join_token: Token) -> bool:
     """Return whether a node token came from this join token, and not from an earlier one with the same name."""
     return node_token.bought_with == join_token.name and node_token.created_at_ms >= join_token.created_at_ms
 
@@ -145,7 +147,9 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
         )
     name = node_token_name(cmd.peer)
     node_token = txn.tokens.get(name)
-    reclaims = node_token is not None and bool(node_token.ephemeral) and _is_issued_by(node_token, join_token)
+    reclaims = (
+        node_token is not None and bool(node_token.ephemeral) and _was_issued_by_join_token(node_token, join_token)
+    )
     if node_token is not None and not node_token.ended:
         if (node_token.sha256, node_token.bought_with) == (cmd.sha256, cmd.join):
             return {"name": name, "expires_at_ms": node_token.expires_at_ms}

@@ -38,7 +38,7 @@ TABLE_BY_DURATION: Mapping[str, str] = {
 }
 
 
-def tables_due_earlier(before: T, after: T) -> list[str]:
+def tables_with_shortened_deadlines(before: T, after: T) -> list[str]:
     """Return the tables whose deadlines may have moved earlier after a settings change."""
     shorter = (table for span, table in TABLE_BY_DURATION.items() if getattr(after, span, 0) < getattr(before, span, 0))
     return sorted(set(shorter))

@@ -50,9 +50,9 @@ class PeerIndexes:
             else:
                 members.discard(key)
         if (old and old.programs) is not (new and new.programs):
-            _move_node(self.lacking, key, old.lacking if old else (), new.lacking if new else ())
+            _move_node_between_groups(self.lacking, key, old.lacking if old else (), new.lacking if new else ())
         if (old and old.start_failures) is not (new and new.start_failures):
-            _move_node(self.start_failures, key, _failed_work_types(old), _failed_work_types(new))
+            _move_node_between_groups(self.start_failures, key, _failed_work_types(old), _failed_work_types(new))
         if old is not None and new is not None and old.status is new.status:
             old_deadlines = (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains)
             new_deadlines = (new.drain_deadline_ms, new.held_until_ms, new.gpu_drains)
@@ -83,7 +83,9 @@ def _failed_work_types(node: Peer | None) -> list[str]:
     return [failures.work_type for failures in node.start_failures or ()]
 
 
-def _move_node(index: dict[str, set[str]], node: str, old_groups: Iterable[str], new_groups: Iterable[str]) -> None:
+def _move_node_between_groups(
+    index: dict[str, set[str]], node: str, old_groups: Iterable[str], new_groups: Iterable[str]
+) -> None:
     """Remove a node from some groups of an index and add it to others."""
     for name in old_groups:
         index[name].discard(node)

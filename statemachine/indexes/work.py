@@ -24,19 +24,19 @@ _STOP = Desired.STOP
 class WorkGroup:
     """The unfinished work items and live jobs of one work type and config."""
 
-    __slots__ = ("asks", "counts", "live", "made", "queue", "stem")
+    __slots__ = ("counts", "live", "pending_by_requirements", "pending_pipeline_items", "pipeline_id_prefix", "queue")
 
     def __init__(self, work_type: str, config: str) -> None:
         #: ID prefix of the work items that the leader's controllers create.
-        self.stem = f"{work_type}-{config}-"
+        self.pipeline_id_prefix = f"{work_type}-{config}-"
         #: Number of pending items whose ID has that prefix.
-        self.made = 0
+        self.pending_pipeline_items = 0
         #: Number of unfinished items in each status.
         self.counts: dict[WorkStatus | None, int] = dict.fromkeys(_OPEN, 0)
         #: Pending items as (-priority, seq, work ID), most urgent first.
         self.queue: SortedTuples[tuple[int, int, str]] = SortedTuples()
         #: Number of pending items for each combination of job template and resource requirements.
-        self.asks: dict[tuple[str, Needs | None], int] = {}
+        self.pending_by_requirements: dict[tuple[str, Needs | None], int] = {}
         #: Number of live jobs.
         self.live = 0
 
@@ -84,7 +84,7 @@ class WorkIndexes(DeadlineQueue):
         group = self.group(work_type, config)
         return group.counts[status] if group is not None else 0
 
-    def live(self, work_type: str, config: str) -> int:
+    def count_live_jobs(self, work_type: str, config: str) -> int:
         """Return the number of live jobs of a work type and config."""
         group = self.group(work_type, config)
         return group.live if group is not None else 0
@@ -141,14 +141,14 @@ class WorkIndexes(DeadlineQueue):
             counts[old_status] -= 1
             if old_status is _PENDING:
                 group.queue.discard((-spec.priority, item.seq, key))
-                group.made -= key.startswith(group.stem)
-                adjust_count(group.asks, (spec.template, spec.needs), -1)
+                group.pending_pipeline_items -= key.startswith(group.pipeline_id_prefix)
+                adjust_count(group.pending_by_requirements, (spec.template, spec.needs), -1)
         if is_open:
             counts[new_status] += 1
             if new_status is _PENDING:
                 group.queue.add((-spec.priority, item.seq, key))
-                group.made += key.startswith(group.stem)
-                adjust_count(group.asks, (spec.template, spec.needs), 1)
+                group.pending_pipeline_items += key.startswith(group.pipeline_id_prefix)
+                adjust_count(group.pending_by_requirements, (spec.template, spec.needs), 1)
         if was_open != is_open:
             if spec.inputs or item.window or spec.unique or spec.gauntlet:
                 self._update_open_item(key, item, 1 if is_open else -1)

@@ -20,7 +20,7 @@ from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job, MemberFailu
 from statemachine.schema.peers import OWNER_HOURS_PREFIX, STOPPING
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import Txn
-from statemachine.work.gang_members import failure_precedence, members, responsible_job
+from statemachine.work.gang_members import failure_precedence, find_member_that_failed_gang, list_gang_members
 
 #: The precedences of a failure. When one member dies, the others fail with connection errors, which may be reported
 #: first. The first failure is therefore the cause of the gang's end only until one with a higher precedence occurs.
@@ -30,7 +30,7 @@ MAX_REASON_CHARS = 4096
 MAX_STOP_REASON_CHARS = 256
 
 
-def _membership(job: Job) -> Membership:
+def _require_gang_membership(job: Job) -> Membership:
     if not job.gang:
         raise Refused(Code.INVALID, f"job {job.job!r} is not a member of a gang")
     return job.gang
@@ -38,7 +38,7 @@ def _membership(job: Job) -> Membership:
 
 def record_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
     """Record that a member has reached the start barrier, and open the barrier if it is the last one."""
-    gang = _membership(job)
+    gang = _require_gang_membership(job)
     if job.desired is Desired.STOP:
         return
     if gang.ready:
@@ -49,8 +49,8 @@ def record_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
     if not gang.rank and not (cmd.address and cmd.port):
         raise Refused(Code.INVALID, f"job {job.job!r} has rank 0 and must report the rendezvous address and port")
     gang = replace(gang, ready=True, checkpoint=cmd.checkpoint, address=cmd.address, port=cmd.port)
-    all_members = members(txn.jobs.rows, txn.jobs.change(job.job, actual=Actual.STARTING, gang=gang))
-    memberships = [_membership(member) for member in all_members]
+    all_members = list_gang_members(txn.jobs.rows, txn.jobs.change(job.job, actual=Actual.STARTING, gang=gang))
+    memberships = [_require_gang_membership(member) for member in all_members]
     if not all(membership.ready for membership in memberships):
         return
     first = memberships[0]
@@ -66,7 +66,7 @@ def record_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
 def _record_missing_checkpoints(txn: Txn, all_members: list[Job]) -> None:
     """Count a start failure for each member that restored no checkpoint, although another member restored one."""
     for member in all_members:
-        if not _membership(member).checkpoint:
+        if not _require_gang_membership(member).checkpoint:
             start_failures.record_failed_start(txn, member, "the node could not restore the item's checkpoint")
 
 
@@ -77,7 +77,7 @@ def _stop_for_checkpoint_mismatch(txn: Txn, job: Job) -> None:
 
 def require_open_barrier(job: Job) -> None:
     """Refuse a report that a member's program has run before all members were ready."""
-    if not _membership(job).may_start:
+    if not _require_gang_membership(job).may_start:
         raise Refused(Code.INVALID, f"job {job.job!r} cannot run before all members of its gang are ready")
 
 
@@ -108,14 +108,14 @@ def record_failure(txn: Txn, job: Job, error_class: str, reason: str, exit_code:
     else:
         precedence = PROGRAM_ERROR
     if _attribute_failure(txn, job, error_class, reason, precedence):
-        _stop_other_members(txn, job, _describe(job, reason))
+        _stop_other_members(txn, job, _describe_member_failure(job, reason))
 
 
 def stop_gang(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> None:
     """Ask all members of a gang to stop, because of a problem with its live member `job`."""
     if _attribute_failure(txn, job, error_class, reason, precedence):
         _stop_member(txn, txn.jobs.require(job.job), reason)
-        _stop_other_members(txn, job, _describe(job, reason))
+        _stop_other_members(txn, job, _describe_member_failure(job, reason))
 
 
 def stop_gangs_on_node(txn: Txn, peer: str, error_class: str, reason: str) -> None:
@@ -130,9 +130,11 @@ def stop_after_result(txn: Txn, job: Job) -> None:
     _stop_other_members(txn, job, "rank 0 has finished")
 
 
-def late_members(txn: Txn, job: Job) -> list[Job]:
+def find_unready_members(txn: Txn, job: Job) -> list[Job]:
     """Return the members that have not reached the start barrier, or only `job` if all have."""
-    return [member for member in members(txn.jobs.rows, job) if not _membership(member).ready] or [job]
+    members = list_gang_members(txn.jobs.rows, job)
+    unready_members = [member for member in members if not _require_gang_membership(member).ready]
+    return unready_members or [job]
 
 
 def finish_member(txn: Txn, job: Job, error_class: str) -> str:
@@ -141,16 +143,16 @@ def finish_member(txn: Txn, job: Job, error_class: str) -> str:
         usage.record_job_usage(txn, job)
         spending.record_job_spending(txn, job)
     work = txn.work.require(job.work)
-    all_members = members(txn.jobs.rows, job)
+    all_members = list_gang_members(txn.jobs.rows, job)
     if work.status not in LIVE_WORK or any(member.actual in LIVE_JOB for member in all_members):
         return work.status
-    culprit = responsible_job(txn.jobs.rows, all_members[0])
-    failure = _membership(culprit).failure
+    culprit = find_member_that_failed_gang(txn.jobs.rows, all_members[0])
+    failure = _require_gang_membership(culprit).failure
     assert failure is not None  # Rank 0 ended without a result, which records a failure unless one exists.
     is_node_suspected = failure.error_class not in ("lost", "stopped", "released", "preempted")
     if is_node_suspected and not quarantine.is_widespread_failure(txn, culprit, failure.error_class):
         quarantine.count_failure(txn, culprit.peer)
-    reason = _describe(culprit, failure.reason)
+    reason = _describe_member_failure(culprit, failure.reason)
     return retries.decide_retry(txn, culprit, failure.error_class, reason, was_stop_requested=False)
 
 
@@ -158,19 +160,19 @@ def _attribute_failure(txn: Txn, job: Job, error_class: str, reason: str, preced
     """Make a live member's failure the cause of its gang's end. Return False if it is only a consequence."""
     if txn.work.require(job.work).status not in LIVE_WORK:
         return False
-    if precedence <= max(map(failure_precedence, members(txn.jobs.rows, job))):
+    if precedence <= max(map(failure_precedence, list_gang_members(txn.jobs.rows, job))):
         return False
     failure = MemberFailure(precedence, error_class, reason)
-    txn.jobs.change(job.job, gang=replace(_membership(job), failure=failure))
+    txn.jobs.change(job.job, gang=replace(_require_gang_membership(job), failure=failure))
     return True
 
 
-def _describe(job: Job, reason: str) -> str:
+def _describe_member_failure(job: Job, reason: str) -> str:
     return f"rank {job.rank} on {job.peer}: {reason}"[:MAX_REASON_CHARS]
 
 
 def _stop_other_members(txn: Txn, job: Job, reason: str) -> None:
-    for member in members(txn.jobs.rows, job):
+    for member in list_gang_members(txn.jobs.rows, job):
         if member.job != job.job:
             _stop_member(txn, member, reason)
 
@@ -180,4 +182,4 @@ def _stop_member(txn: Txn, member: Job, reason: str) -> None:
     if member.desired is Desired.RUN:
         reason = reason.partition("\n")[0][:MAX_STOP_REASON_CHARS]
         txn.jobs.change(member.job, desired=Desired.STOP, reason=reason)
-        txn.emit("JobStopping", member.job, peer=member.peer, reason=reason, **txn.subject(member))
+        txn.emit("JobStopping", member.job, peer=member.peer, reason=reason, **txn.work_event_details(member))

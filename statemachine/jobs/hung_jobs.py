@@ -43,7 +43,7 @@ def hang_timeout_ms(pace: ProgressGapHistory | None, floor_ms: int) -> int:
     return max(HANG_FACTOR * median_high(pace.silences_ms), floor_ms)
 
 
-def hang_evidence(state: State, job: Job) -> str:
+def explain_if_hung(state: State, job: Job) -> str:
     """Explain why a running job is considered hung. Return "" if it is not, or if its node has no recent heartbeat."""
     if job.rank:
         return ""  # Only rank 0 of a gang reports progress.

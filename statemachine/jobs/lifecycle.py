@@ -104,7 +104,7 @@ def _mark_running(txn: Txn, row: Job) -> Job:
     work = txn.work.require(row.work)
     if work.status is _CLAIMED:
         txn.work.change(work.work, status=_WORK_RUNS, attempts=work.attempts + 1)
-        txn.emit("WorkStarted", row.work, job=row.job, peer=row.peer, **txn.subject(row))
+        txn.emit("WorkStarted", row.work, job=row.job, peer=row.peer, **txn.work_event_details(row))
     return job
 
 
@@ -175,7 +175,12 @@ def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
     # The restarted program counts from zero, so reset the progress counters and the hang timer.
     txn.jobs.change(job.job, restarts=restarts, counts={}, total={}, progress_at_ms=now)
     txn.emit(
-        "JobRestarting", job.job, peer=job.peer, error_class=cmd.error_class, error=cmd.error[:200], **txn.subject(job)
+        "JobRestarting",
+        job.job,
+        peer=job.peer,
+        error_class=cmd.error_class,
+        error=cmd.error[:200],
+        **txn.work_event_details(job),
     )
     return job.desired
 
@@ -209,7 +214,7 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
     txn.jobs.change(job.job, outputs=(output, *(older for older in job.outputs if older.digest in remaining)))
     artifact_registry.register_output(txn, output, work, job)
     checkpoints.prune_checkpoints(txn, txn.artifacts.require(cmd.digest))
-    txn.emit("CheckpointSaved", job.work, job=job.job, peer=job.peer, **txn.subject(job))
+    txn.emit("CheckpointSaved", job.work, job=job.job, peer=job.peer, **txn.work_event_details(job))
     return True
 
 
@@ -222,11 +227,13 @@ def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
             Code.ILLEGAL_TRANSITION, f"cannot report a checkpoint problem: job {job.job!r} is already {job.actual}"
         )
     if cmd.lost:
-        txn.emit("CheckpointLost", job.work, job=job.job, peer=job.peer, error=cmd.error, **txn.subject(job))
+        txn.emit("CheckpointLost", job.work, job=job.job, peer=job.peer, error=cmd.error, **txn.work_event_details(job))
         if txn.work.require(job.work).status in LIVE_WORK:
             txn.work.change(job.work, reason=cmd.error)
     else:
-        txn.emit("CheckpointNotSaved", job.work, job=job.job, peer=job.peer, error=cmd.error, **txn.subject(job))
+        txn.emit(
+            "CheckpointNotSaved", job.work, job=job.job, peer=job.peer, error=cmd.error, **txn.work_event_details(job)
+        )
 
 
 @handles(CompleteJob)
@@ -278,14 +285,14 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         counts=cmd.counts,
         metrics=cmd.metrics,
         attempts=work.attempts + (work.status is _CLAIMED),
-        reason=_partial_result_reason(txn, job) if cmd.stopped else "",
+        reason=_describe_partial_result(txn, job) if cmd.stopped else "",
         error_class="",
     )
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, finished_job)
     results.record_result_totals(txn, work, cmd)
     pass_outputs_to_dependents(txn, job.work)
-    games = txn.told(games=str(cmd.counts.get("games", "")))
+    games = txn.optional_event_details(games=str(cmd.counts.get("games", "")))
     txn.emit("WorkCompleted", job.work, job=job.job, peer=job.peer, type=job.work_type, config=job.config, **games)
     return {"published": True}
 
@@ -317,7 +324,14 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
         # A gang counts a failure against only one node, when its last member has ended.
         if error_class != "lost" and not job.gang and not quarantine.is_widespread_failure(txn, job, error_class):
             quarantine.count_failure(txn, job.peer)
-        txn.emit("JobFailed", job.job, peer=job.peer, error_class=error_class, error=error[:200], **txn.subject(job))
+        txn.emit(
+            "JobFailed",
+            job.job,
+            peer=job.peer,
+            error_class=error_class,
+            error=error[:200],
+            **txn.work_event_details(job),
+        )
     return _finish_without_result(txn, job, error_class, error)
 
 
@@ -335,7 +349,7 @@ def _classify_failure(job: Job, cmd: FailJob) -> tuple[str, str]:
     return cmd.error_class, cmd.error
 
 
-def _partial_result_reason(txn: Txn, job: Job) -> str:
+def _describe_partial_result(txn: Txn, job: Job) -> str:
     if job.reason:
         return stored_texts.PARTIAL_RESULT_WITH_REASON.render(txn, reason=job.reason)
     return stored_texts.PARTIAL_RESULT.render(txn)
@@ -358,7 +372,7 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
     if job.gang:
         gangs.record_failure(txn, job, "released", cmd.reason)
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
-    txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.subject(job))
+    txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))
     return _finish_without_result(txn, job, "released", cmd.reason)
 
 
@@ -373,7 +387,7 @@ def request_stop(txn: Txn, job: Job, reason: str, error_class: str = "") -> bool
     if job.desired is _STOP:
         return False
     txn.jobs.change(job.job, desired=_STOP, reason=reason, stop_class=error_class)
-    txn.emit("JobStopping", job.job, peer=job.peer, reason=reason, **txn.subject(job))
+    txn.emit("JobStopping", job.job, peer=job.peer, reason=reason, **txn.work_event_details(job))
     if job.gang:
         gangs.stop_gang(txn, job, error_class or "stopped", reason, gangs.INTERRUPTED)
     return True
@@ -384,7 +398,7 @@ def mark_lost(txn: Txn, job: Job, reason: str) -> None:
     if job.gang:
         gangs.record_failure(txn, job, "lost", reason)
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
-    txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.subject(job))
+    txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.work_event_details(job))
     _finish_without_result(txn, job, "lost", reason)
 
 
@@ -399,13 +413,13 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
             stored_texts.JOB_TIMED_OUT.render(txn, elapsed_ms=now - job.started_at_ms, timeout_ms=job.timeout_ms),
         )
     elif job.gang and job.desired is not _STOP:
-        late_members = gangs.late_members(txn, job)
+        late_members = gangs.find_unready_members(txn, job)
         for member in late_members:
-            start_failures.record_failed_start(txn, member, _late_start_reason(txn, member))
+            start_failures.record_failed_start(txn, member, _describe_late_start(txn, member))
         first_late = late_members[0]
-        gangs.stop_gang(txn, first_late, "released", _late_start_reason(txn, first_late), gangs.PROGRAM_ERROR)
+        gangs.stop_gang(txn, first_late, "released", _describe_late_start(txn, first_late), gangs.PROGRAM_ERROR)
     else:
-        reason = _late_start_reason(txn, job)
+        reason = _describe_late_start(txn, job)
         if job.desired is not _STOP:
             start_failures.record_failed_start(txn, job, reason)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
@@ -415,7 +429,7 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
             mark_lost(txn, job, reason)
 
 
-def _late_start_reason(txn: Txn, job: Job) -> str:
+def _describe_late_start(txn: Txn, job: Job) -> str:
     reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=txn.now_ms - job.granted_at_ms)
     if txn.cluster.supports(REWORDED_TEXTS) and (build := describe_build(txn.state, job)):
         reason += f": {build}; the build continues, and the item is queued again"

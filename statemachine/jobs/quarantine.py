@@ -19,7 +19,7 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
 from statemachine.settings import Timing
 from statemachine.state import Txn
-from statemachine.work.gang_members import responsible_job
+from statemachine.work.gang_members import find_member_that_failed_gang
 
 #: Error classes that either the program or one node's installation can cause. Used only without `FAIR_QUARANTINE`.
 AMBIGUOUS = frozenset({"user", "no_output"})
@@ -50,12 +50,12 @@ def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
     if txn.cluster.supports(FAIR_QUARANTINE):
         failed_on = {job.peer}
         for item in (txn.work.require(job.work), *_similar_pending_items(txn, job)):
-            failed_on |= _nodes_where_failed(txn, item)
+            failed_on |= _find_nodes_where_item_failed(txn, item)
         if len(failed_on) < 2:
             return False
         if len(failed_on) >= node_threshold:
             return True
-        class_size, _ = _hardware_class_counts(txn, job.peer)
+        class_size, _ = _count_hardware_class_nodes(txn, job.peer)
         return len(failed_on) >= class_size
     if error_class not in AMBIGUOUS:
         return False
@@ -76,11 +76,11 @@ def _similar_pending_items(txn: Txn, job: Job) -> Iterator[Work]:
         yield txn.work.require(name)
 
 
-def _nodes_where_failed(txn: Txn, item: Work) -> set[str]:
+def _find_nodes_where_item_failed(txn: Txn, item: Work) -> set[str]:
     """Return the nodes on which an item failed since its last manual retry, even if no attempt was counted."""
     first = max(item.grants_before, item.grants - MAX_JOBS_PER_ITEM) + 1
     first_jobs = (txn.jobs.require(f"{item.work}.{number}") for number in range(first, item.grants + 1))
-    jobs = (responsible_job(txn.jobs.rows, job) for job in first_jobs)
+    jobs = (find_member_that_failed_gang(txn.jobs.rows, job) for job in first_jobs)
     return {job.peer for job in jobs if job.actual is Actual.FAILED and job.error_class != "lost"}
 
 
@@ -93,7 +93,7 @@ def hardware_class(peer: Peer) -> str:
     return "cpu" if peer.facts.cpu_slots else ""
 
 
-def _hardware_class_counts(txn: Txn, name: str) -> tuple[int, int]:
+def _count_hardware_class_nodes(txn: Txn, name: str) -> tuple[int, int]:
     """Return the size of a node's hardware class, including the node, and how many other members are quarantined."""
     node = txn.peers.get(name)
     node_class = "gpu" if node is not None and node.facts.gpus else "cpu"
@@ -135,7 +135,7 @@ def count_reconnection(txn: Txn, node: Peer) -> None:
 def quarantine_node(txn: Txn, node: Peer, reason: str) -> None:
     """Quarantine a node, so that it temporarily gets no new jobs. Its running jobs continue."""
     if txn.cluster.supports(FAIR_QUARANTINE):
-        class_size, quarantined_count = _hardware_class_counts(txn, node.peer)
+        class_size, quarantined_count = _count_hardware_class_nodes(txn, node.peer)
         if 2 * (quarantined_count + 1) > class_size:
             return
     until = txn.now_ms + 2 * txn.state.timing.dead_after_ms

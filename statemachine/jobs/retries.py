@@ -11,7 +11,7 @@ from statemachine.feature_levels import BLAMELESS_BACKOFF, FREE_EXTERNAL_KILLS
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
-from statemachine.work.gang_members import responsible_job
+from statemachine.work.gang_members import find_member_that_failed_gang
 from statemachine.work.obsolete_items import missing_input_error
 from statemachine.work.queue import cancel_dependents
 
@@ -45,7 +45,7 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
     """Requeue a live item whose attempt failed because of `job`, or fail it permanently. Return its new status."""
     work = txn.work.require(job.work)
     blameless = error_class in BLAMELESS or error_class == "released"
-    is_free_kill = not blameless and _is_free_retry(txn, work)
+    is_free_kill = not blameless and _is_uncounted_external_kill(txn, work)
     # A running job has already been counted as an attempt, but a job may also fail before it is reported as running.
     attempts_used = work.attempts - 1 if work.status is WorkStatus.RUNNING else work.attempts
     if not blameless and not is_free_kill:
@@ -68,7 +68,7 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
         failure_reason = stored_texts.ATTEMPTS_EXHAUSTED.render(txn, attempts=work.spec.max_attempts, reason=reason)
     elif len(set(failed_on)) >= limits.poisoned_after_peers:
         failure_reason = stored_texts.FAILED_ON_MANY_NODES.render(
-            txn, count=len(set(failed_on)), errors=_errors_by_node(txn, work, failed_on)
+            txn, count=len(set(failed_on)), errors=_format_errors_by_node(txn, work, failed_on)
         )
         txn.work.change(work.work, error_class=POISONED)
     elif work.grants - work.grants_before >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
@@ -80,13 +80,15 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
     delay = 0
     if backoff_step := _backoff_step(txn, work, error_class, len(failed_on), was_stop_requested):
         delay = min(timing.backoff_ms * 2 ** (backoff_step - 1), timing.backoff_cap_ms)
-        delay += _jitter(job.job, delay * timing.backoff_jitter_percent // 100)
+        delay += _compute_backoff_jitter_ms(job.job, delay * timing.backoff_jitter_percent // 100)
     txn.work.change(work.work, status=WorkStatus.PENDING, ready_at_ms=txn.now_ms + delay)
-    txn.emit("WorkReturned", work.work, reason=reason[:200], error_class=error_class, **txn.subject(work.spec))
+    txn.emit(
+        "WorkReturned", work.work, reason=reason[:200], error_class=error_class, **txn.work_event_details(work.spec)
+    )
     return WorkStatus.PENDING
 
 
-def _is_free_retry(txn: Txn, work: Work) -> bool:
+def _is_uncounted_external_kill(txn: Txn, work: Work) -> bool:
     """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
     if not txn.cluster.supports(FREE_EXTERNAL_KILLS):
         return False
@@ -97,7 +99,7 @@ def _is_free_retry(txn: Txn, work: Work) -> bool:
 def _jobs_since_manual_retry(txn: Txn, work: Work) -> list[Job]:
     """Return one job for each assignment of an item, oldest first. For a gang, it is the member that failed."""
     jobs = (txn.jobs.require(f"{work.work}.{n}") for n in range(work.grants_before + 1, work.grants + 1))
-    return [responsible_job(txn.jobs.rows, job) for job in jobs]
+    return [find_member_that_failed_gang(txn.jobs.rows, job) for job in jobs]
 
 
 def _was_killed_externally(job: Job) -> bool:
@@ -114,12 +116,12 @@ def _backoff_step(txn: Txn, work: Work, error_class: str, failures: int, was_sto
     return min(step, 20)
 
 
-def _jitter(job: str, max_ms: int) -> int:
+def _compute_backoff_jitter_ms(job: str, max_ms: int) -> int:
     """Return a jitter from 0 to `max_ms`, derived from the job ID so that all replicas compute the same value."""
     return crc32(job.encode()) % (max_ms + 1)
 
 
-def _errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
+def _format_errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
     """Format a work item's last error on each of the given nodes."""
     errors: dict[str, str] = {}
     for job in _jobs_since_manual_retry(txn, work):
@@ -130,5 +132,5 @@ def _errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
 
 def _fail_permanently(txn: Txn, work: Work, reason: str) -> None:
     failed_item = txn.work.change(work.work, status=WorkStatus.FAILED, finished_at_ms=txn.now_ms, reason=reason[:1024])
-    txn.emit("WorkFailed", work.work, reason=reason[:200], **txn.subject(work.spec))
+    txn.emit("WorkFailed", work.work, reason=reason[:200], **txn.work_event_details(work.spec))
     cancel_dependents(txn, failed_item)

@@ -50,7 +50,7 @@ def find_producer(state: State, model: Model) -> tuple[Work, Job] | None:
 def find_producers(state: State, model: Model) -> list[tuple[Work, Job]]:
     """Return a model's training item and the stages after it, with their jobs. Return [] if any has been deleted."""
     work = state.work.get(model.work)
-    chain = chains.with_later_stages(state, work) if work is not None else []
+    chain = chains.list_item_and_later_stages(state, work) if work is not None else []
     producers = [(item, job) for item in chain if (job := state.jobs.get(item.job)) is not None]
     if not producers or len(producers) < len(chain):
         return []
@@ -61,13 +61,15 @@ def find_producers(state: State, model: Model) -> list[tuple[Work, Job]]:
 def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
     """Build a lineage record of the code, parameters, games and machine that a job uses."""
     template = state.template(work.spec.template)
-    params = {**(template.defaults if template is not None else {}), **speeds.job_params(work, job)}
+    params = {**(template.defaults if template is not None else {}), **speeds.resolve_job_params(work, job)}
     version = project_versions.job_code_version(state, job)
     steps, games = _trace_inputs(state, work)
-    steps += chains.with_later_stages(state, work)[1:]
+    steps += chains.list_item_and_later_stages(state, work)[1:]
     states = [i.digest for i in work.spec.inputs if (row := state.artifacts.get(i.digest)) and _is_state(state, row)]
     first_jobs = (state.jobs.get(f"{step.work}.{n}") for step in steps for n in range(1, step.grants + 1))
-    jobs = (member for first in filter(None, first_jobs) for member in gang_members.members(state.jobs, first))
+    jobs = (
+        member for first in filter(None, first_jobs) for member in gang_members.list_gang_members(state.jobs, first)
+    )
     return Derivation(
         digest=digest,
         template=work.spec.template,

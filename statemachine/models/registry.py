@@ -250,7 +250,7 @@ def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
     if model.status is ModelStatus.CANDIDATE:
         evidence_fields = {"evidence": evidence} if txn.cluster.supports(EVENT_DETAILS) else {}
         txn.models.change(digest, status=ModelStatus.REJECTED, **evidence_fields)
-        event_fields = txn.told(reason=evidence.note, games=str(evidence.games))
+        event_fields = txn.optional_event_details(reason=evidence.note, games=str(evidence.games))
         txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)
 
 

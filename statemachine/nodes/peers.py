@@ -103,7 +103,9 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         tokens.set_node_reclaimable(txn, cmd.peer, reclaimable=False)
     if existing is None or existing.incarnation != cmd.incarnation:
         gpus = ", ".join(f"{count}x {name}" for name, count in Counter(gpu.name for gpu in cmd.facts.gpus).items())
-        txn.emit("PeerJoined", cmd.peer, role=cmd.role, address=cmd.address, **txn.told(gpus=gpus[:200]))
+        txn.emit(
+            "PeerJoined", cmd.peer, role=cmd.role, address=cmd.address, **txn.optional_event_details(gpus=gpus[:200])
+        )
     return {"incarnation": cmd.incarnation, "clock_ms": now}
 
 

@@ -36,7 +36,7 @@ def earlier_name_prefixes(state: State, cluster_id: str) -> tuple[str, ...]:
     return tuple(sorted(prefixes - {machine_name_prefix(cluster_id)}))
 
 
-def may_be_ours(name: str, cluster_id: str, earlier_prefixes: tuple[str, ...] = ()) -> bool:
+def may_be_rented_by_cluster(name: str, cluster_id: str, earlier_prefixes: tuple[str, ...] = ()) -> bool:
     """Return whether this cluster could have assigned a machine name, in the current or the 0.2.0 format."""
     prefixes = (machine_name_prefix(cluster_id), *earlier_prefixes)
     has_prefix = name.startswith(prefixes) or (name.startswith(STEM) and name.count("-") == 1)
@@ -54,7 +54,7 @@ def suspended_programs(record: MachineTypeRecord) -> list[str]:
     return sorted(program for program, count in counts.items() if count >= MAX_TRIAL_MACHINES)
 
 
-def discard_evidence(record: MachineTypeRecord) -> MachineTypeRecord:
+def reset_machine_type_record(record: MachineTypeRecord) -> MachineTypeRecord:
     """Return a type's record without the evidence. The machines that supplied the evidence are not judged again."""
     launch_times = [report.launched_ms for report in record.reports]
     launch_times += [failure.launched_ms for failure in record.failures]

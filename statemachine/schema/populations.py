@@ -16,7 +16,7 @@ class Population(Struct, frozen=True, gc=False):
     spec: StartPopulation
     rounds: tuple[Round, ...] = ()
 
-    def plan(self, number: int) -> str:
+    def round_plan_name(self, number: int) -> str:
         """Return the name of a round's match plan."""
         return f"{self.spec.population}{ROUND}{number}"
 

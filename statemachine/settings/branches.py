@@ -69,10 +69,10 @@ def branch_settings(parent: str, config: str, changes: Mapping[str, str]) -> Gam
     """
     settings = settings_codec.decode("config/branch", apply_changes(config, changes))
     assert isinstance(settings, GameConfig)
-    return _with_config_param(settings, parent)
+    return _add_config_param_to_stages(settings, parent)
 
 
-def disabled_settings(parent: str, config: str) -> GameConfig:
+def build_disabled_branch_config(parent: str, config: str) -> GameConfig:
     """Return disabled settings for a branch whose changes are invalid for the parent's current settings."""
     return replace(branch_settings(parent, config, {}), enabled=False)
 
@@ -82,7 +82,7 @@ def changes_architecture(changes: Iterable[str]) -> bool:
     return any(path.startswith(INITIAL) for path in changes)
 
 
-def _with_config_param(config: GameConfig, key: str) -> GameConfig:
+def _add_config_param_to_stages(config: GameConfig, key: str) -> GameConfig:
     """Return the settings with a parameter in every stage that tells its program to play the game of config `key`."""
 
     def with_param(stage: Stage) -> Stage:

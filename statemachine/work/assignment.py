@@ -64,7 +64,7 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
     exclusive: set[tuple[str, str]] = set()
     for _, _, name in _iterate_claimable_queue_entries(txn, cmd):
         item = txn.work.rows[name]
-        if item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.live) is not None:
+        if item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.count_live_jobs) is not None:
             continue
         spec = item.spec
         has_requirements = spec.needs is not None or spec.template
@@ -120,7 +120,7 @@ def build_claim_response(state: State, job: Job, item: Work) -> dict[str, object
         "work": spec.work,
         "work_type": spec.work_type,
         "config": spec.config,
-        "params": speeds.job_params(item, job),
+        "params": speeds.resolve_job_params(item, job),
         "inputs": inputs,
         "attempt": item.attempts + 1,
         "lease_ms": job.lease_ms,
@@ -162,7 +162,7 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
     state = txn.state
     needs = state.resource_needs(item.spec)
     live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
-    obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.live)
+    obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.count_live_jobs)
     if obstacle is None:
         missing_programs = project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config)
         obstacle = peer_obstacle(peer, item.spec.work_type, needs, live_jobs, state.limits, missing_programs)
@@ -233,5 +233,5 @@ def create_fenced_job(
     )
     txn.jobs.put(name, job)
     txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)
-    txn.emit("WorkClaimed", spec.work, job=name, peer=peer, **txn.subject(spec))
+    txn.emit("WorkClaimed", spec.work, job=name, peer=peer, **txn.work_event_details(spec))
     return job

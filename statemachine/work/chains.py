@@ -49,17 +49,19 @@ def select_outputs(take: Take, outputs: Sequence[T], level: int = NEWEST) -> dic
         return {take.name: matching[0]} if matching else {}
     wanted_kind = take.output.removeprefix(ALL)
     matching = [output for output in candidates if wanted_kind in ("", output.kind)]
-    return {_numbered_name(take.name, number, output.path): output for number, output in enumerate(matching)}
+    return {
+        _build_numbered_input_name(take.name, number, output.path): output for number, output in enumerate(matching)
+    }
 
 
-def _numbered_name(prefix: str, number: int, path: str) -> str:
+def _build_numbered_input_name(prefix: str, number: int, path: str) -> str:
     """Return a valid input name that sorts by `number` and keeps the end of the file's name, with its extension."""
     file_name = "".join(char if char in _NAME_CHARS else "_" for char in path.rpartition("/")[2])
     start = f"{prefix[: MAX_NAME_CHARS // 2]}{number:04d}-"
     return start + file_name[len(start) - MAX_NAME_CHARS :]
 
 
-def is_taken_input(take: Take, name: str, level: int) -> bool:
+def is_input_from_dependency(take: Take, name: str, level: int) -> bool:
     """Return whether an input with this name comes from the `Take`."""
     if level < MULTIPLE_OUTPUT_INPUTS or not take.output.startswith(ALL):
         return name == take.name
@@ -68,7 +70,7 @@ def is_taken_input(take: Take, name: str, level: int) -> bool:
     return name.startswith(prefix) and len(number) == 4 and number.isdigit() and bool(dash)
 
 
-def is_continued(state: State, work: Work) -> bool:
+def has_later_stage(state: State, work: Work) -> bool:
     """Return whether a later stage turns an item's outputs into the model."""
     return NEXT_ITEM in work.spec.params and state.cluster.supports(STAGES_AFTER_TRAINING)
 
@@ -80,10 +82,10 @@ def training_item(state: State, work: Work) -> Work:
     return state.work.get(work.spec.params.get(TRAINING_ITEM, ""), work)
 
 
-def with_later_stages(state: State, work: Work) -> list[Work]:
+def list_item_and_later_stages(state: State, work: Work) -> list[Work]:
     """Return an item and the existing items that continue it, in order."""
     chain = [work]
-    while is_continued(state, chain[-1]) and len(chain) <= MAX_STAGES:
+    while has_later_stage(state, chain[-1]) and len(chain) <= MAX_STAGES:
         following = state.work.get(chain[-1].spec.params[NEXT_ITEM])
         if following is None:
             break

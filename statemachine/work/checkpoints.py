@@ -27,12 +27,14 @@ RETAINED_CHECKPOINTS = 2
 
 def latest_checkpoint(state: State, work: Work) -> Output | None:
     """Return the checkpoint from which an unfinished work item's next job should resume, or None."""
-    return next((output for _, output in _listed_checkpoints(state, work) if output.digest in state.artifacts), None)
+    return next(
+        (output for _, output in _iterate_checkpoint_outputs(state, work) if output.digest in state.artifacts), None
+    )
 
 
 def retained_checkpoints(state: State, work: Work) -> list[Artifact]:
     """Return the artifact rows of an unfinished item's checkpoints, newest first."""
-    rows = ((job, state.artifacts.get(output.digest)) for job, output in _listed_checkpoints(state, work))
+    rows = ((job, state.artifacts.get(output.digest)) for job, output in _iterate_checkpoint_outputs(state, work))
     return [artifact for job, artifact in rows if artifact is not None and artifact.job == job.job]
 
 
@@ -98,7 +100,7 @@ def delete_item_checkpoints(txn: Txn, work: Work) -> None:
         txn.artifacts.delete(artifact.digest)
 
 
-def _listed_checkpoints(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
+def _iterate_checkpoint_outputs(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
     """Yield the checkpoints listed by a work item's jobs, newest first, including deleted checkpoints."""
     per_job = None if state.cluster.supports(CHECKPOINT_REPLICATION) else 1
     jobs = (state.jobs.get(f"{work.work}.{number}") for number in range(work.grants, 0, -1))

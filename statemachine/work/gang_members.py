@@ -27,18 +27,18 @@ def member_job_id(first_job: str, rank: int) -> str:
     return f"{first_job}.r{rank}" if rank else first_job
 
 
-def members(jobs: Mapping[str, Job], job: Job) -> list[Job]:
+def list_gang_members(jobs: Mapping[str, Job], job: Job) -> list[Job]:
     """Return the current rows of all members of a job's gang in rank order, or only the job if it has no gang."""
     if not job.gang:
         return [job]
     return [jobs[member_job_id(job.gang.first_job, rank)] for rank in range(job.needs.nodes)]
 
 
-def responsible_job(jobs: Mapping[str, Job], job: Job) -> Job:
+def find_member_that_failed_gang(jobs: Mapping[str, Job], job: Job) -> Job:
     """Return the member whose failure ended a job's gang, or the job itself if there is no such member."""
     if not job.gang:
         return job
-    return max((job, *members(jobs, job)), key=failure_precedence)
+    return max((job, *list_gang_members(jobs, job)), key=failure_precedence)
 
 
 def failure_precedence(job: Job) -> int:

@@ -35,7 +35,7 @@ def check_transition(item: Work, to: WorkStatus) -> None:
         raise Refused(Code.ILLEGAL_TRANSITION, f"work item {item.work!r} is {item.status} and cannot become {to}")
 
 
-def _content_conflict(work: str) -> Refused:
+def _build_content_conflict_error(work: str) -> Refused:
     return Refused(Code.CONFLICT, f"work item {work!r} already exists with different content; choose another ID")
 
 
@@ -48,7 +48,7 @@ def add(
     if existing is not None:
         if replace(existing.spec, at_ms=0) == replace(cmd, at_ms=0):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
-        raise _content_conflict(cmd.work)
+        raise _build_content_conflict_error(cmd.work)
     if not (is_valid_id(cmd.work) and is_valid_id(cmd.work_type)):
         raise Refused(
             Code.INVALID,
@@ -104,7 +104,7 @@ def _to_stored_spec(cmd: AddWork) -> AddWork:
 @handles(AddWork3)
 def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     """Queue an item that reads the current training window of its config."""
-    files = work_window.select_training_window(txn.state, cmd.config, cmd.window_games, there=True)
+    files = work_window.select_training_window(txn.state, cmd.config, cmd.window_games, only_available=True)
     window = tuple(file.digest for file in files)
     if not window:
         raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
@@ -117,7 +117,7 @@ def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     level = txn.cluster.feature_level
 
     def is_from_dependency(file: Input) -> bool:
-        return any(chains.is_taken_input(take, file.name, level) for take in cmd.takes)
+        return any(chains.is_input_from_dependency(take, file.name, level) for take in cmd.takes)
 
     names = {take.name for take in cmd.takes} | {file.name for file in cmd.inputs}
     has_duplicate_names = len(names) < len(cmd.takes) + len(cmd.inputs)
@@ -135,7 +135,7 @@ def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
         original_spec = replace(existing.spec, inputs=explicit_inputs, at_ms=0)
         if existing.takes == cmd.takes and original_spec == replace(spec, at_ms=0):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
-        raise _content_conflict(cmd.work)
+        raise _build_content_conflict_error(cmd.work)
     response = add(txn, spec, cmd.takes)
     if error := add_dependency_outputs(txn, txn.work.require(cmd.work)):
         raise Refused(Code.INVALID, error)
@@ -147,7 +147,7 @@ def add_dependency_outputs(txn: Txn, item: Work) -> str:
     inputs, level = item.spec.inputs, txn.cluster.feature_level
     for take in item.takes or ():
         producer = txn.work.get(take.work)
-        is_taken = any(chains.is_taken_input(take, i.name, level) for i in item.spec.inputs)
+        is_taken = any(chains.is_input_from_dependency(take, i.name, level) for i in item.spec.inputs)
         if is_taken or producer is None or producer.status is not _COMPLETED:
             continue
         outputs = txn.jobs.require(producer.job).outputs
@@ -238,13 +238,13 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
 def _live_jobs(txn: Txn, item: Work) -> list[Job]:
     """Return an item's live job, or the live members of its gang."""
     job = txn.jobs.get(item.job)
-    jobs = gang_members.members(txn.jobs.rows, job) if job is not None else []
+    jobs = gang_members.list_gang_members(txn.jobs.rows, job) if job is not None else []
     return [member for member in jobs if member.actual in LIVE_JOB]
 
 
 def _mark_cancelled(txn: Txn, item: Work, reason: str) -> Work:
     cancelled_item = txn.work.change(item.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=reason)
-    txn.emit("WorkCancelled", item.work, reason=reason, **txn.subject(item.spec))
+    txn.emit("WorkCancelled", item.work, reason=reason, **txn.work_event_details(item.spec))
     return cancelled_item
 
 
@@ -285,7 +285,7 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
         reason=cmd.reason,
         error_class="",
     )
-    txn.emit("WorkRetried", item.work, reason=cmd.reason, **txn.subject(item.spec))
+    txn.emit("WorkRetried", item.work, reason=cmd.reason, **txn.work_event_details(item.spec))
     return WorkStatus.PENDING
 
 
@@ -295,12 +295,12 @@ def handle_item_deadline(txn: Txn, item: Work) -> None:
         waited_ms = txn.now_ms - item.created_at_ms
         reason = stored_texts.WORK_EXPIRED.render(txn, waited_ms=waited_ms, ttl_ms=item.spec.ttl_ms)
         expired_item = txn.work.change(item.work, status=WorkStatus.EXPIRED, finished_at_ms=txn.now_ms, reason=reason)
-        txn.emit("WorkExpired", item.work, **txn.subject(item.spec))
+        txn.emit("WorkExpired", item.work, **txn.work_event_details(item.spec))
         cancel_dependents(txn, expired_item)
         return
     if item.status is not WorkStatus.COMPLETED:
         checkpoints.delete_item_checkpoints(txn, item)
     for number in range(1, item.grants + 1):
-        for job in gang_members.members(txn.jobs.rows, txn.jobs.rows[f"{item.work}.{number}"]):
+        for job in gang_members.list_gang_members(txn.jobs.rows, txn.jobs.rows[f"{item.work}.{number}"]):
             txn.jobs.delete(job.job)
     txn.work.delete(item.work)

@@ -43,10 +43,10 @@ def all_item_inputs(artifacts: Mapping[str, Artifact], work: Work) -> tuple[Inpu
     return (*name_window_inputs(artifacts, work.window), *work.spec.inputs)
 
 
-def select_training_window(state: State, config: str, games: int, *, there: bool = False) -> list[Artifact]:
+def select_training_window(state: State, config: str, games: int, *, only_available: bool = False) -> list[Artifact]:
     """Return the newest self-play files of a config that together contain at least `games` games, oldest first.
 
-    If `there` is true, include only files that a reachable node can serve.
+    If `only_available` is true, include only files that a reachable node can serve.
     """
     files: list[Artifact] = []
     total = 0
@@ -54,7 +54,7 @@ def select_training_window(state: State, config: str, games: int, *, there: bool
     usable_by_holders: dict[str, bool] = {}
     for _, digest, _, count, _, holders in trainable_game_files(state, config):
         if holders not in usable_by_holders:
-            usable_by_holders[holders] = not (there and is_artifact_unavailable(state, digest))
+            usable_by_holders[holders] = not (only_available and is_artifact_unavailable(state, digest))
         if not usable_by_holders[holders]:
             continue
         files.append(state.artifacts[digest])

@@ -208,7 +208,10 @@ def plain_indexes(index: Indexes) -> dict[str, Any]:
             plain[name] = sorted(value)
         else:
             plain[name] = {k: list(v) if isinstance(v, SortedTuples | dict) else v for k, v in value.items()}
-    plain["classes"] = {(t, c): (g.counts, list(g.queue), g.live, g.made, g.asks) for t, c, g in index.groups()}
+    plain["classes"] = {
+        (t, c): (g.counts, list(g.queue), g.live, g.pending_pipeline_items, g.pending_by_requirements)
+        for t, c, g in index.groups()
+    }
     return plain
 
 

@@ -102,9 +102,11 @@ def test_the_window_is_the_newest_files_with_enough_games_oldest_first():
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 25)] == [2, 3, 4]
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 10_000)] == [0, 1, 2, 3, 4]
     assert select_training_window(cluster.state, "hex8_3p", 10) == []
-    assert select_training_window(cluster.state, CONFIG, 25, there=True) == [], "their holder is no node that is there"
+    assert select_training_window(cluster.state, CONFIG, 25, only_available=True) == [], (
+        "their holder is no node that is available"
+    )
     cluster.apply_steps(node("a"), *(AddHolder(digest_of(f"s{n}"), "a") for n in (0, 2, 4)))
-    assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 15, there=True)] == [2, 4]
+    assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 15, only_available=True)] == [2, 4]
 
 
 def test_models_are_found_by_their_config():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from statemachine.replica import STALE_VIEW_MS, Configuration, explain_no_leader
+from statemachine.replica import STALE_VIEW_MS, VoterConfiguration, explain_no_leader
 from statemachine.types import VoterInfo
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import integers_in
@@ -33,9 +33,9 @@ def test_a_follower_does_not_vote_and_every_other_role_does() -> None:
 
 def test_a_configuration_knows_its_voters_and_their_majority() -> None:
     voters = tuple(VoterInfo(name, f"{name}:1") for name in "abcd")
-    configuration = Configuration(7, voters)
+    configuration = VoterConfiguration(7, voters)
     assert (configuration.names, configuration.quorum) == (("a", "b", "c", "d"), 3)
-    assert (configuration.of("b"), configuration.of("x")) == (voters[1], None)
+    assert (configuration.find_voter("b"), configuration.find_voter("x")) == (voters[1], None)
 
 
 def test_why_there_is_no_leader_names_the_voters_that_are_silent():

@@ -15,7 +15,6 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Rejected
 from statemachine.machine import StateMachine
 from statemachine.replica import (
-    Configuration,
     Consistency,
     NoLeader,
     Proposed,
@@ -23,6 +22,7 @@ from statemachine.replica import (
     ReplicaError,
     ReplicaStatus,
     Stale,
+    VoterConfiguration,
     VoterState,
 )
 from statemachine.state import State
@@ -152,10 +152,10 @@ class MemoryReplica:
         self.pretend(leader_id=chosen, role="voter")
         return chosen
 
-    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> Configuration:
+    async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> VoterConfiguration:
         raise NoLeader("a replica in memory has no other voters")
 
-    async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
+    async def remove_voter(self, name: str, *, request: str = "") -> VoterConfiguration:
         raise NoLeader("a replica in memory has no other voters")
 
     async def voter_states(self) -> list[VoterState]:

@@ -129,7 +129,7 @@ class StateMachineCluster:
         detail = self.assert_refused(command, Code.INELIGIBLE, *values)
         state = self.state
         work = state.work[command.work]
-        obstacle = item_obstacle(work, state.now_ms, state.work.get, state.index.live) or peer_obstacle(
+        obstacle = item_obstacle(work, state.now_ms, state.work.get, state.index.count_live_jobs) or peer_obstacle(
             state.peers[command.peer],
             work.spec.work_type,
             state.resource_needs(work.spec),

@@ -35,7 +35,7 @@ from ringrift_cluster.protocol.base import View
 from statemachine import queries
 from statemachine.alarms.learning import latest_training_metrics
 from statemachine.evaluation.elo import config_results, find_champion_ranking
-from statemachine.queries import Overview
+from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Ranking
 from statemachine.replica import ReplicaError
 from statemachine.schema.peers import PeerStatus
@@ -79,7 +79,7 @@ def build_labelled_gauge(name: str, help_text: str, label: str, values: Mapping[
     return family
 
 
-def collect_cluster_metrics(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric]:
+def collect_cluster_metrics(overview: ClusterOverview, alarms: Collection[Alarm]) -> Iterator[Metric]:
     """Yield cluster-wide metrics, which are identical on all replicas at the same log index."""
     work = overview.work_by_status
     jobs = overview.live_jobs_by_type
@@ -336,7 +336,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
 
     def read_metric_sources(
         state: State,
-    ) -> tuple[Overview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
+    ) -> tuple[ClusterOverview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
         overview = queries.cluster_overview(state)
         rated_configs = list(overview.champions)[:MAX_RATED_CONFIGS]
         training_metrics = {name: latest_training_metrics(state, name) for name in rated_configs}

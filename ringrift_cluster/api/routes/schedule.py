@@ -127,7 +127,7 @@ def _build_config_shares(
             config=key,
             wanted=round(target_shares[key] / target_total, 4),
             had=round(usage[key] / usage_total, 4),
-            running=state.index.live("selfplay", key),
+            running=state.index.count_live_jobs("selfplay", key),
             weight=priority.weight,
             elo=round(priority.elo, 2),
             curriculum=round(priority.curriculum, 2),

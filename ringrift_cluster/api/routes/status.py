@@ -36,7 +36,7 @@ from statemachine import queries
 from statemachine.alarms import orphans
 from statemachine.errors import Code
 from statemachine.feature_levels import ORPHAN_REGISTRATION
-from statemachine.queries import Overview
+from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus
 from statemachine.schema.branches import BranchStatus
@@ -165,7 +165,7 @@ def _build_legacy_loop_statuses(loops: dict[str, LoopStatus], status: ReplicaSta
 
 def build_status(
     services: Services,
-    overview: Overview,
+    overview: ClusterOverview,
     stalled: Why | None,
     alarms: tuple[Alarm, ...],
     index: int,
@@ -234,7 +234,7 @@ async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> St
     state. In a cluster with hundreds of machines, alerts may be a few seconds old.
     """
 
-    def read_overview_and_alerts(state: State) -> tuple[Overview, AlertSummary]:
+    def read_overview_and_alerts(state: State) -> tuple[ClusterOverview, AlertSummary]:
         return queries.cluster_overview(state), call.services.worries.of(state)
 
     view, (stalled, alarms) = await read_state(call, read_overview_and_alerts, query)

@@ -32,10 +32,10 @@ from ringrift_cluster.protocol.voters import (
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.replica import (
     NEVER_MS,
-    Configuration,
     NoLeader,
     Replica,
     ReplicaStatus,
+    VoterConfiguration,
     VoterState,
     explain_no_leader,
 )
@@ -153,7 +153,7 @@ def _require_leader(call: RequestContext) -> Replica:
     return replica
 
 
-def _build_voter_change_response(configuration: Configuration) -> VotersChanged:
+def _build_voter_change_response(configuration: VoterConfiguration) -> VotersChanged:
     names = sorted(configuration.names)
     return VotersChanged(names, configuration.index, voter_count_warning(len(names)))
 

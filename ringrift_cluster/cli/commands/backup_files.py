@@ -11,7 +11,7 @@ from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
 from ringrift_cluster.controllers.training.state import model_to_continue
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine import queries
-from statemachine.artifacts.registry import models_in_plans
+from statemachine.artifacts.registry import models_in_running_match_plans
 from statemachine.experiments import heuristics
 from statemachine.state import State
 from statemachine.work import project_versions
@@ -65,7 +65,7 @@ def _optional_artifacts(state: State) -> Iterator[tuple[str, str]]:
         )
         yield heuristics.selfplay_weights_digest(state, config), f"heuristic weights of {config}"
         yield from _training_states(state, config)
-    yield from ((digest, "player in a tournament or test") for digest in sorted(models_in_plans(state)))
+    yield from ((digest, "player in a tournament or test") for digest in sorted(models_in_running_match_plans(state)))
     yield from ((digest, "model that an open item reads") for digest in state.index.readers if digest in state.models)
     for name, project in state.projects().items():
         yield project.before, f"previous code of {name}"

@@ -68,7 +68,7 @@ def _advance_population(state: State, population: Population) -> list[Command]:
     if running and due_round >= ROUNDS:
         reason = f"the population has used its machine-time budget of {population.spec.machine_ms / HOUR_MS:g} h"
         return [EndBranch(entry.branch, str(BranchStatus.COMPLETED), reason) for entry in running]
-    plans = (state.plans.get(population.plan(number)) for number in range(last_round + 1, due_round + 1))
+    plans = (state.plans.get(population.round_plan_name(number)) for number in range(last_round + 1, due_round + 1))
     plan = next(((number, entry) for number, entry in enumerate(plans, last_round + 1) if entry is not None), None)
     if plan is not None:
         number, matches = plan
@@ -119,7 +119,9 @@ def _start_round(state: State, population: Population, number: int, members: lis
     # Outrank gating matches, which are queued continuously. A weak member wastes machine time until the round ends.
     priority = min(config.gate.stage.priority + 1, MAX_PRIORITY)
     note = "decides which population member is replaced by a copy of the strongest"
-    return StartPlan(population.plan(number), parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note)
+    return StartPlan(
+        population.round_plan_name(number), parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note
+    )
 
 
 class _RatedMember(NamedTuple):

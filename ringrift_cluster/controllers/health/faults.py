@@ -35,7 +35,7 @@ def stop_hung_jobs(state: State) -> list[Command]:
             job = state.jobs[name]
             if job.actual is not Actual.RUNNING or job.desired is not Desired.RUN:
                 continue
-            if evidence := hung_jobs.hang_evidence(state, job):
+            if evidence := hung_jobs.explain_if_hung(state, job):
                 commands.append(StopJob(job.job, job.fence, evidence, "hung"))
             if len(commands) >= MAX_STOPPED:
                 return commands

@@ -128,7 +128,7 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
     # User-submitted items count only while they run, because a pending one may never be scheduled.
     queue_depth = sum(state.index.count_open_items("selfplay", key, status) for status in LIVE_WORK)
     if group:
-        queue_depth += group.made - len(lost_items)
+        queue_depth += group.pending_pipeline_items - len(lost_items)
     missing_count = min(target - queue_depth, state.limits.pending_per_class - pending_count)
 
     totals = state.totals.get(key)
@@ -157,7 +157,7 @@ def _list_items_with_lost_inputs(state: State, key: str, champion: str) -> list[
         return []
     names = []
     for _, _, name in group.queue:
-        if not name.startswith(group.stem):
+        if not name.startswith(group.pipeline_id_prefix):
             continue
         inputs = state.work[name].spec.inputs
         if any(source.digest in unavailable for source in inputs):

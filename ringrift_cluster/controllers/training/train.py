@@ -38,7 +38,7 @@ from ringrift_cluster.controllers.work_items import (
     transitive_dependencies,
 )
 from statemachine import queries
-from statemachine.artifacts.removals import training_with_preprocessing
+from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.evaluation.validations import failed_validation
@@ -98,9 +98,9 @@ def unfinished_training(state: State, key: str) -> Work | None:
 
 def _build_missing_later_items(state: State, config: GameConfig, training: Work) -> list[Command]:
     """Return the items after training that a leader failed to queue before it lost its leadership."""
-    if training.spec.work_type != "training" or not chains.is_continued(state, training):
+    if training.spec.work_type != "training" or not chains.has_later_stage(state, training):
         return []
-    last_queued_item = chains.with_later_stages(state, training)[-1]
+    last_queued_item = chains.list_item_and_later_stages(state, training)[-1]
     if chains.NEXT_ITEM not in last_queued_item.spec.params:
         return []
     later_items = _build_items_after_training(state, config, training.spec)
@@ -200,7 +200,7 @@ def _select_params_used_by_stage(state: State, stage: Stage, offered: dict[str, 
 
 def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork | None:
     """Return the work item with the training window as its inputs, or None if no node can serve any game files."""
-    files = select_training_window(state, item.config, games, there=True)
+    files = select_training_window(state, item.config, games, only_available=True)
     if not files:
         return None
     if len(files) > MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
@@ -220,7 +220,7 @@ def _choose_next_training_name(state: State, stem: str) -> str | None:
         previous = earlier_items[-1]
         if previous.reason == OUTDATED_STATE_REASON:
             return name
-        for item in training_with_preprocessing(state, previous):
+        for item in list_training_and_preprocessing_items(state, previous):
             if any(digest not in state.artifacts for digest in item.reads):
                 return name
     return next_item_name(state, stem)
@@ -245,7 +245,7 @@ def _cancel_if_outdated(state: State, training: Work) -> list[Command]:
     """
     if training.spec.work_type != "training" or not _has_outdated_state(state, training):
         return []
-    unfinished = (item for item in training_with_preprocessing(state, training) if item.status in OPEN_WORK)
+    unfinished = (item for item in list_training_and_preprocessing_items(state, training) if item.status in OPEN_WORK)
     return [CancelWork(work=item.work, reason=OUTDATED_STATE_REASON) for item in unfinished]
 
 

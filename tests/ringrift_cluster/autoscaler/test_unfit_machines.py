@@ -12,7 +12,7 @@ from statemachine.commands.cluster import ConfigureVoters, PauseCluster
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
-from statemachine.nodes.rentals import discard_evidence
+from statemachine.nodes.rentals import reset_machine_type_record
 from statemachine.schema.peers import STOPPING
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Controller
@@ -201,7 +201,9 @@ async def test_a_suspended_type_is_launched_again(broken, remedy, monkeypatch):
     assert len(site.cloud.created) == 2
     rentals = site.state.rentals
     if remedy == "retry":
-        site.replica.run(setting("rentals", replace(rentals, types={"l4": discard_evidence(rentals.types["l4"])})))
+        site.replica.run(
+            setting("rentals", replace(rentals, types={"l4": reset_machine_type_record(rentals.types["l4"])}))
+        )
     elif remedy == "offer":
         site.gpu_cloud.offers = [replace(L4, facts=build_peer_facts(4, 16, 1, 40))]
     elif remedy == "expiry":

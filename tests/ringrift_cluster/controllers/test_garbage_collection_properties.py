@@ -93,7 +93,9 @@ class History(Fleet):
         for key, config in state.configs().items():
             totals = totals_with_shared_games(state, key)
             window = window_size_in_games(config.training, totals.champion_game_count if totals else 0)
-            files.update(row.digest for row in work_window.select_training_window(state, key, window, there=True))
+            files.update(
+                row.digest for row in work_window.select_training_window(state, key, window, only_available=True)
+            )
         return files
 
     def expire(self) -> None:

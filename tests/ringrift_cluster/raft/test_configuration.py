@@ -21,7 +21,7 @@ from statemachine.commands import Once, encode_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
-from statemachine.replica import ChangeRefused, Configuration, NoLeader
+from statemachine.replica import ChangeRefused, NoLeader, VoterConfiguration
 from statemachine.types import VoterInfo
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 from tests.support.messages import mentions, naming
@@ -351,5 +351,8 @@ class TestTheLogOfAVoter:
 
 def test_majorities_overlap_when_lists_differ_by_one_voter():
     for size in range(1, 8):
-        small, large = Configuration(1, voters(*"abcdefgh"[:size])), Configuration(2, voters(*"abcdefgh"[: size + 1]))
+        small, large = (
+            VoterConfiguration(1, voters(*"abcdefgh"[:size])),
+            VoterConfiguration(2, voters(*"abcdefgh"[: size + 1])),
+        )
         assert small.quorum + large.quorum > size + 1

@@ -12,7 +12,7 @@ from statemachine.machine import StateMachine
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
-from statemachine.work.gang_members import member_job_id, members
+from statemachine.work.gang_members import list_gang_members, member_job_id
 from tests.simulation.raft.world import World
 
 
@@ -133,7 +133,7 @@ class JobChecks:
         job = self.machine.state.jobs[process.job]
         if job.gang:
             self.members_started += 1
-            if not all(member.gang and member.gang.ready for member in members(self.machine.state.jobs, job)):
+            if not all(member.gang and member.gang.ready for member in list_gang_members(self.machine.state.jobs, job)):
                 self._world.fail(f"{process.node} started {process.job} before all members were ready")
         self.started += 1
         self._running.append(process)

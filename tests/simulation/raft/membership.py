@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from ringrift_cluster.raft import membership_change
 from ringrift_cluster.raft.membership_change import Outcome
 from ringrift_cluster.raft.voter import Voter
-from statemachine.replica import Configuration, OutcomeUnknown
+from statemachine.replica import OutcomeUnknown, VoterConfiguration
 from statemachine.types import VoterInfo
 from tests.simulation.raft.voter import VoterMachine
 
@@ -170,7 +170,7 @@ class Membership:
             if answered:
                 return
             answered = True
-            if isinstance(outcome, Configuration):
+            if isinstance(outcome, VoterConfiguration):
                 self.changed += 1
                 self._changed_at = self._cluster.world.now
                 self._cluster.world.log(f"the voters are {', '.join(sorted(outcome.names))} from {outcome.index} on")

@@ -32,7 +32,7 @@ from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj
 from ringrift_cluster.raft.snapshots import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
 from statemachine.machine import StateMachine
-from statemachine.replica import Configuration, NoLeader, ReplicaError
+from statemachine.replica import NoLeader, ReplicaError, VoterConfiguration
 from statemachine.snapshot_format import Header
 from statemachine.types import VoterInfo
 
@@ -207,7 +207,7 @@ def _believe_the_name(self: Membership, own: VoterInfo | None) -> bool:
 
 
 def _welcome_the_name(self: Membership, hello: Hello) -> HandshakeResponse:
-    known = self.configuration.of(hello.node_id) is not None
+    known = self.configuration.find_voter(hello.node_id) is not None
     return WELCOME if known else _choose_handshake_response(self, hello)
 
 
@@ -232,7 +232,7 @@ def _open_with_what_is_applied(
     bootstrap: tuple[VoterInfo, ...],
     journal: Journal,
     log_id: str,
-    base: Configuration,
+    base: VoterConfiguration,
 ) -> None:
     """Ignore an unapplied voter list in the log after a restart."""
     _opened(self, node_id, bootstrap, journal, log_id, base)

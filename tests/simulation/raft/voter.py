@@ -20,7 +20,7 @@ from ringrift_cluster.raft.pysyncobj_adapter import environment
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from ringrift_cluster.raft.voter_replica import RaftReplica
-from statemachine.replica import Configuration
+from statemachine.replica import VoterConfiguration
 from tests.simulation.raft.disk import Disk
 from tests.simulation.raft.http import Http, Serve
 from tests.simulation.raft.loop import Clock, VirtualLoop
@@ -97,7 +97,7 @@ class VoterMachine:
         self.role = ""
         self.commit_seen = 0
         #: The voter list in effect at the last check.
-        self.list_seen: Configuration | None = None
+        self.list_seen: VoterConfiguration | None = None
         #: The last time at which this voter was the leader without a responsive quorum.
         self.unhealthy_at = 0.0
         self.resumed_at = 0.0

@@ -114,18 +114,18 @@ def test_a_retry_on_another_machine_gets_another_number_and_the_agent_is_told_it
     played(cluster, "known", games=60, minutes=1)
     cluster.apply_steps(item("w", params={"games": "auto"}, needs=SHARED), bound("w", "a", ("gpu0",)))
     row = cluster.state.work["w"]
-    assert speeds.with_job_params(row, cluster.job("w")).spec.params == {"games": "600"}
+    assert speeds.copy_item_with_job_params(row, cluster.job("w")).spec.params == {"games": "600"}
     cluster.apply_steps(failed("w", "infrastructure"))
     cluster.advance_time(MINUTE)
     cluster.apply_steps(claimed("c", "theirs"))
-    assert speeds.job_params(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
+    assert speeds.resolve_job_params(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
 
 
 def test_an_item_that_names_its_games_plays_them():
     cluster = learning(item("w", params={"games": "64"}), bound("w", "a"))
     row = cluster.state.work["w"]
     assert cluster.job("w").games is UNSET
-    assert speeds.with_job_params(row, cluster.job("w")) is row
+    assert speeds.copy_item_with_job_params(row, cluster.job("w")) is row
 
 
 @pytest.mark.parametrize(("config", "games"), [("unheard", 50), (CONFIG, 80)])

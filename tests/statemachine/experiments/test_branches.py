@@ -363,4 +363,4 @@ def test_machine_time_counts_by_the_speed_of_the_machine_and_ratings_count_nothi
     assert spent("unmeasured", 7, SLOW) == 8_000
     cluster.apply_steps(item("e", "evaluation", SLOW), bound("e", "a"), started("e"))
     cluster.advance_time(8_000, beating=("a",))
-    assert spending.of_job(state, cluster.job("e")) == Spent()
+    assert spending.compute_job_spending(state, cluster.job("e")) == Spent()

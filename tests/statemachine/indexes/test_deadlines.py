@@ -29,7 +29,10 @@ def of(spans: dict[str, int]) -> tuple[st.Timing, st.Retention]:
 @everything(SPANS, SPANS)
 def test_changed_timeouts_do_not_advance_deadlines_of_other_tables(before: dict[str, int], after: dict[str, int]):
     old, new = of(before), of(after)
-    affected = {*deadlines.tables_due_earlier(old[0], new[0]), *deadlines.tables_due_earlier(old[1], new[1])}
+    affected = {
+        *deadlines.tables_with_shortened_deadlines(old[0], new[0]),
+        *deadlines.tables_with_shortened_deadlines(old[1], new[1]),
+    }
     for table, due in deadlines.DUE_TIMES.items():
         for row in ROWS.tables[table].values():
             if table not in affected:
@@ -42,8 +45,8 @@ def test_a_shorter_span_concerns_its_table(span: str):
         if span in kind.__struct_fields__:
             usual = kind()
             shorter = replace(usual, **{span: getattr(usual, span) - 1})
-            assert deadlines.tables_due_earlier(usual, shorter) == [deadlines.TABLE_BY_DURATION[span]]
-            assert deadlines.tables_due_earlier(shorter, usual) == []
+            assert deadlines.tables_with_shortened_deadlines(usual, shorter) == [deadlines.TABLE_BY_DURATION[span]]
+            assert deadlines.tables_with_shortened_deadlines(shorter, usual) == []
 
 
 def test_a_shorter_retention_lets_go_of_what_ended_before_it():

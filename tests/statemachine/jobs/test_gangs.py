@@ -282,7 +282,7 @@ def test_only_rank_0_reports_progress_and_can_be_found_hung() -> None:
     beats = (Beat(job.peer, 1, progress=(JobProgress(job.job, job.fence, {"steps": 5}),)) for job in (first, second))
     cluster.apply_steps(RecordHeartbeats(tuple(beats)))
     assert [member.counts for member in latest_members(cluster, "w")] == [{"steps": 5}, {}]
-    assert hung_jobs.hang_evidence(cluster.state, second) == ""
+    assert hung_jobs.explain_if_hung(cluster.state, second) == ""
 
 
 def test_all_members_of_the_next_attempt_receive_the_checkpoint_of_rank_0() -> None:

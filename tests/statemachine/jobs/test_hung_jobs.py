@@ -89,16 +89,16 @@ def test_a_job_that_is_silent_for_too_long_hangs_and_the_evidence_says_how_long(
     for _ in range(3):
         run_well(cluster, 40_000)
     cluster.apply_steps(item("w1"), bound("w1", "a"))
-    assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
+    assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
     cluster.apply_steps(started("w1"))
     cluster.apply_steps(told(cluster, "w1", 7))
     cluster.advance_time(119_000, beating=("a",))
-    assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
+    assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
     cluster.advance_time(1_000, beating=("a",))
-    said = hung_jobs.hang_evidence(cluster.state, cluster.job("w1"))
+    said = hung_jobs.explain_if_hung(cluster.state, cluster.job("w1"))
     assert mentions(said, 120, 40, 3, "games=7")
     cluster.apply_steps(told(cluster, "w1", 8))
-    assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
+    assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
 
 
 def test_nothing_hangs_while_its_node_is_not_heard_nor_right_after_it_came_back():
@@ -107,12 +107,12 @@ def test_nothing_hangs_while_its_node_is_not_heard_nor_right_after_it_came_back(
         run_well(cluster, 10_000)
     cluster.apply_steps(item("w1"), bound("w1", "a"), started("w1"))
     cluster.advance_time(100_000)
-    assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
+    assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
     cluster.advance_time(1_000, beating=("a",))
     assert cluster.state.peers["a"].flaps == 1
-    assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
+    assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
     cluster.advance_time(61_000, beating=("a",))
-    assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1"))
+    assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1"))
 
 
 def test_a_claimed_job_is_judged_by_its_own_renewals():
@@ -121,4 +121,4 @@ def test_a_claimed_job_is_judged_by_its_own_renewals():
         run_well(cluster, 10_000)
     cluster.apply_steps(item("w1"), claimed("c1", "stranger"), started("w1"))
     cluster.advance_time(70_000)
-    assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
+    assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
-from statemachine.nodes.rentals import discard_evidence, earlier_name_prefixes
+from statemachine.nodes.rentals import earlier_name_prefixes, reset_machine_type_record
 from statemachine.query_results import Alarm
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented, Retention
 from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
@@ -138,7 +138,9 @@ def test_two_failures_of_one_program_raise_an_alert_until_the_type_is_retried() 
     alarm = alerts(rented_cluster(l4=record))["unsuitable_machines"]
     assert ("no driver" in alarm.sentence, "no driver" in alarm.headline) == (True, False)
     assert not alerts(rented_cluster(l4=replace(record, failures=(failures[0], replace(failures[1], program="other")))))
-    assert discard_evidence(discard_evidence(record)) == MachineTypeRecord(OFFERED, ignored_before_ms=3)
+    assert reset_machine_type_record(reset_machine_type_record(record)) == MachineTypeRecord(
+        OFFERED, ignored_before_ms=3
+    )
 
 
 def test_earlier_name_prefixes_come_from_the_recorded_ids_and_the_known_machines() -> None:

@@ -40,7 +40,12 @@ from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_invento
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
 from statemachine.alarms.rented_machines import describe_unsuitable_types
 from statemachine.feature_levels import MACHINE_DETAILS, MACHINE_INVENTORY
-from statemachine.nodes.rentals import STEM, discard_evidence, may_be_ours, suspended_machine_types
+from statemachine.nodes.rentals import (
+    STEM,
+    may_be_rented_by_cluster,
+    reset_machine_type_record,
+    suspended_machine_types,
+)
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
 
@@ -295,7 +300,7 @@ def _clear_machine_type_failures(client: Client, machine_type: str) -> None:
     failures = {name: count for name, count in rentals.failures.items() if name != machine_type}
     types = dict(rentals.types)
     if machine_type in types:
-        types[machine_type] = discard_evidence(types[machine_type])
+        types[machine_type] = reset_machine_type_record(types[machine_type])
     value = msgspec.Raw(settings_codec.encode(replace(rentals, failures=failures, types=types)).encode())
     client.change_setting("rentals", value, expected_version=setting.version, by="cli")
 
@@ -350,7 +355,7 @@ def _require_inventory_machine(client: Client, machine: str, *, unless_rented: b
         if view.name == machine:
             return view
     if unless_rented and machine.startswith(STEM):
-        if machine in fleet.unknown_machines or may_be_ours(machine, client.status().cluster_id):
+        if machine in fleet.unknown_machines or may_be_rented_by_cluster(machine, client.status().cluster_id):
             return MachineView(machine, Machine(), 0, "", "", "", False)
         raise fail(
             f"the name {machine} belongs to another cluster; terminate the machine there or at the provider",

@@ -39,7 +39,7 @@ from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine.feature_levels import ALL_PROJECT_SETTINGS, CODE_VERSIONS, EXTENDED_PROJECTS
+from statemachine.feature_levels import ALL_PROJECT_SETTINGS, CHAINED_WORK, CODE_VERSIONS, EXTENDED_PROJECTS
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -291,7 +291,7 @@ def _build_project_settings(
     values = {f"template/{name}": value for name, value in templates.items()}
     values = {name: code_versions.bind_template_to_code_version(value, project) for name, value in values.items()}
     settings = {**values, **{f"config/{key}": value for key, value in configs.items()}}
-    supported_settings = {name: as_known_at(value, max(level, 2)) for name, value in settings.items()}
+    supported_settings = {name: as_known_at(value, max(level, CHAINED_WORK)) for name, value in settings.items()}
     return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in supported_settings.items()}
 
 

@@ -9,7 +9,7 @@ from ringrift_cluster.controllers.experiments.populations import run_populations
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.monitoring.alarms import collect_active_alarms
-from statemachine.artifacts.registry import models_in_plans
+from statemachine.artifacts.registry import models_in_running_match_plans
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.branches import BranchSpec, EndBranch, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -91,7 +91,7 @@ def test_a_plan_is_abandoned_when_its_branch_is_interrupted(interruption: str) -
     ended_plan = run_controllers(cluster).state.plans["test"]
     assert (ended_plan.status, ended_plan.winner, ended_plan.forfeits) == ("abandoned", "", ())
     assert mentions(ended_plan.reason, BRANCH)
-    assert (open_items(cluster), models_in_plans(cluster.state)) == ([], frozenset())
+    assert (open_items(cluster), models_in_running_match_plans(cluster.state)) == ([], frozenset())
 
 
 def test_plans_of_other_configs_and_plans_started_after_a_restart_continue() -> None:

@@ -59,7 +59,8 @@ def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average(
     assert fleet.refused == []
     for one in fleet.population.rounds:
         played = [
-            total_games(row.tally) for row in plan_results(fleet.state, fleet.population.plan(one.number)).values()
+            total_games(row.tally)
+            for row in plan_results(fleet.state, fleet.population.round_plan_name(one.number)).values()
         ]
         assert 2 * sum(played) <= 4 * games_of_round(4)
     fleet.must(TakeOverBranch(strongest, "it is the strongest"))

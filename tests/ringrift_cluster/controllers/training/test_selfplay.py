@@ -115,7 +115,7 @@ def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
     cluster.advance_time(60_000, beating=("a",))
     assert queue_selfplay(cluster.state) == [], "it may come back with its jobs"
     cluster.advance_time(32_000, beating=("a",))
-    assert cluster.state.index.live("selfplay", CONFIG) == 2
+    assert cluster.state.index.count_live_jobs("selfplay", CONFIG) == 2
     assert len(queue_selfplay(cluster.state)) == 2
 
 
