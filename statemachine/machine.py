@@ -77,7 +77,7 @@ DEADLINE_HANDLERS: dict[str, Handler] = {
     "peers": peers.handle_node_deadline,
     "work": work_queue.handle_item_deadline,
     "jobs": job_lifecycle.handle_job_deadline,
-    "requests": cluster_control.forget_request,
+    "requests": cluster_control.delete_expired_request,
     "tokens": tokens.handle_token_deadline,
 }
 
@@ -153,7 +153,7 @@ class StateMachine:
         if previous_id and txn.cluster.supports(EARLIER_CLUSTER_IDS):
             earlier_ids = (*(txn.cluster.earlier_ids or ()), previous_id)
             txn.cluster = replace(txn.cluster, earlier_ids=earlier_ids[-MAX_EARLIER_IDS:])
-        orphans.await_orphan_reports(txn)
+        orphans.mark_orphan_reports_pending(txn)
         txn.voters.put(VOTERS_KEY, Voters(self.index, "", (voter,)))
         txn.emit("ClusterBegunAnew", cluster_id, voter=voter.node, why=why)
         txn.commit()
@@ -163,7 +163,7 @@ class StateMachine:
         """Advance the cluster clock, then handle the rows whose deadlines have passed."""
         state = self.state
         before = state.cluster
-        after = cluster_control.advance(before, term, elapsed_ms)
+        after = cluster_control.advance_clock(before, term, elapsed_ms)
         self._txn.begin(index, after)
         if after.clock_ms == before.clock_ms:
             return

@@ -81,7 +81,7 @@ class Proposed(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Read(Generic[T]):
+class ReadResult(Generic[T]):
     """A query's value and the applied index it was computed at."""
 
     value: T
@@ -183,7 +183,7 @@ class Replica(Protocol):
         consistency: Consistency = Consistency.LOCAL,
         at_least: int = 0,
         wait_s: float = 0.0,
-    ) -> Read[T]:
+    ) -> ReadResult[T]:
         """Run a short pure query on the applied state. Raises Stale, NoLeader, Halted."""
         ...
 

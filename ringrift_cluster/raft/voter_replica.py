@@ -31,7 +31,7 @@ from statemachine.replica import (
     Halted,
     NoLeader,
     Proposed,
-    Read,
+    ReadResult,
     ReplicaError,
     ReplicaStatus,
     VoterConfiguration,
@@ -94,7 +94,7 @@ class RaftReplica:
         consistency: Consistency = Consistency.LOCAL,
         at_least: int = 0,
         wait_s: float = 0.0,
-    ) -> Read[T]:
+    ) -> ReadResult[T]:
         """Run a short, pure query on the consensus thread. Exceptions from the query propagate to the caller.
 
         Raises Stale, NoLeader, Busy or Halted.
@@ -123,7 +123,7 @@ class RaftReplica:
         index: int = await self._run_on_consensus_thread(
             lambda done: reads.submit(consistency, at_least, wait_s, partial(start_query, done))
         )
-        return Read(await value, index)
+        return ReadResult(await value, index)
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted.

@@ -27,7 +27,7 @@ from ringrift_cluster.replication.protocol import ENTRIES_NOT_RETAINED
 from ringrift_cluster.replication.voter_client import LogPositionRefused, TokenNoLongerValid, VoterClient, VoterFailed
 from statemachine import replica as rp
 from statemachine.cluster.tokens import NODE_LEFT
-from statemachine.replica import NEVER_MS, Consistency, Proposed, Read, ReplicaStatus
+from statemachine.replica import NEVER_MS, Consistency, Proposed, ReadResult, ReplicaStatus
 from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.state import State
 from statemachine.types import Beat, VoterInfo
@@ -236,13 +236,13 @@ class FollowerReplica:
         consistency: Consistency = Consistency.LOCAL,
         at_least: int = 0,
         wait_s: float = 0.0,
-    ) -> Read[T]:
+    ) -> ReadResult[T]:
         """Run a short, side-effect-free query on the applied state. Raises Stale, NoLeader, Busy or Halted."""
         return await self._run_on_replica_loop(lambda: self._read_when_consistent(query, consistency, at_least, wait_s))
 
     async def _read_when_consistent(
         self, query: Callable[[State], T], consistency: Consistency, at_least: int, wait_s: float
-    ) -> Read[T]:
+    ) -> ReadResult[T]:
         applier = self.applier
         if consistency is Consistency.LINEARIZABLE:
             wait_s = max(wait_s, self.config.barrier_s)
@@ -271,7 +271,7 @@ class FollowerReplica:
                 f"the cluster state on {self.config.node_id} is {applier.age_ms / 1000:.1f} s old;"
                 f" a fresh read allows at most {self.config.fresh_s:g} s"
             )
-        return Read(query(applier.require_state_machine().state), applier.applied)
+        return ReadResult(query(applier.require_state_machine().state), applier.applied)
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted."""

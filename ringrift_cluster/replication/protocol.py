@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 from ringrift_cluster.protocol.frames import FrameDecoder, encode_frame
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from statemachine.entries import MAX_ENTRY_BYTES
-from statemachine.replica import Consistency, Read, ReplicaStatus
+from statemachine.replica import Consistency, ReadResult, ReplicaStatus
 from statemachine.state import State
 
 T = TypeVar("T")
@@ -44,7 +44,7 @@ class ReplicationSource(Protocol):
         """
         ...
 
-    async def read(self, query: Callable[[State], T], *, consistency: Consistency = Consistency.LOCAL) -> Read[T]:
+    async def read(self, query: Callable[[State], T], *, consistency: Consistency = Consistency.LOCAL) -> ReadResult[T]:
         """Run a query on the cluster state at the given consistency level. Raises ReplicaError."""
         ...
 

@@ -45,7 +45,7 @@ def record_orphaned_states(txn: Txn, cmd: ReportOrphanedStates) -> bool:
     return True
 
 
-def await_orphan_reports(txn: Txn) -> None:
+def mark_orphan_reports_pending(txn: Txn) -> None:
     """Record that any node may store training states that are newer than the restored cluster state."""
     if txn.cluster.supports(ORPHAN_ORIGINS):
         names = sorted(name for name, peer in txn.peers.rows.items() if peer.role != SSH)

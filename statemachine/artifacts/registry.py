@@ -296,10 +296,10 @@ def list_holder_manifests(state: State, after: str, limit: int) -> tuple[list[Ma
     start = bisect_right(names, after) if after else 0
     page = names[start : start + limit]
     next_cursor = page[-1] if start + limit < len(names) else ""
-    return [holder_manifest(state, name) for name in page], next_cursor
+    return [build_holder_manifest(state, name) for name in page], next_cursor
 
 
-def holder_manifest(state: State, name: str) -> Manifest:
+def build_holder_manifest(state: State, name: str) -> Manifest:
     peer = state.peers.get(name)
     held = state.index.held.get(name, {})
     shares = tuple(Share(kind, config, *counted) for (kind, config), counted in sorted(held.items()))

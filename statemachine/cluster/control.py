@@ -44,7 +44,7 @@ def record_audit_event(txn: Txn, cmd: RecordAct) -> bool:
     return True
 
 
-def advance(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
+def advance_clock(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
     """Advance the cluster clock by the time between a leader's timestamp and that leader's previous timestamp.
 
     A timestamp from an older term is ignored. The first timestamp of a term does not advance the clock, because the
@@ -198,5 +198,5 @@ def store_request_result(txn: Txn, cmd: Once, result: Done) -> None:
     txn.requests.put(cmd.request, row)
 
 
-def forget_request(txn: Txn, row: Request) -> None:
+def delete_expired_request(txn: Txn, row: Request) -> None:
     txn.requests.delete(row.request)

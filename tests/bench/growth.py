@@ -31,7 +31,7 @@ from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.matches import RecordMatch
-from statemachine.replica import Read
+from statemachine.replica import ReadResult
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.api_requests import NoHeartbeats
@@ -80,7 +80,7 @@ class Measured(MemoryReplica):
 
     held_s = 0.0
 
-    async def read(self, query: Callable[[State], T], **options: Any) -> Read[T]:
+    async def read(self, query: Callable[[State], T], **options: Any) -> ReadResult[T]:
         def timed(state: State) -> T:
             began = time.thread_time()
             try:

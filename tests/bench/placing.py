@@ -26,7 +26,7 @@ from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork
-from statemachine.replica import Proposed, Read
+from statemachine.replica import Proposed, ReadResult
 from statemachine.state import State
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
 from tests.bench.cluster import voters
@@ -131,8 +131,8 @@ class Timed(MemoryReplica):
         await asyncio.sleep(self._free_at - self._world.now + wait_s)
         return found
 
-    async def read(self, query: Callable[[State], T], **options: Any) -> Read[T]:
-        return await self._take(lambda: Read(query(self.machine.state), self.machine.index))
+    async def read(self, query: Callable[[State], T], **options: Any) -> ReadResult[T]:
+        return await self._take(lambda: ReadResult(query(self.machine.state), self.machine.index))
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
         self._elapsed_ms = round(1_000 * self._world.now)

@@ -12,7 +12,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Done, Refused, Result
-from statemachine.replica import NoLeader, OutcomeUnknown, Proposed, Read
+from statemachine.replica import NoLeader, OutcomeUnknown, Proposed, ReadResult
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.settings import Timing
@@ -99,9 +99,9 @@ class MemoryCluster(MemoryReplica):
 
     # --- the protocol ---------------------------------------------------------------------------------
 
-    async def read(self, query: Callable[[State], T], **_: Any) -> Read[T]:
+    async def read(self, query: Callable[[State], T], **_: Any) -> ReadResult[T]:
         """Read at any consistency level without an entry, so that simulated faults affect only proposals."""
-        return Read(query(self.state), self.machine.index)
+        return ReadResult(query(self.state), self.machine.index)
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
         await asyncio.sleep(0)

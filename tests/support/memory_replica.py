@@ -18,7 +18,7 @@ from statemachine.replica import (
     Consistency,
     NoLeader,
     Proposed,
-    Read,
+    ReadResult,
     ReplicaError,
     ReplicaStatus,
     Stale,
@@ -107,14 +107,14 @@ class MemoryReplica:
         consistency: Consistency = Consistency.LOCAL,
         at_least: int = 0,
         wait_s: float = 0.0,
-    ) -> Read[T]:
+    ) -> ReadResult[T]:
         if consistency is Consistency.LINEARIZABLE:
             at_least = max(at_least, (await self.propose(())).index)
         if consistency is Consistency.FRESH and self.says.contact_age_ms > 2_000:
             raise Stale(f"the last word from the leader is {self.says.contact_age_ms} ms old")
         if await self.wait_for(at_least, wait_s) < at_least:
             raise Stale(f"entry {at_least} is not applied here yet; this replica is at {self.machine.index}")
-        return Read(query(self.machine.state), self.machine.index)
+        return ReadResult(query(self.machine.state), self.machine.index)
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
         loop = asyncio.get_running_loop()

@@ -390,7 +390,7 @@ async def _read_node_file_page(call: RequestContext, name: str, query: Cursor) -
             raise Problem(Code.NOT_FOUND, f"no node {name!r} is known, and no artifacts are stored under that name")
         artifacts, after = paginate(state.artifacts, query, lambda artifact: name in artifact.holders)
         return NodeFiles(
-            artifact_registry.holder_manifest(state, name),
+            artifact_registry.build_holder_manifest(state, name),
             [artifact_registry.manifest_file(artifact, name) for artifact in artifacts],
             after,
         )

@@ -28,7 +28,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
 from statemachine.feature_levels import EVENT_DETAILS
-from statemachine.replica import Read, ReplicaError, ReplicaStatus
+from statemachine.replica import ReadResult, ReplicaError, ReplicaStatus
 from statemachine.schema import TABLES, Row
 from statemachine.schema.cluster import Event
 from statemachine.state import State
@@ -238,7 +238,7 @@ async def stream_encoded_events(
     services: Services,
     choice: EventFilter,
     left: int,
-    read: Read[EventPage],
+    read: ReadResult[EventPage],
     *,
     follow: bool,
     length_s: float,

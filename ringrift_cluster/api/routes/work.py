@@ -267,7 +267,9 @@ def get_work_item(state: CurrentState, work_id: str, query: Query[View]) -> Work
         [item.reproduces.model] if item.reproduces else []
     )
     names = short_names(state, digests, derivation)
-    members = gang_members.members(state.jobs, latest_job) if latest_job is not None and latest_job.gang else []
+    members = (
+        gang_members.list_gang_members(state.jobs, latest_job) if latest_job is not None and latest_job.gang else []
+    )
     why = SchedulingExplainer(state).explain_item(item)
     job = state.jobs.get(item.job)
     return WorkView(with_spec_defaults(item), why, job, jobs, derivation, names, members, state.billing.currency)

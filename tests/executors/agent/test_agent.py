@@ -20,7 +20,7 @@ from executors.process import shim
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import PlaceWork
-from statemachine.replica import NoLeader, Read
+from statemachine.replica import NoLeader, ReadResult
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Artifacts
@@ -100,10 +100,10 @@ async def test_stale_view_changes_nothing(tmp_path: Path) -> None:
         await one.runs(WAIT)
         passes = 0
 
-        async def past(query: Callable[[State], Any]) -> Read[Any]:
+        async def past(query: Callable[[State], Any]) -> ReadResult[Any]:
             nonlocal passes
             passes += 1
-            return Read(query(MemoryCluster().state), 1)
+            return ReadResult(query(MemoryCluster().state), 1)
 
         now, one.cluster.read = one.cluster.read, past  # type: ignore[method-assign, assignment]
         await wait_until_async(lambda: passes > 3)
@@ -127,7 +127,7 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
         facts = lambda: one.cluster.state.peers["n1"].facts  # noqa: E731
         assert facts().not_ready == ""
 
-        async def nothing(query: Callable[[State], Any]) -> Read[Any]:
+        async def nothing(query: Callable[[State], Any]) -> ReadResult[Any]:
             raise NoLeader("the test has taken the view away")
 
         now, one.cluster.read = one.cluster.read, nothing
@@ -150,8 +150,8 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
         job = one.cluster.place("runs", "n1")
         await one.says(job.job, "up")
 
-        async def past(query: Callable[[State], Any]) -> Read[Any]:
-            return Read(query(one.cluster.state), 1)
+        async def past(query: Callable[[State], Any]) -> ReadResult[Any]:
+            return ReadResult(query(one.cluster.state), 1)
 
         now, one.cluster.read = one.cluster.read, past
         granted = one.cluster.place("late", "n1")

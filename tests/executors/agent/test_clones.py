@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from executors.agent.clones import AgentRefused
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
-from statemachine.replica import Consistency, NoLeader, Read
+from statemachine.replica import Consistency, NoLeader, ReadResult
 from statemachine.schema.jobs import Actual
 from statemachine.state import State
 from statemachine.types import PeerFacts
@@ -48,7 +48,7 @@ class Failover(MemoryCluster):
 
     reads = 0
 
-    async def read(self, query: Callable[[State], Any], **options: Any) -> Read[Any]:
+    async def read(self, query: Callable[[State], Any], **options: Any) -> ReadResult[Any]:
         if options.get("consistency") is Consistency.LINEARIZABLE:
             self.reads += 1
             if self.reads == 1:

@@ -17,7 +17,7 @@ from executors.storage.upload import UploadFailed
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
-from statemachine.replica import Consistency, Read
+from statemachine.replica import Consistency, ReadResult
 from tests.executors.agents import GAMES, OPTIONS, AgentNode, program, run
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
@@ -80,9 +80,9 @@ def test_a_handover_does_not_trust_a_lagging_replica(
         async with ephemeral_node(tmp_path / "data") as node:
             cluster, stale_state = node.cluster, copy.deepcopy(node.cluster.state)
 
-            async def read(query: Any, *, consistency: Consistency = Consistency.LOCAL, **_: Any) -> Read[Any]:
+            async def read(query: Any, *, consistency: Consistency = Consistency.LOCAL, **_: Any) -> ReadResult[Any]:
                 state = cluster.state if consistency is Consistency.LINEARIZABLE else stale_state
-                return Read(query(state), cluster.machine.index)
+                return ReadResult(query(state), cluster.machine.index)
 
             monkeypatch.setattr(cluster, "read", read)
             if has_last_copy:

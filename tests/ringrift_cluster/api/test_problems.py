@@ -133,7 +133,7 @@ async def test_a_wrong_method_is_answered_with_the_right_ones(
 @pytest.mark.parametrize("path", ["/progress", "/work/sp-9"])
 async def test_internal_error_does_not_leak_details(path: str, services: Services) -> None:
     class Broken(MemoryReplica):
-        async def read(self, *args: object, **more: object) -> rp.Read[object]:  # type: ignore[override]
+        async def read(self, *args: object, **more: object) -> rp.ReadResult[object]:  # type: ignore[override]
             raise RuntimeError("a secret of the inside")
 
     services.replica = Broken()

@@ -20,7 +20,7 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork
-from statemachine.replica import Halted, Read
+from statemachine.replica import Halted, ReadResult
 from statemachine.settings import codec as settings_codec
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL
@@ -241,7 +241,7 @@ async def test_a_replica_that_stopped_is_a_problem_and_no_empty_stream(
     client: httpx.AsyncClient, services: Services
 ) -> None:
     class Stopped(MemoryReplica):
-        async def read(self, *args: object, **more: object) -> Read[object]:  # type: ignore[override]
+        async def read(self, *args: object, **more: object) -> ReadResult[object]:  # type: ignore[override]
             raise Halted("the digest differs at 17")
 
     services.replica = Stopped()
