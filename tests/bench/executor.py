@@ -91,9 +91,9 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
 
     to_shim, to_program, empty, idle = [], [], [], []
     for number in range(starts):
-        cluster.add(f"s{number}", "sleep")
+        cluster.add_work(f"s{number}", "sleep")
         placed = shim.seconds_since_boot()
-        job = cluster.place(f"s{number}", "n1")
+        job = cluster.place_work(f"s{number}", "n1")
         folder = data / "jobs" / f"{job.job}-{job.fence}"
         await wait_until_async((folder / "pids.json").exists)
         to_shim.append(begun[folder.name] - placed)
@@ -106,8 +106,8 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     print(f"start, program  {quantiles(to_program)}")
 
     for number in range(starts, jobs):
-        cluster.add(f"s{number}", "sleep")
-        cluster.place(f"s{number}", "n1")
+        cluster.add_work(f"s{number}", "sleep")
+        cluster.place_work(f"s{number}", "n1")
     await wait_until_async(lambda: one.status().running == jobs, timeout_s=120)
     await wait_until_async(lambda: len(list((data / "jobs").glob("*/pids.json"))) == jobs, timeout_s=120)
 
@@ -142,8 +142,8 @@ def measure_plan(count: int) -> None:
     cluster.setting("template/sleep", SLEEP)
     cluster.must(JoinPeer("n1", 1, boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=count)))
     for number in range(count):
-        cluster.add(f"w{number}", "sleep")
-        cluster.place(f"w{number}", "n1")
+        cluster.add_work(f"w{number}", "sleep")
+        cluster.place_work(f"w{number}", "n1")
     held = [LocalJob(j.job, j.fence, j.work, LocalJobPhase.RUNNING, 0.0) for j in cluster.state.jobs.values()]
     took = []
     for _ in range(200):

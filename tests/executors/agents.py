@@ -92,15 +92,15 @@ class AgentNode:
         self.agent = self._make()
         self.task = asyncio.create_task(self.agent.run())
 
-    def granted(self, template: Template, **item: Any) -> Job:
+    def assign_job(self, template: Template, **item: Any) -> Job:
         """Add the item `w`, assign it to this node, and return its job."""
         self.cluster.setting("template/t", template)
-        self.cluster.add("w", "t", **item)
-        return self.cluster.place("w", "n1")
+        self.cluster.add_work("w", "t", **item)
+        return self.cluster.place_work("w", "n1")
 
     async def runs(self, code: str, **template: Any) -> Job:
         """Start the item `w` and return its job once the program has printed `up`."""
-        job = self.granted(program(code, **template))
+        job = self.assign_job(program(code, **template))
         await self.says(job.job, "up")
         return job
 
@@ -125,7 +125,7 @@ async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
         yield one
     finally:
         if not one.task.done():
-            cluster.cut = False
+            cluster.is_disconnected = False
             for attempt in one.agent.runners.values():
                 attempt.kill_unassigned_job()
             await wait_until_async(lambda: not any(a.is_alive for a in one.agent.runners.values()))
@@ -152,5 +152,5 @@ def run(test: Callable[[], Awaitable[None]], within_s: float = 120) -> None:
 
 def first_steps(cluster: MemoryCluster) -> None:
     cluster.setting("template/t", program(WAIT))
-    cluster.add("w", "t")
-    cluster.place("w", "n1")
+    cluster.add_work("w", "t")
+    cluster.place_work("w", "n1")

@@ -63,9 +63,9 @@ class Site:
         self.keys = replace(keys, key_file=server.key_file)
         self.blobs = BlobStore(self.data_dir / "artifacts")
         self.http = httpx.AsyncClient()
-        self.begin()
+        self.start_gateway()
 
-    def begin(self, node: str = "gate") -> None:
+    def start_gateway(self, node: str = "gate") -> None:
         self.gateway = Gateway(
             self.cluster,
             self.cluster.heartbeat,
@@ -86,7 +86,7 @@ class Site:
         self.task.cancel()
         await asyncio.gather(self.task, return_exceptions=True)
 
-    async def joined(self) -> None:
+    async def register_host(self) -> None:
         self.cluster.setting("host/h1", self.host)
 
         def has() -> bool:
@@ -109,19 +109,19 @@ class Site:
     def folders(self, job: str) -> list[Path]:
         return list((self.data_dir / "hosts/h1/jobs").glob(f"{job}-*/stdout.log"))
 
-    def over_there(self) -> list[Path]:
+    def list_remote_job_dirs(self) -> list[Path]:
         jobs = self.root / "c1/h1/jobs"
         return list(jobs.iterdir()) if jobs.is_dir() else []
 
-    def living(self) -> list[int]:
-        return [pid for folder in self.over_there() for pid in shim.find_job_pids(str(folder))]
+    def list_remote_job_pids(self) -> list[int]:
+        return [pid for folder in self.list_remote_job_dirs() for pid in shim.find_job_pids(str(folder))]
 
-    def place(self, work: str, template: Template, **more: Any) -> Any:
+    def assign_job(self, work: str, template: Template, **more: Any) -> Any:
         self.cluster.setting("template/t", template)
-        self.cluster.add(work, "t", **more)
-        return self.cluster.place(work, "h1")
+        self.cluster.add_work(work, "t", **more)
+        return self.cluster.place_work(work, "h1")
 
-    async def ended(self, work: str, status: WorkStatus = WorkStatus.COMPLETED) -> None:
+    async def wait_for_work_status(self, work: str, status: WorkStatus = WorkStatus.COMPLETED) -> None:
         await wait_until_async(lambda: self.cluster.state.work[work].status is status)
 
 
@@ -130,7 +130,7 @@ async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, tim
     proxy = await Proxy(server.port).start()
     one = Site(server, proxy, tmp_path, keys or SshOptions(), timing)
     try:
-        await one.joined()
+        await one.register_host()
         yield one
         for attempt in (left := one.runners):
             attempt.kill_unassigned_job()
@@ -140,7 +140,7 @@ async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, tim
         await one.crash()
         await one.http.aclose()
         await proxy.stop()
-    assert not one.living()
+    assert not one.list_remote_job_pids()
 
 
 def door(server: Sshd, tmp_path: Path) -> SshTarget:

@@ -40,13 +40,13 @@ class MemoryCluster(MemoryReplica):
     def __init__(self) -> None:
         started_s = time.monotonic()
         super().__init__("memory", ("memory",), clock_ms=lambda: int((time.monotonic() - started_s) * 1000))
-        self.cut = False
+        self.is_disconnected = False
         #: Number of upcoming proposals that take effect but raise OutcomeUnknown.
-        self.lose_answers = 0
+        self.responses_to_lose = 0
         self.commands: list[Command] = []
         self.beats: list[Beat] = []
         #: Number of heartbeats and proposals received while disconnected.
-        self.refused = 0
+        self.refused_heartbeats = 0
         self.refused_proposals = 0
 
     @property
@@ -64,7 +64,7 @@ class MemoryCluster(MemoryReplica):
     def setting(self, name: str, value: Template | Timing) -> None:
         self.must(ChangeSetting(name, settings_codec.encode(value)))
 
-    def add(
+    def add_work(
         self,
         work: str,
         template: str,
@@ -86,7 +86,7 @@ class MemoryCluster(MemoryReplica):
             )
         )
 
-    def place(self, work: str, peer: str, gpus: tuple[str, ...] = ()) -> Job:
+    def place_work(self, work: str, peer: str, gpus: tuple[str, ...] = ()) -> Job:
         """Grant an item to a peer, as the leader's placement would."""
         self.must(PlaceWork(work, peer, self.state.peers[peer].incarnation, gpus))
         return self.state.jobs[self.state.work[work].job]
@@ -105,20 +105,20 @@ class MemoryCluster(MemoryReplica):
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
         await asyncio.sleep(0)
-        if self.cut:
+        if self.is_disconnected:
             self.refused_proposals += 1
             raise NoLeader("the test has cut the cluster off")
         proposed = self.commit(commands)
         self.commands += map(decode_command, commands)
-        if self.lose_answers:
-            self.lose_answers -= 1
+        if self.responses_to_lose:
+            self.responses_to_lose -= 1
             raise OutcomeUnknown("the test has lost the answer")
         return proposed
 
     async def heartbeat(self, beat: Beat) -> int:
         await asyncio.sleep(0)
-        if self.cut:
-            self.refused += 1
+        if self.is_disconnected:
+            self.refused_heartbeats += 1
             raise NoLeader("the test has cut the cluster off")
         (result,) = self.apply(RecordHeartbeats((beat,)))
         self.beats.append(beat)

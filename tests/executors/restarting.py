@@ -40,8 +40,8 @@ def place(one: AgentNode | MemoryCluster, tmp_path: Path, good: int, restart: Re
     cluster = one.cluster if isinstance(one, AgentNode) else one
     env = {"TRIES": str(tmp_path / "tries"), "GOOD": str(good)}
     cluster.setting("template/t", program(FLAKY, env=env, restart=restart, **more))
-    cluster.add("w", "t", work_type="selfplay")
-    return cluster.place("w", "n1")
+    cluster.add_work("w", "t", work_type="selfplay")
+    return cluster.place_work("w", "n1")
 
 
 def starts(tmp_path: Path) -> list[str]:

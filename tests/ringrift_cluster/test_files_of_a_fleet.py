@@ -472,11 +472,11 @@ def test_node_with_stale_state_deletes_no_registered_file(tmp_path: Path) -> Non
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
         known, unnamed = one.make(b"known"), one.blobs.add(b"unnamed")
         one.replica_client._replica = Behind(made.cluster, "one", RULES % 60_000)
-        made.cluster.cut = True
+        made.cluster.is_disconnected = True
         async with looked_after(one):
             await wait_until_async(lambda: "cut the cluster off" in one.storage.status().last_error)
             assert one.blobs.digests() == {known, unnamed}
-            made.cluster.cut = False
+            made.cluster.is_disconnected = False
             await wait_until_async(lambda: one.blobs.digests() == {known})
 
     run(tmp_path, go)
@@ -486,11 +486,11 @@ def test_failed_reports_are_retried(tmp_path: Path) -> None:
     async def go(made: Site) -> None:
         one, two = made.node("one"), made.node("two")
         digest = one.make(b"a model")
-        made.cluster.cut = True
+        made.cluster.is_disconnected = True
         async with looked_after(two):
             await two.fetch(digest)
             await wait_until_async(lambda: "cut the cluster off" in two.storage.status().last_error)
-            made.cluster.cut = False
+            made.cluster.is_disconnected = False
             await wait_until_async(lambda: made.row(digest).holders == ("one", "two"))
 
     run(tmp_path, go)

@@ -28,7 +28,7 @@ from statemachine.errors import Code
 from statemachine.machine import HANDLERS
 from statemachine.settings import codec as settings_codec
 from statemachine.types import NAME, Evidence, MatchResult, Output, Tally, is_valid_id
-from tests.support.state_machine import StateMachineCluster, claimed, digest_of, given, item, node
+from tests.support.state_machine import StateMachineCluster, add_work, claimed, digest_of, given, node
 
 
 def refused_at_the_door(command: object, *words: str) -> None:
@@ -39,13 +39,17 @@ def refused_at_the_door(command: object, *words: str) -> None:
 
 
 def test_a_command_survives_its_wire_form():
-    for command in (item("w1", params={"a": "1"}), node("a", gpus=2), Once("r1", 10, claimed("c1"))):
+    for command in (add_work("w1", params={"a": "1"}), node("a", gpus=2), Once("r1", 10, claimed("c1"))):
         assert decode_command(encode_command(command)) == command
 
 
 def test_a_command_needs_its_feature_level_in_whatever_it_is_wrapped(monkeypatch):
-    monkeypatch.setattr(type(item("w1")), "required_level", 7)
-    assert required_feature_level(Signed("ops", Once("r1", 10, item("w1")))) == required_feature_level(item("w1")) == 7
+    monkeypatch.setattr(type(add_work("w1")), "required_level", 7)
+    assert (
+        required_feature_level(Signed("ops", Once("r1", 10, add_work("w1"))))
+        == required_feature_level(add_work("w1"))
+        == 7
+    )
     assert required_feature_level(Once("r1", 10, claimed("c1"))) == 1
 
 
@@ -54,14 +58,14 @@ def test_every_command_has_exactly_one_transition():
 
 
 def test_an_entry_is_spliced_from_encoded_commands_without_touching_them():
-    commands = [item("w1"), claimed("c1")]
+    commands = [add_work("w1"), claimed("c1")]
     entry = decode_entry(encode_entry(7, 1_500, [encode_command(c) for c in commands]))
     assert (entry.format, entry.clock_term, entry.elapsed_ms) == (ENTRY_FORMAT, 7, 1_500)
     assert entry.commands == commands
 
 
 def test_a_name_with_a_trailing_newline_is_invalid():
-    given(item("w0")).assert_refused(item("w1\n"), Code.INVALID)
+    given(add_work("w0")).assert_refused(add_work("w1\n"), Code.INVALID)
     refused_at_the_door(node("a\n"), "$.peer")
     refused_at_the_door(CompleteJob("j", 1, outputs=(Output("f", digest_of("x") + "\n", 1, "games"),)), "digest")
 
@@ -69,14 +73,14 @@ def test_a_name_with_a_trailing_newline_is_invalid():
 @pytest.mark.parametrize("name", [" ", "../x y", "-leading", "tab\there", "naïve"])
 def test_names_are_plain(name: str):
     refused_at_the_door(node(name), "$.peer")
-    for bad in (item(name), item("w1", name)):
-        given(item("w0")).assert_refused(bad, Code.INVALID, repr(name))
+    for bad in (add_work(name), add_work("w1", name)):
+        given(add_work("w0")).assert_refused(bad, Code.INVALID, repr(name))
 
 
 @pytest.mark.parametrize("name", ["", "x" * 129])
 def test_names_are_neither_empty_nor_long(name: str):
     refused_at_the_door(node(name), "$.peer")
-    refused_at_the_door(item("w1", name), "$.work_type")
+    refused_at_the_door(add_work("w1", name), "$.work_type")
 
 
 def test_the_fast_check_and_the_pattern_agree_on_names():
@@ -88,8 +92,8 @@ def test_the_fast_check_and_the_pattern_agree_on_names():
 
 def test_the_jobs_and_matches_of_the_longest_work_id_can_still_be_named():
     longest = "w" * 96
-    refused_at_the_door(item(longest + "w"), "$.work")
-    cluster = given(item(longest, "evaluation"), claimed("c1"))
+    refused_at_the_door(add_work(longest + "w"), "$.work")
+    cluster = given(add_work(longest, "evaluation"), claimed("c1"))
     job = cluster.job(longest)
     assert cluster.apply_steps(ReportJob(job.job, job.fence, "running")) == "run"
     played = MatchResult("m", "n", (Tally(1, 1, 2, 0, 0),))
@@ -102,7 +106,7 @@ def test_the_evaluations_of_the_longest_gauntlet_id_can_still_be_named():
     longest = StartGauntlet("g" * 80, "square8_2p", digest_of("m"), "random")
     assert decode_command(encode_command(longest)) == longest
     refused_at_the_door(StartGauntlet("g" * 81, "square8_2p", digest_of("m"), "random"), "$.gauntlet")
-    evaluation = item(f"{longest.gauntlet}-{10**14}", "evaluation", gauntlet=longest.gauntlet)
+    evaluation = add_work(f"{longest.gauntlet}-{10**14}", "evaluation", gauntlet=longest.gauntlet)
     assert decode_command(encode_command(evaluation)) == evaluation
 
 
@@ -119,7 +123,12 @@ def test_unknown_fields_and_unknown_kinds_are_refused():
 
 def test_a_request_id_cannot_wrap_another_request_id():
     nested = msgspec.msgpack.encode(
-        {"kind": "once", "request": "a", "expires_at_ms": 1, "command": msgspec.to_builtins(Once("b", 1, item("w")))}
+        {
+            "kind": "once",
+            "request": "a",
+            "expires_at_ms": 1,
+            "command": msgspec.to_builtins(Once("b", 1, add_work("w"))),
+        }
     )
     with pytest.raises(msgspec.ValidationError):
         decode_command(nested)
@@ -129,7 +138,7 @@ def test_counts_are_small_enough_that_their_sums_stay_integers_of_the_wire():
     refused_at_the_door(CompleteJob("j", 1, counts={"games": 2**40 + 1}), "$.counts")
     cluster = StateMachineCluster()
     for n in range(3):
-        cluster.apply_steps(item(f"w{n}"), claimed(f"c{n}"))
+        cluster.apply_steps(add_work(f"w{n}"), claimed(f"c{n}"))
         job = cluster.job(f"w{n}")
         cluster.apply_steps(CompleteJob(job.job, job.fence, counts={"games": 2**40, "positions": 2**40}))
     assert cluster.state.totals["square8_2p"].games == 3 * 2**40
@@ -153,7 +162,7 @@ def test_evidence_defaults_to_nothing_at_all():
 
 
 def test_text_that_is_not_utf8_is_a_decode_error_like_any_other():
-    broken = encode_command(item("w1")).replace(b"w1", b"w\xff")
+    broken = encode_command(add_work("w1")).replace(b"w1", b"w\xff")
     with pytest.raises(msgspec.DecodeError, match="UTF-8"):
         decode_command(broken)
     with pytest.raises(msgspec.DecodeError, match="UTF-8"):

@@ -16,11 +16,11 @@ from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
     StateMachineCluster,
+    add_work,
     claimable,
     claimed,
     completed,
     given,
-    item,
     node,
     rows_digest,
 )
@@ -73,7 +73,7 @@ def test_the_index_may_skip_entries_that_are_not_the_machines():
     ],
 )
 def test_an_entry_of_another_release_stops_the_node_rather_than_diverge(entry, words):
-    cluster = given(item("w1"))
+    cluster = given(add_work("w1"))
     before, chain = rows_digest(cluster.state), cluster.machine.chain
     with pytest.raises(Halt, match=rf"\b{cluster.index + 1}\b") as halted:
         cluster.machine.apply(cluster.index + 1, 1, entry)
@@ -86,7 +86,7 @@ def test_a_transition_that_fails_unforeseen_is_dropped_whole_and_the_log_goes_on
         txn.work.delete(cmd.work)
         return {}["no such key"]
 
-    cluster = given(item("w1"), item("w2"))
+    cluster = given(add_work("w1"), add_work("w2"))
     monkeypatch.setitem(machine.HANDLERS, CancelWork, torn)
     cluster.assert_refused(CancelWork("w1"), Code.INTERNAL, "CancelWork", "KeyError")
     assert cluster.machine.internal_errors == 1
@@ -97,20 +97,20 @@ def test_a_transition_that_fails_unforeseen_is_dropped_whole_and_the_log_goes_on
 
 def test_a_command_that_is_refused_late_leaves_no_row_no_event_and_no_number_behind(monkeypatch):
     def late(txn, cmd):
-        machine.HANDLERS[AddWork](txn, item("w3"))
+        machine.HANDLERS[AddWork](txn, add_work("w3"))
         txn.work.change("w1", reason="once")
         txn.work.change("w1", reason="twice")
         txn.work.delete("w2")
         raise Refused(Code.CONFLICT, "too late")
 
-    cluster = given(item("w1"), item("w2"))
+    cluster = given(add_work("w1"), add_work("w2"))
     before, events = rows_digest(cluster.state), list(cluster.state.events)
     monkeypatch.setitem(machine.HANDLERS, CancelWork, late)
     cluster.assert_refused(CancelWork("w1"), Code.CONFLICT, "too late")
     monkeypatch.undo()
     assert (rows_digest(cluster.state), list(cluster.state.events)) == (before, events)
     check_indexes(cluster.state)
-    assert cluster.apply_steps(item("w3")) == {"work": "w3", "status": "pending"}
+    assert cluster.apply_steps(add_work("w3")) == {"work": "w3", "status": "pending"}
     assert cluster.state.work["w3"].seq == cluster.state.work["w2"].seq + 1
 
 
@@ -119,7 +119,7 @@ def test_resource_exhaustion_is_not_turned_into_a_command_result(monkeypatch, er
     def exhausted(txn, cmd):
         raise error
 
-    cluster = given(item("w1"))
+    cluster = given(add_work("w1"))
     monkeypatch.setitem(machine.HANDLERS, CancelWork, exhausted)
     with pytest.raises(error):
         cluster.apply(CancelWork("w1"))
@@ -132,7 +132,7 @@ def test_a_row_that_cannot_be_moved_does_not_hold_up_the_clock_for_all_the_other
         real(txn, row)
 
     real = machine.DEADLINE_HANDLERS["work"]
-    cluster = given(item("poison", ttl_ms=1_000), item("w1", ttl_ms=2_000))
+    cluster = given(add_work("poison", ttl_ms=1_000), add_work("w1", ttl_ms=2_000))
     monkeypatch.setitem(machine.DEADLINE_HANDLERS, "work", picky)
     cluster.advance_time(4_000)
     assert (cluster.status("poison"), cluster.status("w1")) == ("pending", "expired")
@@ -144,7 +144,7 @@ def test_a_row_that_cannot_be_moved_does_not_hold_up_the_clock_for_all_the_other
 
 def test_a_thousand_rows_move_at_once_and_the_rest_with_the_next_step(monkeypatch):
     monkeypatch.setattr(machine, "MAX_DEADLINES_PER_ENTRY", 10)
-    cluster = given(*(item(f"w{n}", ttl_ms=500) for n in range(25)))
+    cluster = given(*(add_work(f"w{n}", ttl_ms=500) for n in range(25)))
     expired = []
     for _ in range(4):
         cluster.advance_time(1_000)
@@ -153,7 +153,7 @@ def test_a_thousand_rows_move_at_once_and_the_rest_with_the_next_step(monkeypatc
 
 
 def test_two_machines_with_one_log_have_one_chain_and_another_log_another():
-    cluster = given(node("a"), item("w1"), claimed("c1"), completed("w1"))
+    cluster = given(node("a"), add_work("w1"), claimed("c1"), completed("w1"))
     twin = StateMachine()
     for index, term, entry in cluster.log:
         twin.apply(index, term, entry)
@@ -171,7 +171,7 @@ def test_two_machines_with_one_log_have_one_chain_and_another_log_another():
 
 @pytest.mark.parametrize("other", [CancelWork("w1"), ChangeSetting("nothing", "{}")], ids=["done", "another code"])
 def test_the_chain_covers_what_became_of_a_command_that_changed_nothing(other: Command):
-    left, right = given(item("w1"), CancelWork("w1")), given(item("w1"), CancelWork("w1"))
+    left, right = given(add_work("w1"), CancelWork("w1")), given(add_work("w1"), CancelWork("w1"))
     left.apply(CancelWork("w8"))
     right.apply(other)
     assert rows_digest(left.state) == rows_digest(right.state)
@@ -179,7 +179,7 @@ def test_the_chain_covers_what_became_of_a_command_that_changed_nothing(other: C
 
 
 def test_the_wording_of_a_rejection_does_not_affect_the_chain():
-    left, right = given(item("w1")), given(item("w1"))
+    left, right = given(add_work("w1")), given(add_work("w1"))
     left.when(CancelWork("w8"))
     right.when(CancelWork("w9"))
     assert left.last != right.last

@@ -13,13 +13,13 @@ from statemachine.work import availability
 from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
     CONFIG,
-    bound,
+    add_work,
+    assign_work,
     claimed,
     completed,
     digest_of,
     games_file,
     given,
-    item,
     node,
     started,
     template,
@@ -33,7 +33,7 @@ X = digest_of("x")
 
 def test_an_agent_is_told_all_it_needs_to_run_its_jobs():
     cluster = given(template(), node("a"), node("b"), RegisterArtifact(X, 500, "model", CONFIG, "b"))
-    cluster.apply_steps(item("w1", template="run", inputs=(Input("model", X),)), bound("w1", "a"))
+    cluster.apply_steps(add_work("w1", template="run", inputs=(Input("model", X),)), assign_work("w1", "a"))
     (told,) = node_job_assignments(cluster.state, "a")
     assert (told.job.job, told.work.work, told.lease_end_ms) == ("w1.1", "w1", 301_000)
     assert told.template is not None
@@ -44,8 +44,8 @@ def test_an_agent_is_told_all_it_needs_to_run_its_jobs():
 
 
 def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
-    cluster = given(node("a"), *(item(f"w{n}") for n in range(4)))
-    cluster.apply_steps(bound("w0", "a"), bound("w1", "a"), bound("w2", "a"), claimed("c1", "a"))
+    cluster = given(node("a"), *(add_work(f"w{n}") for n in range(4)))
+    cluster.apply_steps(assign_work("w0", "a"), assign_work("w1", "a"), assign_work("w2", "a"), claimed("c1", "a"))
     cluster.apply_steps(CancelWork("w0"), completed("w2"))
     assert [(a.job.job, a.job.desired) for a in node_job_assignments(cluster.state, "a")] == [
         ("w0.1", "stop"),
@@ -54,7 +54,7 @@ def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
 
 
 def test_a_lease_ends_later_with_each_heartbeat():
-    cluster = given(node("a"), item("w1"), bound("w1", "a")).advance_time(10_000, beating=("a",))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(10_000, beating=("a",))
     assert node_job_assignments(cluster.state, "a")[0].lease_end_ms == 311_000
 
 
@@ -72,10 +72,10 @@ def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
 
 
 def test_the_status_page_reads_counters():
-    items = (*(item(f"w{n}") for n in range(5)), item("waits", "export"))
+    items = (*(add_work(f"w{n}") for n in range(5)), add_work("waits", "export"))
     cluster = given(node("a"), node("b"), *trained("m"), *items)
     cluster.apply_steps(
-        bound("w0", "a"), started("w0"), claimed("c1"), claimed("c2"), completed("w1"), CancelWork("w3")
+        assign_work("w0", "a"), started("w0"), claimed("c1"), claimed("c2"), completed("w1"), CancelWork("w3")
     )
     view = cluster_overview(cluster.state)
     assert (view.peers_total, view.peers_by_status) == (2, {"alive": 2, "suspect": 0, "dead": 0})
@@ -87,7 +87,9 @@ def test_the_status_page_reads_counters():
 
 
 def test_pending_items_are_listed_best_first_over_types_and_configs():
-    cluster = given(item("a"), item("b", "export", priority=60), item("c", config="hex8_3p", priority=70), item("d"))
+    cluster = given(
+        add_work("a"), add_work("b", "export", priority=60), add_work("c", config="hex8_3p", priority=70), add_work("d")
+    )
     assert [w.work for w in pending_work_items(cluster.state)] == ["c", "b", "a", "d"]
     assert [w.work for w in pending_work_items(cluster.state, limit=2)] == ["c", "b"]
     assert [w.work for w in pending_work_items(cluster.state, "selfplay")] == ["c", "a", "d"]
@@ -97,7 +99,7 @@ def test_pending_items_are_listed_best_first_over_types_and_configs():
 def test_the_window_is_the_newest_files_with_enough_games_oldest_first():
     cluster = given()
     for n in range(5):
-        cluster.apply_steps(item(f"w{n}"), claimed(f"c{n}"), completed(f"w{n}", outputs=(games_file(f"s{n}", 10),)))
+        cluster.apply_steps(add_work(f"w{n}"), claimed(f"c{n}"), completed(f"w{n}", outputs=(games_file(f"s{n}", 10),)))
     names = {digest_of(f"s{n}"): n for n in range(5)}
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 25)] == [2, 3, 4]
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 10_000)] == [0, 1, 2, 3, 4]
@@ -123,7 +125,7 @@ def test_models_are_found_by_their_config():
 
 
 def test_a_dump_is_plain_data_of_every_table_or_of_one():
-    cluster = given(item("w1"))
+    cluster = given(add_work("w1"))
     everything = dump_tables(cluster.state)
     assert list(everything) == list(cluster.state.tables)
     assert everything["work"]["w1"]["spec"]["work_type"] == "selfplay"

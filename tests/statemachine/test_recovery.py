@@ -11,11 +11,11 @@ from statemachine.machine import MAX_EARLIER_IDS, RECOVERY_FENCE_JUMP
 from statemachine.types import VoterInfo
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     game_config,
     given,
-    item,
     node,
     started,
     template,
@@ -26,7 +26,7 @@ FIRST = VoterInfo("a", "h:1", "http://h:2", "1" * 32)
 
 def running() -> StateMachineCluster:
     """Build a cluster with one running item whose job has the first fencing token."""
-    return given(template(), game_config(), node("gpu-1"), item("w"), bound("w", "gpu-1"), started("w"))
+    return given(template(), game_config(), node("gpu-1"), add_work("w"), assign_work("w", "gpu-1"), started("w"))
 
 
 def anew(old: StateMachineCluster) -> StateMachineCluster:
@@ -77,7 +77,7 @@ def test_no_fence_is_given_out_twice():
     held = new.job("w").fence
     new.advance_time(left(new) + 2_000)
     for cluster in (old, new):
-        cluster.apply_steps(node("gpu-2"), item("x"), bound("x", "gpu-2"))
+        cluster.apply_steps(node("gpu-2"), add_work("x"), assign_work("x", "gpu-2"))
     assert new.job("x").fence > RECOVERY_FENCE_JUMP + held
     assert new.job("x").fence != old.job("x").fence
     new.assert_refused(late, Code.STALE_FENCE)

@@ -26,7 +26,8 @@ from statemachine.types import Dimension, Format, Scope, VoterInfo
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     claimed,
     completed,
     digest_of,
@@ -34,7 +35,6 @@ from tests.support.state_machine import (
     game_config,
     games_file,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -49,13 +49,18 @@ from tests.support.state_machine import beat as heartbeat
 def busy() -> StateMachineCluster:
     """A cluster with something in every table."""
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a", gpus=1), node("b"), *trained("m"))
-    cluster.apply_steps(*(item(f"w{n}", template="run") for n in range(6)))
+    cluster.apply_steps(*(add_work(f"w{n}", template="run") for n in range(6)))
     cluster.apply_steps(
-        bound("w0", "a"), started("w0"), bound("w1", "b"), claimed("c1"), bound("w3", "a"), started("w3")
+        assign_work("w0", "a"),
+        started("w0"),
+        assign_work("w1", "b"),
+        claimed("c1"),
+        assign_work("w3", "a"),
+        started("w3"),
     )
     cluster.apply_steps(completed("w0", games=9, outputs=(games_file("shard", 9),)), failed("w1"), CancelWork("w4"))
     cluster.apply_steps(RecordMatch("m1", "square8_2p", pairs(participant("m"), "random", wins=4)))
-    cluster.apply_steps(Once("r1", 600_000, item("w9")))
+    cluster.apply_steps(Once("r1", 600_000, add_work("w9")))
     cluster.apply_steps(ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r2"))
     cluster.apply_steps(StartGauntlet("g", "square8_2p", digest_of("m"), "random"))
     cluster.apply_steps(StartPlan("p", "square8_2p", Format.SWISS, (participant("m"), "random"), 2))
@@ -113,7 +118,7 @@ def test_a_row_is_kept_under_the_key_it_knows():
 
 
 def test_restored_rows_share_equal_values():
-    cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
+    cluster = given(node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a"), assign_work("w2", "a"))
     state = cluster.copy_via_snapshot().state
     first, second, job = state.work["w1"], state.work["w2"], state.jobs["w1.1"]
     assert first.spec.config is second.spec.config is job.config
@@ -127,7 +132,7 @@ def test_a_restored_state_evolves_like_the_replayed_state():
     twin = cluster.copy_via_snapshot()
     for future in (cluster, twin):
         future.advance_time(2_000, beating=("a",)).advance_time(310_000, beating=("b",)).apply_steps(
-            heartbeat("a"), item("late")
+            heartbeat("a"), add_work("late")
         )
     assert twin.machine.chain == cluster.machine.chain
     assert rows_digest(twin.state) == rows_digest(cluster.state)
@@ -137,7 +142,7 @@ def test_a_frozen_view_does_not_move_with_its_machine():
     cluster = busy()
     frozen = snapshot_format.freeze_state(cluster.machine)
     before = list(frozen.tables["work"])
-    cluster.apply_steps(item("later"))
+    cluster.apply_steps(add_work("later"))
     assert list(frozen.tables["work"]) == before
     assert frozen.index == cluster.index - 1
 
@@ -148,7 +153,7 @@ def test_the_same_state_is_the_same_file():
 
 
 def test_a_table_larger_than_a_slice_is_written_in_several_frames():
-    cluster = given(*(item(f"w{n}") for n in range(2 * snapshot_format.FRAME_ROWS + 1)))
+    cluster = given(*(add_work(f"w{n}") for n in range(2 * snapshot_format.FRAME_ROWS + 1)))
     _, machine = snapshot_format.read(io.BytesIO(file_of(cluster.machine)))
     assert len(machine.state.work) == 2 * snapshot_format.FRAME_ROWS + 1
 
@@ -161,7 +166,7 @@ def test_a_header_is_read_alone():
 
 
 def test_a_single_flipped_bit_anywhere_is_noticed():
-    data = file_of(given(item("w1")).machine)
+    data = file_of(given(add_work("w1")).machine)
     for at in range(len(data)):
         flipped = bytearray(data)
         flipped[at] ^= 1 << at % 8
@@ -169,7 +174,7 @@ def test_a_single_flipped_bit_anywhere_is_noticed():
 
 
 def test_truncation_at_any_position_is_detected():
-    data = file_of(given(item("w1")).machine)
+    data = file_of(given(add_work("w1")).machine)
     for size in range(len(data)):
         damage(data[:size])
 

@@ -17,7 +17,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from tests.statemachine.invariants import check_copies
 from tests.support.histories import history
-from tests.support.state_machine import StateMachineCluster, given, item, node
+from tests.support.state_machine import StateMachineCluster, add_work, given, node
 
 
 @pytest.fixture(autouse=True)
@@ -56,17 +56,17 @@ def test_a_view_is_unchanged_by_later_commands(turns: list[tuple[int, int]]):
 
 
 def test_a_second_concurrent_view_shows_the_current_state():
-    cluster = given(item("w1"))
+    cluster = given(add_work("w1"))
     first = snapshot_format.freeze_state(cluster.machine)
-    cluster.apply_steps(item("w2"))
+    cluster.apply_steps(add_work("w2"))
     second = snapshot_format.freeze_state(cluster.machine)
-    cluster.apply_steps(item("w3"))
+    cluster.apply_steps(add_work("w3"))
     assert [len(view.tables["work"]) for view in (first, second)] == [1, 2]
     second.release()
-    cluster.apply_steps(item("w4"))
+    cluster.apply_steps(add_work("w4"))
     assert len(first.tables["work"]) == 1
     first.release()
-    cluster.apply_steps(item("w5"))
+    cluster.apply_steps(add_work("w5"))
     check_copies(cluster.state)
 
 
@@ -74,42 +74,42 @@ def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
     def again(cluster: StateMachineCluster) -> list[str]:
         cluster.apply_steps(CancelWork("w1"))
         cluster.advance_time(5_000)
-        cluster.apply_steps(item("w1"))
+        cluster.apply_steps(add_work("w1"))
         return list(cluster.state.work)
 
     retention = ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=1_000)))
     for held in (False, True):
-        cluster = given(retention, item("w1"), item("w2"))
+        cluster = given(retention, add_work("w1"), add_work("w2"))
         frozen = snapshot_format.freeze_state(cluster.machine)
         if not held:
             frozen.release()
         assert again(cluster) == ["w2", "w1"]
         frozen.release()
-        cluster.apply_steps(item("w3"))
+        cluster.apply_steps(add_work("w3"))
         check_copies(cluster.state)
 
 
 def test_copies_catch_up_incrementally_after_a_long_read(monkeypatch):
     monkeypatch.setattr(state, "MAX_WRITES", 3)
-    cluster = given(item("w0"))
+    cluster = given(add_work("w0"))
     frozen = snapshot_format.freeze_state(cluster.machine)
     for n in range(1, 9):
-        cluster.apply_steps(item(f"w{n}"))
+        cluster.apply_steps(add_work(f"w{n}"))
     frozen.release()
-    cluster.apply_steps(item("w9"))
+    cluster.apply_steps(add_work("w9"))
     assert list(cluster.state.copies.tables["work"]) == ["w0", "w1", "w2", "w3"]
     assert len(snapshot_format.freeze_state(cluster.machine).tables["work"]) == 10
 
 
 def test_loaded_rows_are_in_the_copies():
-    cluster = given(item("w1"), item("w2"))
+    cluster = given(add_work("w1"), add_work("w2"))
     fresh = State()
     fresh.load({name: rows.values() for name, rows in cluster.state.tables.items()})
     check_copies(fresh)
 
 
 def test_a_table_that_was_short_when_the_copies_were_made_is_left_out_until_the_next_reading():
-    cluster = given(item("w1"))
+    cluster = given(add_work("w1"))
     snapshot_format.freeze_state(cluster.machine).release()
     cluster.apply_steps(node("a"))
     check_copies(cluster.state)

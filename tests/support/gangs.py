@@ -15,7 +15,7 @@ from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.gang_members import NETWORK_LABEL
-from tests.support.state_machine import StateMachineCluster, item, node
+from tests.support.state_machine import StateMachineCluster, add_work, node
 
 ADDRESS, PORT = "127.0.0.1", 29_400
 
@@ -25,7 +25,7 @@ def gang_node(name: str, network: str = "east", **more: Any) -> JoinPeer:
 
 
 def gang_item(work: str, nodes: int = 2, gpus: int = 0, work_type: str = "training", **more: Any) -> AddWork:
-    return item(work, work_type, needs=Needs(nodes=nodes, gpus=gpus), **more)
+    return add_work(work, work_type, needs=Needs(nodes=nodes, gpus=gpus), **more)
 
 
 def placed(work: str, *peers: str, gpus: tuple[str, ...] = ()) -> PlaceGang:

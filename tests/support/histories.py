@@ -101,7 +101,7 @@ from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProg
 from tests.support.gangs import gang_commands
 from tests.support.pipelines import pipeline_commands
 from tests.support.shapes import GOLDEN, write_shapes
-from tests.support.state_machine import digest_of, item, node, pairs, participant, setting, template
+from tests.support.state_machine import add_work, digest_of, node, pairs, participant, setting, template
 
 #: (index, term, entry)
 Log = list[tuple[int, int, bytes]]
@@ -430,17 +430,17 @@ def _searches(state: State, rng: random.Random) -> Iterator[Command]:
     row = state.searches.get(name)
     if state.cluster.feature_level >= 4:
         space = (Dimension("x", "0", "1"),)
-        yield StartSearch2(f"{name}b", space, item("w", "search"), "loss", names=("Skill Level",), confirmations=2)
+        yield StartSearch2(f"{name}b", space, add_work("w", "search"), "loss", names=("Skill Level",), confirmations=2)
         yield BeginGeneration(f"{name}b", 1, (("0.5",),), "state")
         yield TellCandidate(f"{name}b", 1, 0, "1")
         yield ConfirmSearch(f"{name}b", ("2", "3"))
     if row is None:
-        yield StartSearch(name, (Dimension("x", "0", "1"),), item("w", "search"), "loss", patience=3)
+        yield StartSearch(name, (Dimension("x", "0", "1"),), add_work("w", "search"), "loss", patience=3)
         return
     values = tuple((str(rng.random()),) for _ in range(3))
     yield BeginGeneration(name, row.generation + 1, values, "state")
     for number in range(rng.randint(0, 3)):
-        yield item(evaluation_name(name, row.generation + 1, number), "search")
+        yield add_work(evaluation_name(name, row.generation + 1, number), "search")
         yield TellCandidate(name, row.generation + 1, number, str(rng.randint(-9, 9)))
     if rng.random() < 0.2:
         yield EndSearch(name, rng.choice(("completed", "cancelled", "failed")), "test")

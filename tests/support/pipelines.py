@@ -22,7 +22,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.state import State
 from statemachine.types import Evidence, Input, Output, Take
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
-from tests.support.state_machine import TEMPLATE, digest_of, item, node, setting
+from tests.support.state_machine import TEMPLATE, add_work, digest_of, node, setting
 
 CONFIG, NODE = "go7_2p", "trainer"
 #: The kinds of the outputs of each work type.
@@ -71,10 +71,10 @@ def _queue_chain(state: State, rng: random.Random) -> Iterator[Command]:
     inputs = (Input("init", previous.digest), Input("state", previous.state or "")) if previous else ()
     work_types = ("shuffle", "training", *("quantize", "pack")[rng.randrange(3) :])
     names = [training if work_type == "training" else f"{training}-{work_type}" for work_type in work_types]
-    yield item(names[0], "shuffle", CONFIG, ttl_ms=30_000)
+    yield add_work(names[0], "shuffle", CONFIG, ttl_ms=30_000)
     for number in range(1, len(names)):
         params = {NEXT_ITEM: names[number + 1]} if number + 1 < len(names) else {}
-        command = item(names[number], work_types[number], CONFIG, params=params, ttl_ms=30_000)
+        command = add_work(names[number], work_types[number], CONFIG, params=params, ttl_ms=30_000)
         if number == 1:
             command = replace(command, inputs=inputs)
         else:
@@ -83,7 +83,7 @@ def _queue_chain(state: State, rng: random.Random) -> Iterator[Command]:
         yield with_upstream_inputs(
             command, Take("data", names[number - 1]), Take("data-", names[number - 1], selection)
         )
-    yield item(f"{training}-match", "evaluation", CONFIG, ttl_ms=30_000)
+    yield add_work(f"{training}-match", "evaluation", CONFIG, ttl_ms=30_000)
 
 
 def _result(job: Job, rng: random.Random) -> CompleteJob:

@@ -245,7 +245,7 @@ def game_config(key: str = CONFIG) -> ChangeSetting:
     )
 
 
-def item(work: str, work_type: str = "selfplay", config: str = CONFIG, **more: Any) -> AddWork:
+def add_work(work: str, work_type: str = "selfplay", config: str = CONFIG, **more: Any) -> AddWork:
     return AddWork(work=work, work_type=work_type, config=config, **{"template": TEMPLATE, **more})
 
 
@@ -254,7 +254,7 @@ def claimable(work: str, work_type: str = "selfplay", config: str = CONFIG, **mo
     return AddWork(work=work, work_type=work_type, config=config, **more)
 
 
-def bound(work: str, peer: str, gpus: tuple[str, ...] = ()) -> Callable[[StateMachineCluster], Command]:
+def assign_work(work: str, peer: str, gpus: tuple[str, ...] = ()) -> Callable[[StateMachineCluster], Command]:
     """Build a step that places the item on the peer's current incarnation."""
 
     def build(cluster: StateMachineCluster) -> Command:
@@ -308,7 +308,7 @@ def trained(name: str, config: str = CONFIG, work_type: str = "training") -> tup
     """Return steps that make the model `name` a candidate of its config."""
     work = f"train-{name}"
     return (
-        item(work, work_type, config),
+        add_work(work, work_type, config),
         claimed(f"claim-{work}", "trainer", work_types=(work_type,), configs=(config,)),
         completed(work, counts={}, outputs=(model_file(name),)),
     )
@@ -316,13 +316,13 @@ def trained(name: str, config: str = CONFIG, work_type: str = "training") -> tup
 
 def ran(work: AddWork, **told: Any) -> tuple[Step, ...]:
     """Return steps in which node a runs an item and reports success."""
-    return work, bound(work.work, "a"), completed(work.work, **told)
+    return work, assign_work(work.work, "a"), completed(work.work, **told)
 
 
 def played(name: str, games: int = 10, model: str = "", config: str = CONFIG, **told: Any) -> tuple[Step, ...]:
     """Return steps that produce a game file, with or without a model."""
     inputs = (Input("model", digest_of(model)),) if model else ()
-    return ran(item(name, config=config, inputs=inputs), games=games, outputs=(games_file(name, games),), **told)
+    return ran(add_work(name, config=config, inputs=inputs), games=games, outputs=(games_file(name, games),), **told)
 
 
 def learnt(work: AddWork, *models: str, **told: Any) -> tuple[Step, ...]:

@@ -32,12 +32,12 @@ from tests.ringrift_cluster.diagnostics.test_why import placed
 from tests.ringrift_cluster.monitoring.test_history import falling
 from tests.ringrift_cluster.monitoring.test_late_work import LATE_MS, late
 from tests.support.state_machine import (
-    bound,
+    add_work,
+    assign_work,
     claimable,
     completed,
     game_config,
     given,
-    item,
     node,
     setting,
     started,
@@ -55,8 +55,15 @@ def listing(messages: Mapping[str, str]) -> str:
 
 
 def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
-    full = (node("a", slots=1), node("b", slots=1), item("x"), item("y"), bound("x", "a"), bound("y", "b"))
-    running = (node("a"), item("w1"), bound("w1", "a"), started("w1"))
+    full = (
+        node("a", slots=1),
+        node("b", slots=1),
+        add_work("x"),
+        add_work("y"),
+        assign_work("x", "a"),
+        assign_work("y", "b"),
+    )
+    running = (node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
     host = ChangeSetting("host/far", '{"gateway": "a", "address": "10.0.0.9", "user": "u"}')
     cases = {
         "no nodes": placed(),
@@ -64,7 +71,7 @@ def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
         "placement off": placed(node("a"), setting("controller/placement", Controller(enabled=False))),
         "no template": given(claimable("w1")),
         "no template, misspelled config": given(template(), game_config(), claimable("w1", config="hex_2p")),
-        "dependency": placed(item("w0"), depends_on=("w0",)),
+        "dependency": placed(add_work("w0"), depends_on=("w0",)),
         "missing label": placed(node("a"), needs=Needs(labels=("x",))),
         "missing GPU": placed(node("a"), needs=Needs(gpus=1)),
         "missing program": placed(node("a"), WITHOUT_PROGRAM),
@@ -73,11 +80,15 @@ def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
         "node not ready": placed(node("a", not_ready="no shim")),
         "node drained": placed(node("a"), DrainPeer("a", True)),
         "node suspect": placed(node("a")).advance_time(46_000),
-        "lower priority": placed(node("a", slots=1), item("urgent", priority=90), priority=10),
+        "lower priority": placed(node("a", slots=1), add_work("urgent", priority=90), priority=10),
         "reserved for a training": given(
-            template(), node("a", slots=1), item("s"), bound("s", "a"), item("w1", "training", template="run")
+            template(),
+            node("a", slots=1),
+            add_work("s"),
+            assign_work("s", "a"),
+            add_work("w1", "training", template="run"),
         ),
-        "new model first": given(template(), node("a"), *trained("m"), item("w1")),
+        "new model first": given(template(), node("a"), *trained("m"), add_work("w1")),
         "starting": placed(node("a")),
         "running": given(*running),
         "stopping": given(*running, StopJob("w1.1", 1, "preempted")),
@@ -97,7 +108,7 @@ def test_why_a_node_is_idle(snapshot: SnapshotAssertion) -> None:
         "no resources": given(node("a", slots=0)),
         "drained": placed(node("a"), DrainPeer("a", True, "new disk")),
         "missing GPU": placed(node("a"), needs=Needs(gpus=1)),
-        "full": placed(node("a", slots=1), item("w0"), bound("w0", "a")),
+        "full": placed(node("a", slots=1), add_work("w0"), assign_work("w0", "a")),
         "starting": placed(node("a")),
     }
     reasons = {
@@ -109,13 +120,13 @@ def test_why_a_node_is_idle(snapshot: SnapshotAssertion) -> None:
 
 def test_alerts(snapshot: SnapshotAssertion) -> None:
     def busy(*steps):
-        return given(template(), node("a", slots=1), item("s"), bound("s", "a"), started("s"), *steps)
+        return given(template(), node("a", slots=1), add_work("s"), assign_work("s", "a"), started("s"), *steps)
 
-    trainings = (item("t1", "training", template="run"), item("t2", "training", "hex8_3p", template="run"))
+    trainings = (add_work("t1", "training", template="run"), add_work("t2", "training", "hex8_3p", template="run"))
     shrinking = falling(100 * GIB, 4 * GIB)
     alerts = (
         *late(busy(*trainings)),
-        *late(busy(item("w", config="hex8_3p", needs=Needs(labels=("x",)))), 9 * LATE_MS),
+        *late(busy(add_work("w", config="hex8_3p", needs=Needs(labels=("x",)))), 9 * LATE_MS),
         *find_late_work_alerts(given(template(), node("a"), WITHOUT_PROGRAM).state),
         *trends.find_trend_alerts(
             {"node/gpu-1/disk_free": shrinking, "node/gpu-1/memory_free": shrinking, "pending": falling(10, -4)},
@@ -149,7 +160,7 @@ def test_scaling_decisions(snapshot: SnapshotAssertion) -> None:
 def test_why_a_machine_is_not_terminated_yet(snapshot: SnapshotAssertion) -> None:
     cases = {
         "voter": given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))),
-        "jobs": given(node("r"), item("w"), bound("w", "r")),
+        "jobs": given(node("r"), add_work("w"), assign_work("w", "r")),
         "last copy": instances.holding(),
     }
     assert (

@@ -25,13 +25,13 @@ from statemachine.types import Dimension, Evidence, Needs, Scope
 from tests.support.state_machine import (
     CONFIG,
     Step,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     failed,
     game_config,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -40,21 +40,21 @@ from tests.support.state_machine import (
 )
 
 MODEL, GAMES = digest_of("model"), digest_of("games")
-RUNNING = (node("a"), item("w", max_attempts=1), bound("w", "a"), started("w"))
+RUNNING = (node("a"), add_work("w", max_attempts=1), assign_work("w", "a"), started("w"))
 STORED = (node("a"), RegisterArtifact(GAMES, 500, "games", CONFIG, "a"))
 CHAMPION = (*trained("model"), PromoteModel(CONFIG, MODEL, "", Evidence("initial")))
 
 
 def placement(needs: Needs) -> tuple[Step, ...]:
-    return node("a"), item("w", needs=needs), bound("w", "a")
+    return node("a"), add_work("w", needs=needs), assign_work("w", "a")
 
 
 #: The last step of each case is refused.
 REFUSALS: dict[str, tuple[Step, ...]] = {
     "unknown work item": (CancelWork("w"),),
-    "work ID in use": (item("w"), item("w", priority=1)),
-    "dependency on itself": (item("w", depends_on=("w",)),),
-    "unknown dependency": (RaiseFeatureLevel(3), item("w", depends_on=("typo",))),
+    "work ID in use": (add_work("w"), add_work("w", priority=1)),
+    "dependency on itself": (add_work("w", depends_on=("w",)),),
+    "unknown dependency": (RaiseFeatureLevel(3), add_work("w", depends_on=("typo",))),
     "retry of running work": (*RUNNING, RetryWork("w")),
     "stale fence": (*RUNNING, ReportJob("w.1", 7, "running")),
     "self-play without games": (*RUNNING, completed("w", games=0)),

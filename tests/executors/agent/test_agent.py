@@ -36,10 +36,10 @@ async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -
     async with node(tmp_path) as one:
         job = await one.runs(UNTIL_GO + GAMES)
         await wait_until_async(lambda: one.agent.status().running == 1)
-        one.cluster.cut = True
+        one.cluster.is_disconnected = True
         (one.folder(job.job) / "go").touch()
         await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
-        one.cluster.cut = False
+        one.cluster.is_disconnected = False
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
@@ -49,9 +49,9 @@ async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent
         folder = str(one.folder(job.job))
         first = shim.read_lease(folder, 0.0)
         await wait_until_async(lambda: shim.read_lease(folder, 0.0) > first)
-        one.cluster.cut = True
-        refused = one.cluster.refused
-        await wait_until_async(lambda: one.cluster.refused > refused + 3)
+        one.cluster.is_disconnected = True
+        refused = one.cluster.refused_heartbeats
+        await wait_until_async(lambda: one.cluster.refused_heartbeats > refused + 3)
         end = shim.read_lease(folder, 0.0)
         assert end == pytest.approx(one.agent.runtime.last_heartbeat_s + job.lease_ms / 1000, abs=0.002)
         assert end < shim.seconds_since_boot() + job.lease_ms / 1000
@@ -66,7 +66,7 @@ for n in range(1, 1000):
 """
 
     async with node(tmp_path) as one:
-        job = one.granted(program(code))
+        job = one.assign_job(program(code))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 3)
         assert one.cluster.state.jobs[job.job].total == {"games": 1000}
 
@@ -145,16 +145,16 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
     clock = ClockAhead()
     async with node(tmp_path, clock=clock) as one:
         one.cluster.setting("template/t", program(WAIT))
-        one.cluster.add("runs", "t")
-        one.cluster.add("late", "t")
-        job = one.cluster.place("runs", "n1")
+        one.cluster.add_work("runs", "t")
+        one.cluster.add_work("late", "t")
+        job = one.cluster.place_work("runs", "n1")
         await one.says(job.job, "up")
 
         async def past(query: Callable[[State], Any]) -> ReadResult[Any]:
             return ReadResult(query(one.cluster.state), 1)
 
         now, one.cluster.read = one.cluster.read, past
-        granted = one.cluster.place("late", "n1")
+        granted = one.cluster.place_work("late", "n1")
         clock.ahead_s = reconcile.STALE_VIEW_S + 1
         given_back = ReleaseJob(granted.job, granted.fence, reconcile.STALE_VIEW)
         await wait_until_async(lambda: given_back in one.cluster.commands)
@@ -175,12 +175,12 @@ async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path:
     async with node(tmp_path, gpus=gpus) as one:
         one.cluster.setting("template/t", program(GAMES))
         for work in ("a", "b"):
-            one.cluster.add(work, "t", needs=Needs(gpus=1))
-        one.cluster.place("a", "n1", gpus=("GPU-0",))
+            one.cluster.add_work(work, "t", needs=Needs(gpus=1))
+        one.cluster.place_work("a", "n1", gpus=("GPU-0",))
         gpus.used = 70 << 30
         await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
         await wait_until_async(lambda: one.agent.node.unavailable_gpus)
-        one.cluster.place("b", "n1", gpus=("GPU-0",))
+        one.cluster.place_work("b", "n1", gpus=("GPU-0",))
         passes = one.agent.status().index
         await wait_until_async(lambda: one.agent.status().index > passes + 2)
         assert one.agent.status().started == 1
@@ -218,9 +218,9 @@ async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(GAMES))
         for work in ("bad", "good"):
-            one.cluster.add(work, "t")
-        job = one.cluster.place("bad", "n1")
-        one.cluster.place("good", "n1")
+            one.cluster.add_work(work, "t")
+        job = one.cluster.place_work("bad", "n1")
+        one.cluster.place_work("good", "n1")
         await wait_until_async(lambda: one.cluster.work("good").status is WorkStatus.COMPLETED)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
@@ -231,11 +231,11 @@ async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> No
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(GAMES))
         for number in range(12):
-            one.cluster.add(f"w{number}", "t")
+            one.cluster.add_work(f"w{number}", "t")
         before = 0
         for number in range(12):
             await wait_until_async(lambda: len(one.cluster.state.index.live_jobs_of("n1")) < 6)
-            one.cluster.place(f"w{number}", "n1")
+            one.cluster.place_work(f"w{number}", "n1")
             if not number:
                 # By this point, all of the agent's components have started.
                 await wait_until_async(lambda: one.agent.status().completed == 1 and not one.agent.runners)

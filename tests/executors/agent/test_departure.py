@@ -45,7 +45,7 @@ def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
 
     async def test() -> None:
         async with ephemeral_node(tmp_path) as node:
-            node.granted(program(GAMES))
+            node.assign_job(program(GAMES))
 
             def reports() -> list[Any]:
                 return [command for command in node.cluster.commands if isinstance(command, CompleteJob | FailJob)]

@@ -36,8 +36,8 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
             cluster.must(RaiseFeatureLevel(4))
             cluster.setting("timing", structs.replace(QUICK, gpu_idle_ms=1))
             cluster.setting("template/t", program(SHOWS_GPUS))
-            cluster.add("w", "t", needs=Needs(gpus=1))
-            await one.says(cluster.place("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
+            cluster.add_work("w", "t", needs=Needs(gpus=1))
+            await one.says(cluster.place_work("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
 
             def is_alerted() -> bool:
                 return any(alarm.kind == "idle_gpus" for alarm in collect_active_alarms(cluster.state))

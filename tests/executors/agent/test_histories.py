@@ -77,14 +77,14 @@ async def trouble(one: AgentNode, dice: random.Random) -> None:
             if victims:
                 os.kill(dice.choice(victims), signal.SIGKILL)
     elif roll < 0.21:
-        cluster.lose_answers = 1
+        cluster.responses_to_lose = 1
     elif roll < 0.23:
         cluster.apply(CancelWork(f"w{dice.randrange(len(cluster.state.work))}", "a test"))
     elif roll < 0.25:
         # An agent that has just started sends no heartbeats: it asks to join.
-        refused, cluster.cut = cluster.refused + cluster.refused_proposals, True
-        await wait_until_async(lambda: cluster.refused + cluster.refused_proposals > refused)
-        cluster.cut = False
+        refused, cluster.is_disconnected = cluster.refused_heartbeats + cluster.refused_proposals, True
+        await wait_until_async(lambda: cluster.refused_heartbeats + cluster.refused_proposals > refused)
+        cluster.is_disconnected = False
 
 
 @pytest.mark.parametrize(("items", "max_rolls"), [(6, 60), pytest.param(20, 250, marks=pytest.mark.long("test-chaos"))])

@@ -31,7 +31,7 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
 ) -> None:
     async with node(tmp_path, options=NEWEST) as one:
         one.cluster.must(RaiseFeatureLevel(3))
-        one.granted(template)
+        one.assign_job(template)
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
         row = one.cluster.work("w")
@@ -48,12 +48,12 @@ async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
     tree = tmp_path / "project"
     async with node(tmp_path / "node", options=NEWEST) as one:
         one.cluster.must(RaiseFeatureLevel(3))
-        one.granted(program(GAMES, tree=str(tree)))
+        one.assign_job(program(GAMES, tree=str(tree)))
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         tree.mkdir()
         await wait_until_async(lambda: not one.cluster.state.index.lacking)
         await wait_until_async(lambda: one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms)
-        one.cluster.place("w", "n1")
+        one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 

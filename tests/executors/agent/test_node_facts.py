@@ -206,8 +206,8 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             gpu = lambda: one.cluster.state.peers["n1"].facts.gpus[0]  # noqa: E731
             one.cluster.setting("template/t", program(waits + GAMES))
-            one.cluster.add("a", "t", needs=Needs(gpus=1))
-            one.cluster.place("a", "n1", gpus=("GPU-0",))
+            one.cluster.add_work("a", "t", needs=Needs(gpus=1))
+            one.cluster.place_work("a", "n1", gpus=("GPU-0",))
             await wait_until_async(up.exists)
             driver.plays("device uuid=GPU-0 used=40")
             over.touch()
@@ -256,8 +256,8 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
             one.cluster.setting("template/t", program(GAMES))
             driver.plays("device uuid=GPU-0 total=96 used=70 numa=1")
             for work in ("first", "second"):
-                one.cluster.add(work, "t", needs=Needs(gpus=1))
-                one.cluster.place(work, "n1", gpus=("GPU-0",))
+                one.cluster.add_work(work, "t", needs=Needs(gpus=1))
+                one.cluster.place_work(work, "n1", gpus=("GPU-0",))
                 await wait_until_async(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
                 await wait_until_async(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
             (gpu,) = (await one.agent.node.facts()).gpus
@@ -285,8 +285,8 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
         async with node(tmp_path / "n", options=LOOKING, gpus=Silent()) as one:
             one.cluster.setting("template/t", program(GAMES))
             for work in ("first", "second"):
-                one.cluster.add(work, "t", needs=Needs(gpus=1))
-                one.cluster.place(work, "n1", gpus=("MPS-0",))
+                one.cluster.add_work(work, "t", needs=Needs(gpus=1))
+                one.cluster.place_work(work, "n1", gpus=("MPS-0",))
                 await wait_until_async(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
                 await wait_until_async(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
                 # The cluster may have received a report from before the GPU was free.
@@ -302,8 +302,8 @@ def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) 
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             one.cluster.setting("template/t", program(WAIT))
-            one.cluster.add("a", "t", needs=Needs(gpus=1, vram_bytes=GIB))
-            job = one.cluster.place("a", "n1", gpus=("GPU-0",))
+            one.cluster.add_work("a", "t", needs=Needs(gpus=1, vram_bytes=GIB))
+            job = one.cluster.place_work("a", "n1", gpus=("GPU-0",))
             await one.says(job.job, "up")
             (attempt,) = one.agent.runners.values()
             await wait_until_async(lambda: attempt.process)
@@ -329,8 +329,8 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
             programs = [stranger]
             await wait_until_async(lambda: one.agent.node.telemetry[0].foreign_bytes == GIB // 10)
             for number in range(3):
-                one.cluster.add(f"w{number}", "t", needs=Needs(gpus=1, vram_bytes=10 * GIB))
-                job = one.cluster.place(f"w{number}", "n1", gpus=("GPU-0",))
+                one.cluster.add_work(f"w{number}", "t", needs=Needs(gpus=1, vram_bytes=10 * GIB))
+                job = one.cluster.place_work(f"w{number}", "n1", gpus=("GPU-0",))
                 await one.says(job.job, "up")
                 programs.append(f"process gpu=GPU-0 pid={900000 + number} used=9")
                 driver.plays(f"device uuid=GPU-0 total=80 used={9 * (number + 1)}", *programs)
@@ -352,8 +352,8 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             row = lambda: one.cluster.state.peers["n1"]  # noqa: E731
             one.cluster.setting("template/t", program(WAIT))
-            one.cluster.add("a", "t", needs=Needs(gpus=1))
-            job = one.cluster.place("a", "n1", gpus=("GPU-0",))
+            one.cluster.add_work("a", "t", needs=Needs(gpus=1))
+            job = one.cluster.place_work("a", "n1", gpus=("GPU-0",))
             await one.says(job.job, "up")
             driver.plays("device uuid=GPU-0 used=41", "process gpu=GPU-0 pid=900000 used=40")
             one.cluster.must(StopJob(job.job, job.fence, "enough"))

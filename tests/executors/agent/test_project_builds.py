@@ -78,8 +78,8 @@ class Fleet:
         return version
 
     def begin(self, work: str) -> None:
-        self.cluster.add(work, "t")
-        self.cluster.place(work, "n1")
+        self.cluster.add_work(work, "t")
+        self.cluster.place_work(work, "n1")
 
     async def completed(self, work: str) -> dict[str, str]:
         await wait_until_async(lambda: self.cluster.work(work).status is WorkStatus.COMPLETED)
@@ -181,7 +181,7 @@ def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_pa
         await one.one.joined()
         await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.PENDING or one.builds)
         if one.cluster.work("a").status is WorkStatus.PENDING:
-            one.cluster.place("a", "n1")
+            one.cluster.place_work("a", "n1")
         await one.completed("a")
         await one.one.crash()
         await one.one.again()
@@ -276,7 +276,7 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
     inputs = tuple(Input(side, model) for side in "ab")
     template = version_players.TEMPLATE
     one.cluster.must(AddWork("match", "evaluation", "sticks_2p", template=template, params=params, inputs=inputs))
-    one.cluster.place("match", "n1")
+    one.cluster.place_work("match", "n1")
     return players
 
 

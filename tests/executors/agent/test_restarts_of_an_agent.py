@@ -92,15 +92,15 @@ if not os.listdir("checkpoint"):
 async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(FAILS_UNSEEN + GAMES, restart=SOON))
-        one.cluster.add("w", "t")
-        job = one.cluster.place("w", "n1")
+        one.cluster.add_work("w", "t")
+        job = one.cluster.place_work("w", "n1")
         await one.says(job.job, "up")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         await one.crash()
         folder = one.folder(job.job)
         (folder / "go").touch()
         await wait_until_async(lambda: (folder / "exit.json").exists() and not strays_of(tmp_path))
-        tried, propose, one.cluster.cut = list[Any](), one.cluster.propose, True
+        tried, propose, one.cluster.is_disconnected = list[Any](), one.cluster.propose, True
 
         async def proposed(commands: Any) -> Any:
             tried.extend(map(decode_command, commands))
@@ -110,7 +110,7 @@ async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Pa
         await one.again()
         # The failure is handled before the cluster receives this agent's first heartbeat, from which its leases count.
         await wait_until_async(lambda: any(isinstance(c, RestartJob | FailJob) for c in tried))
-        one.cluster.cut = False
+        one.cluster.is_disconnected = False
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         row = one.cluster.state.jobs[job.job]
         assert "nobody saw it" in row.restarts.error

@@ -63,7 +63,7 @@ async def test_a_node_that_cannot_run_a_job_takes_no_work_until_the_cause_is_gon
         assert [alarm.kind for alarm in active_alarms(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
         monkeypatch.undo()
         await wait_until_async(lambda: not refusal(one))
-        one.granted(program(GAMES))
+        one.assign_job(program(GAMES))
         await wait_until_async(lambda: one.cluster.state.work["w"].status is WorkStatus.COMPLETED)
 
 
@@ -78,7 +78,7 @@ async def test_a_job_placed_before_the_first_result_is_handed_back_unstarted(
 
     monkeypatch.setattr("executors.agent.self_check.run_test_job", fail_after_placement)
     async with node(tmp_path, options=CHECKED) as one:
-        one.granted(program(GAMES))
+        one.assign_job(program(GAMES))
         placed.set()
         await wait_until_async(lambda: one.cluster.state.work["w"].status is WorkStatus.PENDING)
         assert (one.agent.status().started, one.agent.status().failed) == (0, 0)
@@ -89,7 +89,7 @@ async def test_a_failed_job_triggers_the_check(tmp_path: Path, monkeypatch: pyte
         await wait_until_async(lambda: one.agent.status().last_pass_at_ms)
         assert not list((tmp_path / "jobs").iterdir()) + list((tmp_path / "checkpoints").iterdir())
         cause = broken_environment(monkeypatch)
-        one.granted(program(GAMES))
+        one.assign_job(program(GAMES))
         await wait_until_async(lambda: cause in refusal(one))
 
 
@@ -108,7 +108,7 @@ async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypa
     async with hosts.site(server, tmp_path) as one:
         await wait_until_async(lambda: "encodings" in refusal(one, "h1"))
         variables.write_text("")
-        await wait_until_async(lambda: not refusal(one, "h1") and not one.over_there())
+        await wait_until_async(lambda: not refusal(one, "h1") and not one.list_remote_job_dirs())
 
 
 async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) -> None:

@@ -27,16 +27,16 @@ async def test_a_host_given_to_another_gateway_is_cleared_before_its_jobs_are_gi
     server: Sshd, tmp_path: Path
 ) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program(WAIT))
+        job = one.assign_job("w1", program(WAIT))
         await one.says(job.job, "up")
         await one.crash()
         one.data_dir = tmp_path / "other"
         one.cluster.must(JoinPeer("other", 1, "boot-2", "follower", "http://other:1", PeerFacts()))
         one.cluster.setting("host/h1", replace_gateway(one.host, "other"))
-        one.begin("other")
+        one.start_gateway("other")
         await wait_until_async(lambda: one.cluster.state.peers["h1"].address == "http://other:1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
-        assert not one.living()
+        assert not one.list_remote_job_pids()
         assert one.cluster.state.jobs[job.job].error_class == "lost"
 
 
@@ -61,7 +61,7 @@ async def test_disconnected_gateway_does_not_reclaim_a_host(
 
     async with site(server, tmp_path) as one:
         other, before = await taken_by_another(one), one.gateway.hosts["h1"].agent
-        one.cluster.cut = True
+        one.cluster.is_disconnected = True
         one.proxy.cut()
 
         def anew() -> bool:
@@ -71,7 +71,7 @@ async def test_disconnected_gateway_does_not_reclaim_a_host(
         await wait_until_async(anew)
         assert one.gateway.hosts["h1"].agent.heartbeat.incarnation > other
         assert owner(one) == other
-        one.cluster.cut = False
+        one.cluster.is_disconnected = False
         await wait_until_async(lambda: owner(one) > other)
 
 
@@ -82,8 +82,8 @@ async def test_an_agent_that_lost_the_host_is_followed_by_another_and_the_job_di
 
     async with site(server, tmp_path) as one:
         other = await taken_by_another(one)
-        one.place("w1", program(GAMES))
-        await one.ended("w1")
+        one.assign_job("w1", program(GAMES))
+        await one.wait_for_work_status("w1")
         assert one.cluster.state.work["w1"].attempts == 1
         assert owner(one) > other
 
@@ -94,7 +94,7 @@ def replace_gateway(host: settings.Host, gateway: str) -> settings.Host:
 
 async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program(WAIT))
+        job = one.assign_job("w1", program(WAIT))
         await one.says(job.job, "up")
         post = one.gateway.hosts["h1"]
         post.agent.resources.state_db._write("update attempt set boot_id = 'before'")
@@ -102,26 +102,26 @@ async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) 
         one.proxy.cut()
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "lost"
-        assert not one.living()
+        assert not one.list_remote_job_pids()
 
 
 async def test_disabled_host_stops_its_jobs_and_leaves(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program(KEEPS_A_PART))
+        job = one.assign_job("w1", program(KEEPS_A_PART))
         await one.says(job.job, "up")
         fields = {f: getattr(one.host, f) for f in one.host.__struct_fields__}
         one.cluster.setting("host/h1", settings.Host(**{**fields, "enabled": False}))
         await wait_until_async(lambda: one.cluster.state.peers["h1"].left)
         assert one.cluster.state.peers["h1"].status is PeerStatus.DEAD
         assert one.cluster.state.jobs[job.job].counts == {"games": 2}
-        assert not one.living()
+        assert not one.list_remote_job_pids()
         one.cluster.setting("host/h1", one.host)
         await wait_until_async(lambda: not one.cluster.state.peers["h1"].left)
 
 
 async def test_host_does_not_leave_if_its_jobs_could_not_be_stopped(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program(STUBBORN))
+        job = one.assign_job("w1", program(STUBBORN))
         await one.says(job.job, "up")
         driver = one.gateway.hosts["h1"].driver
         one.proxy.closed = True
@@ -130,11 +130,11 @@ async def test_host_does_not_leave_if_its_jobs_could_not_be_stopped(server: Sshd
         fields = {f: getattr(one.host, f) for f in one.host.__struct_fields__}
         one.cluster.setting("host/h1", settings.Host(**{**fields, "enabled": False}))
         await wait_until_async(lambda: "h1" not in one.gateway.hosts)
-        assert one.living()
+        assert one.list_remote_job_pids()
         assert not one.cluster.state.peers["h1"].left
         assert one.cluster.state.jobs[job.job].actual is Actual.RUNNING
         one.proxy.closed = False
-        await one.joined()
+        await one.register_host()
         assert len(one.runners) == 1
 
 
@@ -159,14 +159,14 @@ async def test_a_host_whose_agent_cannot_be_made_keeps_no_connection(
 
 async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path, SshOptions(jobs=1)) as one:
-        first = one.place("w1", pulse(tmp_path / "go"))
+        first = one.assign_job("w1", pulse(tmp_path / "go"))
         await one.says(first.job, "beat")
-        second = one.place("w2", program(GAMES))
+        second = one.assign_job("w2", program(GAMES))
         beats = len(one.cluster.beats)
         await wait_until_async(lambda: len(one.cluster.beats) >= beats + 5)
         assert one.cluster.state.jobs[second.job].actual is Actual.PENDING
         (tmp_path / "go").touch()
-        await one.ended("w2")
+        await one.wait_for_work_status("w2")
 
 
 async def test_a_defect_in_serving_a_host_is_logged_and_the_host_is_served_again(

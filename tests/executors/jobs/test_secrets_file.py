@@ -67,7 +67,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"length": len(os.environ[
     file.write_text("KEY=s3cret#1\n")
 
     async with node(tmp_path / "node", options=replace(OPTIONS, program_env_file=file)) as one:
-        one.granted(program(code))
+        one.assign_job(program(code))
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics == {"length": "8"}
         written = [path for path in one.data_dir.rglob("*") if path.is_file()]

@@ -101,10 +101,10 @@ async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_la
         await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)
         cluster.setting("template/counts", program(COUNTS))
         cluster.setting("template/part", program(KEEPS_A_PART))
-        cluster.add("counts", "counts")
-        cluster.add("part", "part", work_type="selfplay")
+        cluster.add_work("counts", "counts")
+        cluster.add_work("part", "part", work_type="selfplay")
         for work in ("counts", "part"):
-            job = cluster.place(work, "n1")
+            job = cluster.place_work(work, "n1")
             await one.says(job.job, "up")
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         now[0] = at("Tue 07:50")

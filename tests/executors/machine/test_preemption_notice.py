@@ -293,10 +293,10 @@ async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_pat
         cluster = one.cluster
         cluster.setting("template/counts", program(COUNTS))
         cluster.setting("template/part", program(KEEPS_A_PART))
-        cluster.add("counts", "counts")
-        cluster.add("part", "part", work_type="selfplay")
-        cluster.add("late", "counts")
-        jobs = [cluster.place(work, "n1") for work in ("counts", "part")]
+        cluster.add_work("counts", "counts")
+        cluster.add_work("part", "part", work_type="selfplay")
+        cluster.add_work("late", "counts")
+        jobs = [cluster.place_work(work, "n1") for work in ("counts", "part")]
         for job in jobs:
             await one.says(job.job, "up")
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
@@ -309,7 +309,7 @@ async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_pat
         assert checkpoint.job == jobs[0].job
         file.unlink()
         await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)
-        job = cluster.place("late", "n1")
+        job = cluster.place_work("late", "n1")
         await one.says(job.job, "up")
 
 
@@ -330,8 +330,8 @@ async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and
     async with node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
         cluster.setting("template/stubborn", replace_struct(program(stubborn), grace_ms=600_000))
-        cluster.add("w", "stubborn")
-        job = cluster.place("w", "n1")
+        cluster.add_work("w", "stubborn")
+        job = cluster.place_work("w", "n1")
         await one.says(job.job, "up")
         file.write_text("soon")
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)

@@ -12,7 +12,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
-from tests.support.state_machine import CONFIG, TEMPLATE, digest_of, game_config, given, item, setting
+from tests.support.state_machine import CONFIG, TEMPLATE, add_work, digest_of, game_config, given, setting
 
 SETTING = f"template/{TEMPLATE}"
 
@@ -22,16 +22,16 @@ def test_a_new_placeholder_needs_a_value_or_level_4(name: str) -> None:
     argv = ("program", f"--value={{{name}}}")
     program, with_default = Template(argv, tree="/code"), Template(argv, tree="/code", defaults={name: "1"})
     cluster = given(RaiseFeatureLevel(3), setting(SETTING, program), setting("template/other", with_default))
-    assert name in validate_item_against_template(cluster.state, item("w"))
-    assert not validate_item_against_template(cluster.state, item("w", params={name: "1"}))
-    assert not validate_item_against_template(cluster.state, item("w", template="other"))
+    assert name in validate_item_against_template(cluster.state, add_work("w"))
+    assert not validate_item_against_template(cluster.state, add_work("w", params={name: "1"}))
+    assert not validate_item_against_template(cluster.state, add_work("w", template="other"))
     assert name in "".join(warn_about_newer_placeholders("training", program, (), 3))
     assert not [
         *warn_about_newer_placeholders("training", program, (name,), 3),
         *warn_about_newer_placeholders("training", program, (), 4),
     ]
     cluster.apply_steps(RaiseFeatureLevel(4))
-    assert not validate_item_against_template(cluster.state, item("w"))
+    assert not validate_item_against_template(cluster.state, add_work("w"))
 
 
 def test_a_code_version_plays_only_at_level_4() -> None:

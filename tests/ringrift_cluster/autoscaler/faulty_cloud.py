@@ -34,7 +34,7 @@ from statemachine.types import Beat
 from tests.simulation.raft.loop import Clock, VirtualLoop
 from tests.simulation.raft.world import Broken, World
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import item, node, setting, template
+from tests.support.state_machine import add_work, node, setting, template
 
 HOUR_S, MINUTE_S = 3600.0, 60.0
 #: Simulation step for heartbeats, the clock and invariant checks.
@@ -257,7 +257,7 @@ class Site:
         self._waited = len(self._waiting)
         if self.busy and len(self._waiting) < 25 and world.chance(STEP_S / HOUR_S):
             names = [f"w{self._work + n}" for n in range(world.rng.randrange(1, 25))]
-            self.log.run(*(item(name, template="run") for name in names))
+            self.log.run(*(add_work(name, template="run") for name in names))
             self._waiting += names
             self._work += len(names)
         elif self._waiting and world.chance(STEP_S * len(alive) / (10 * MINUTE_S)):
@@ -266,7 +266,7 @@ class Site:
     def _run_first_job(self, name: str) -> None:
         """Complete one job on a new node. The autoscaler would otherwise suspend its type, because it runs nothing."""
         work = f"first-{self.log.machine.index}"
-        self.log.run(item(work, "report", template="run"), PlaceWork(work, name, 1))
+        self.log.run(add_work(work, "report", template="run"), PlaceWork(work, name, 1))
         job = self.log.machine.state.jobs[f"{work}.1"]
         self.log.run(ReportJob(job.job, job.fence, "running"), CompleteJob(job.job, job.fence))
 

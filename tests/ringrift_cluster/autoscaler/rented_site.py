@@ -23,7 +23,7 @@ from statemachine.settings import Timing
 from statemachine.state import State
 from statemachine.types import Beat, Needs, PeerFacts
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Cloud, Site
-from tests.support.state_machine import item, setting
+from tests.support.state_machine import add_work, setting
 
 GIB = 2**30
 L4 = MachineOffer("l4", 60, build_peer_facts(4, 16, 1, 24, ["fast"]))
@@ -78,7 +78,9 @@ class RentedSite(Site):
         return self.replica.machine.state
 
     def add_items(self, count: int = 1, needs: Needs | None = None, stem: str = "item", **more: Any) -> None:
-        self.replica.run(*(item(f"{stem}{n}", "report", needs=needs or Needs(gpus=1), **more) for n in range(count)))
+        self.replica.run(
+            *(add_work(f"{stem}{n}", "report", needs=needs or Needs(gpus=1), **more) for n in range(count))
+        )
 
     def alerts(self) -> dict[str, Alarm]:
         return {alarm.kind: alarm for alarm in active_alarms(self.state)}

@@ -27,7 +27,7 @@ from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
 from tests.support.messages import numbers_in
-from tests.support.state_machine import StateMachineCluster, bound, digest_of, given, item, node, setting
+from tests.support.state_machine import StateMachineCluster, add_work, assign_work, digest_of, given, node, setting
 
 MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))
 ENDING = replace(MACHINE, rented=Rented("small", 5, 1, "over"))
@@ -42,7 +42,7 @@ def step(
 
 
 def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
-    cluster = given(node("r"), item("w"), bound("w", "r"))
+    cluster = given(node("r"), add_work("w"), assign_work("w", "r"))
     reason = termination_blocked_reason(cluster.state, "r")
     assert numbers_in(reason) == {1}, "the number of jobs"
     assert step(cluster) == DrainNode(reason, 0)

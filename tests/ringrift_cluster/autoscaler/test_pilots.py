@@ -20,7 +20,7 @@ from statemachine.settings import Rentals, Timing
 from statemachine.state import State
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Cloud, Site, said
-from tests.support.state_machine import digest_of, item, node, setting
+from tests.support.state_machine import add_work, digest_of, node, setting
 
 PILOT = MachineOffer("pilot", 60, build_peer_facts(4, 16), max_queued=4, max_running=8)
 POLL_MS = 15_000
@@ -150,7 +150,7 @@ async def test_a_full_queue_is_passed_over_but_cpu_work_never_takes_gpu_pilots()
     site = PilotSite(gpu, replace(PILOT, max_queued=1), replace(PILOT, type="second", max_queued=1), pending_per_node=1)
     await site.poll(times=8, each_ms=POLL_MS)
     assert [request.type for request in site.cloud.created] == ["pilot", "second"]
-    site.replica.run(item("train", "training", template="run", needs=Needs(gpus=1)))
+    site.replica.run(add_work("train", "training", template="run", needs=Needs(gpus=1)))
     await site.poll()
     assert site.cloud.created[-1].type == "a100"
 
@@ -189,7 +189,7 @@ async def test_a_pilot_keeps_its_place_through_short_gaps_in_demand():
 async def test_a_pilot_is_kept_for_an_item_that_only_it_can_run():
     site = PilotSite(replace(PILOT, facts=build_peer_facts(8, 64, 1, 80)))
     site.cancel_work()
-    site.replica.run(item("train", "training", template="run", needs=Needs(gpus=1)))
+    site.replica.run(add_work("train", "training", template="run", needs=Needs(gpus=1)))
     name = await site.submit()
     await site.wait(30)
     assert not site.machines[name].rented.ending

@@ -15,7 +15,7 @@ from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import Needs, VoterInfo
 from tests.support.messages import numbers_in
-from tests.support.state_machine import StateMachineCluster, digest_of, given, item, node, setting, template
+from tests.support.state_machine import StateMachineCluster, add_work, digest_of, given, node, setting, template
 
 CPU = MachineOffer("cpu", 5, build_peer_facts(4, 16))
 BIG = MachineOffer("big", 9, build_peer_facts(16, 64))
@@ -28,7 +28,7 @@ PROVEN = Rentals(failures={"cpu": 0, "big": 0, "gpu": 0})
 
 
 def site(items: int = 0, needs: Needs | None = None, *more: Any, nodes: int = 2) -> StateMachineCluster:
-    work = (item(f"w{n}", template="run", needs=needs) for n in range(items))
+    work = (add_work(f"w{n}", template="run", needs=needs) for n in range(items))
     return given(RaiseFeatureLevel(2), template(), *(node(f"n{n}") for n in range(nodes)), *work, *more)
 
 

@@ -26,7 +26,7 @@ from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import numbers_in
-from tests.support.state_machine import item, node, setting, template
+from tests.support.state_machine import add_work, node, setting, template
 
 MINUTE_MS = 60_000
 
@@ -80,7 +80,7 @@ class Site:
     def __init__(self, level: int = 3, **policy: Any) -> None:
         self.replica, self.cloud, self.report = MemoryReplica(), Cloud(), TaskReport("scaling")
         wanted = Autoscaling(**{"enabled": True, "provider": ("x",), "budget_cents": 99, "min_nodes": 1, **policy})
-        work = (item(f"w{n}", template="run") for n in range(20))
+        work = (add_work(f"w{n}", template="run") for n in range(20))
         self.replica.run(RaiseFeatureLevel(level), setting("autoscaling", wanted), template(), node("n"), *work)
         #: Nodes that send heartbeats.
         self.up = {"n"}

@@ -6,13 +6,13 @@ from ringrift_cluster.controllers.training.train import queue_training, unfinish
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, RetryWork
-from tests.support.state_machine import CONFIG, digest_of, files, game_config, given, item, node, played, template
+from tests.support.state_machine import CONFIG, add_work, digest_of, files, game_config, given, node, played, template
 
 
 def test_a_retried_training_item_with_a_deleted_input_is_cancelled() -> None:
     name = f"training-{CONFIG}-g1-0"
     cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a"), *played("old"), *played("new"))
-    cluster.apply_steps(item(name, "training", inputs=files("old", "new"), unique=f"training/{CONFIG}"))
+    cluster.apply_steps(add_work(name, "training", inputs=files("old", "new"), unique=f"training/{CONFIG}"))
     assert queue_training(cluster.state) == []
     cluster.apply_steps(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
     cluster.apply_steps(*queue_training(cluster.state))

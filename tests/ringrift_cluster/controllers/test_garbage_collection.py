@@ -21,13 +21,13 @@ from statemachine.work.project_versions import PROJECT
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     files,
     game_config,
     given,
-    item,
     learnt,
     model_file,
     node,
@@ -62,7 +62,7 @@ def test_old_champions_are_forgotten_but_the_latest_and_those_that_are_read() ->
     cluster.apply_steps(*trained("candidate"))
     assert forgotten(cluster) == []
     cluster.apply_steps(setting("retention", Retention(former_models=1)))
-    cluster.apply_steps(item("e1", "evaluation", inputs=(Input("opponent", digest_of("m2")),)))
+    cluster.apply_steps(add_work("e1", "evaluation", inputs=(Input("opponent", digest_of("m2")),)))
     assert forgotten(cluster) == [digest_of("m1"), digest_of("m3")]
     cluster.apply_steps(*expire_artifacts(cluster.state))
     assert forgotten(cluster) == []
@@ -108,7 +108,7 @@ def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> No
     for digest in (listed, old, read):
         cluster.apply_steps(RegisterArtifact(digest, 9, PROJECT, "", "a"))
     cluster.apply_steps(project(ProjectVersion(listed)))
-    cluster.apply_steps(item("w", inputs=(Input("code", read),)))
+    cluster.apply_steps(add_work("w", inputs=(Input("code", read),)))
     assert forgotten(cluster) == []
     cluster.advance_time(62_000)
     assert forgotten(cluster) == [old]
@@ -120,9 +120,9 @@ def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None
     for number in range(3):
         cluster.apply_steps(*played(f"g{number}", 5_000))
     cluster.apply_steps(
-        *learnt(item("t", "training", inputs=files("g0")), "m"), ReproduceModel(digest_of("m"), "again", 1)
+        *learnt(add_work("t", "training", inputs=files("g0")), "m"), ReproduceModel(digest_of("m"), "again", 1)
     )
-    cluster.apply_steps(bound("again", "a"), completed("again", counts={}, outputs=(model_file("twin"),)))
+    cluster.apply_steps(assign_work("again", "a"), completed("again", counts={}, outputs=(model_file("twin"),)))
     assert forgotten(cluster) == [digest_of("g0"), digest_of("g1")]
     cluster.apply_steps(KeepModel(digest_of("m"), keep=True))
     assert forgotten(cluster) == [digest_of("g1")]
@@ -228,8 +228,8 @@ def output(name: str, kind: str = "dataset") -> Output:
 def export_and_train(cluster: StateMachineCluster, generation: int) -> None:
     """Make the export `d<generation>`, and from it the candidate `m<generation>` with the by-product `log...`."""
     name = f"training-{CONFIG}-g{generation}-0"
-    cluster.apply_steps(*ran(item(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))
-    training = item(name, "training", inputs=(Input("data", digest_of(f"d{generation}")),))
+    cluster.apply_steps(*ran(add_work(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))
+    training = add_work(name, "training", inputs=(Input("data", digest_of(f"d{generation}")),))
     cluster.apply_steps(*ran(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
 
 
@@ -252,7 +252,7 @@ def test_uploads_and_outputs_of_the_items_of_users_never_expire(kind: str) -> No
     cluster = playing()
     names = ("mine", "0123456789abcdef" * 2, f"export-{CONFIG}-1", f"training-{CONFIG}-mine", "training-other-g1-0-x")
     for name in names:
-        cluster.apply_steps(*ran(item(name, "export"), outputs=(output(name, kind),)))
+        cluster.apply_steps(*ran(add_work(name, "export"), outputs=(output(name, kind),)))
     cluster.apply_steps(RegisterArtifact(digest_of("upload"), 9, kind, CONFIG, "a"))
     cluster.advance_time(62_000, beating=("a",))
     assert forgotten(cluster) == []
@@ -262,7 +262,7 @@ def test_the_checkpoints_of_an_unfinished_step_never_expire() -> None:
     cluster = playing()
     for number in range(2):
         name = f"training-{CONFIG}-g{number + 1}-0-export"
-        cluster.apply_steps(item(name, "export"), bound(name, "a"))
+        cluster.apply_steps(add_work(name, "export"), assign_work(name, "a"))
         job = cluster.state.jobs[f"{name}.1"]
         cluster.apply_steps(SaveCheckpoint(job.job, job.fence, digest_of(name), 9))
     assert forgotten(cluster) == []

@@ -23,7 +23,7 @@ from statemachine.types import Format, Input, Output
 from statemachine.work import window as work_window
 from statemachine.work.window import totals_with_shared_games
 from tests.support.fleet import Fleet
-from tests.support.state_machine import digest_of, item, setting
+from tests.support.state_machine import add_work, digest_of, setting
 
 GAME = "connect4_2p"
 NODE = "node-0"
@@ -63,7 +63,7 @@ class History(Fleet):
         choices = [
             [AddGames(digest_of(name), 9, GAME, NODE, rng.choice((10, 5_000)))],
             [RegisterArtifact(digest_of(name), 9, rng.choice(("input", "dataset", "report")), GAME, NODE)],
-            [item(name, "analysis", GAME, template="training", inputs=(Input("data", file.digest),))],
+            [add_work(name, "analysis", GAME, template="training", inputs=(Input("data", file.digest),))],
             [DropHolder(row.digest, holder) for row in games[-1:] for holder in row.holders],
             [AddHolder(row.digest, NODE) for row in games],
             [RemoveArtifacts("bad", (row.digest,)) for row in games[-1:]],

@@ -15,11 +15,11 @@ from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     digest_of,
     failed,
     given,
-    item,
     learnt,
     node,
     played,
@@ -36,13 +36,13 @@ def stuck(stage: str, error: str) -> StateMachineCluster:
     config = replace(LOOP, steps=(Step("export", STAGE),) if stage == "export" else ())
     cluster = given(RaiseFeatureLevel(4), node("a"), template(), setting(f"config/{CONFIG}", config))
     cluster.apply_steps(
-        *learnt(item("first", "initial"), "m"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
+        *learnt(add_work("first", "initial"), "m"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
     )
     cluster.apply_steps(
         *played("own"), AddGames(digest_of("imported"), 9, CONFIG, "a", 10, "old.db"), *played("newest")
     )
     commands = queue_training(cluster.state)
-    cluster.apply_steps(*commands, bound(commands[0].work, "a"), failed(commands[0].work, error=error))
+    cluster.apply_steps(*commands, assign_work(commands[0].work, "a"), failed(commands[0].work, error=error))
     return cluster
 
 

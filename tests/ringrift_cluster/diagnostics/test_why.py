@@ -30,14 +30,14 @@ from tests.support.fleet import Fleet
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     claimable,
     claimed,
     completed,
     failed,
     game_config,
     given,
-    item,
     node,
     setting,
     started,
@@ -63,12 +63,12 @@ def reason(cluster: StateMachineCluster, work: str = "w1") -> tuple[str, str]:
 
 
 def placed(*steps: object, **more: object) -> StateMachineCluster:
-    return given(template(), *steps, item("w1", template="run", **more))  # type: ignore[arg-type]
+    return given(template(), *steps, add_work("w1", template="run", **more))  # type: ignore[arg-type]
 
 
 def test_work_goes_to_the_nodes_that_have_its_program() -> None:
     lacks = RecordHeartbeats((Beat("a", 1, programs={"run": "/opt/tree"}),))
-    cluster = placed(node("a"), lacks, item("t1", "training", template="run"))
+    cluster = placed(node("a"), lacks, add_work("t1", "training", template="run"))
     for work in ("w1", "t1"):
         sentence, code = reason(cluster, work)
         assert code == "program"
@@ -159,8 +159,10 @@ def test_the_reasons_of_a_fleet_are_what_placement_does(
 
 def test_nodes_that_never_take_such_work_are_no_reason() -> None:
     voters = [node(name, slots=0) for name in ("v1", "v2", "v3", "v4", "v5")]
-    cluster = placed(*voters, node("a", slots=1), node("b", slots=1), item("x"), item("y"), bound("x", "a"))
-    cluster.apply_steps(bound("y", "b"))
+    cluster = placed(
+        *voters, node("a", slots=1), node("b", slots=1), add_work("x"), add_work("y"), assign_work("x", "a")
+    )
+    cluster.apply_steps(assign_work("y", "b"))
     found = why(cluster)
     assert [(one.code, one.count) for one in found.reasons] == [("slots", 2)]
 
@@ -172,11 +174,13 @@ def test_every_waiting_item_can_say_why() -> None:
     assert all(value in sentence for value in ("new racks", "ringrift-node resume"))
     assert reason(given(claimable("w1")))[1] == "unclaimed"
     assert reason(placed(depends_on=("w0",)))[1] == "dependency_missing"
-    assert reason(placed(item("w0"), depends_on=("w0",)))[1] == "dependency"
-    training = given(item("t1", "training"), item("w1", "training", ""), item("w0", "training", ""), claimed("c1"))
+    assert reason(placed(add_work("w0"), depends_on=("w0",)))[1] == "dependency"
+    training = given(
+        add_work("t1", "training"), add_work("w1", "training", ""), add_work("w0", "training", ""), claimed("c1")
+    )
     training.apply_steps(claimed("c2"))
     assert reason(training, "w0")[1] == "exclusive"
-    assert reason(given(item("w1"), claimed("c1"), failed("w1")))[1] == "backoff"
+    assert reason(given(add_work("w1"), claimed("c1"), failed("w1")))[1] == "backoff"
     off = placed(node("a"), setting("controller/placement", Controller(enabled=False)))
     assert reason(off)[1] == "placement_off"
 
@@ -241,7 +245,7 @@ def test_a_host_that_its_gateway_never_reached_is_named() -> None:
 
 
 def test_item_ahead_in_the_queue_is_named() -> None:
-    cluster = placed(node("gpu-1", slots=1), item("urgent", priority=90), priority=10)
+    cluster = placed(node("gpu-1", slots=1), add_work("urgent", priority=90), priority=10)
     sentence, code = reason(cluster, "urgent")
     assert (code, "gpu-1" in sentence) == ("", True)
     sentence, code = reason(cluster)
@@ -250,7 +254,7 @@ def test_item_ahead_in_the_queue_is_named() -> None:
 
 
 def test_the_next_match_of_a_new_model_is_awaited() -> None:
-    cluster = given(template(), node("a"), *trained("m"), item("w1"))
+    cluster = given(template(), node("a"), *trained("m"), add_work("w1"))
     assert reason(cluster)[1] == "verdict"
     assert idle(cluster).reasons[0].code == "verdict"
     assert why(cluster.advance_time(5_000, beating=("a",))).reasons == ()
@@ -281,13 +285,13 @@ def test_a_gpu_that_gains_nothing_by_another_job_is_a_reason() -> None:
 
 
 def test_items_that_run_or_are_over_say_so_too() -> None:
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
     assert (why(cluster).status, "w1.1" in why(cluster).sentence) == ("running", True)
     cluster.apply_steps(StopJob("w1.1", 1, "preempted"))
     assert "preempted" in why(cluster).sentence
     cluster.apply_steps(completed("w1"))
     assert (why(cluster).status, why(cluster).reasons) == ("completed", ())
-    assert reason(given(item("w1"), CancelWork("w1", "typo")))[0] == "typo"
+    assert reason(given(add_work("w1"), CancelWork("w1", "typo")))[0] == "typo"
 
 
 def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
@@ -304,7 +308,7 @@ def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
     found = SchedulingExplainer(cluster.state).explain_stalled_queue()
     assert found is not None
     assert (found.reasons[0].code, "w1" in found.sentence) == ("unclaimed", True)
-    cluster.apply_steps(item("w2"), claimed("c1"))
+    cluster.apply_steps(add_work("w2"), claimed("c1"))
     assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
     for before in ((), (claimable("w0"),)):
         assert SchedulingExplainer(placed(node("a"), *before).state).explain_stalled_queue() is None, (
@@ -314,7 +318,7 @@ def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
 
 def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_SAMPLE_SIZE", 100)
-    cluster = given(template(), item("w1"))
+    cluster = given(template(), add_work("w1"))
     row = node("p", slots=0)
     for number in range(250):
         cluster.apply_steps(msgspec.structs.replace(row, peer=f"p{number}"))
@@ -343,7 +347,7 @@ def test_an_idle_node_says_what_it_lacks() -> None:
     assert (starting.reasons, "w1" in starting.sentence) == ((), True)
     lacking = idle(placed(node("a"), needs=Needs(gpus=1)))
     assert (lacking.reasons[0].code, "w1" in lacking.sentence) == ("gpu", True)
-    busy = idle(placed(node("a", slots=1), item("w0"), bound("w0", "a")))
+    busy = idle(placed(node("a", slots=1), add_work("w0"), assign_work("w0", "a")))
     assert (busy.reasons[0].code, "w1" in busy.sentence) == ("slots", True)
 
 

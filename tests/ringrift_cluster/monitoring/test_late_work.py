@@ -19,7 +19,8 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     claimable,
     claimed,
     completed,
@@ -27,7 +28,6 @@ from tests.support.state_machine import (
     failed,
     game_config,
     given,
-    item,
     node,
     started,
     template,
@@ -42,9 +42,9 @@ def late(cluster: StateMachineCluster, more_ms: int = 0) -> tuple[Alarm, ...]:
 
 
 def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() -> None:
-    cluster = given(template(), node("a", slots=1), item("s"), bound("s", "a"), started("s"))
+    cluster = given(template(), node("a", slots=1), add_work("s"), assign_work("s", "a"), started("s"))
     cluster.apply_steps(
-        item("t1", "training", template="run"), item("t2", "training", config="hex8_3p", template="run")
+        add_work("t1", "training", template="run"), add_work("t2", "training", config="hex8_3p", template="run")
     )
     assert find_late_work_alerts(cluster.state) == ()
     (alarm,) = late(cluster)
@@ -55,12 +55,12 @@ def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() ->
 
 LOST = RegisterArtifact(digest_of("lost"), 9, "model", CONFIG, "gone")
 INPUT = Input("lost", digest_of("lost"))
-RATING = item("rating", "evaluation", config=CONFIG)
+RATING = add_work("rating", "evaluation", config=CONFIG)
 
 
 def busy(*steps: Step, slots: int = 1) -> StateMachineCluster:
     """Return a cluster whose node runs selfplay for the next training job while a rating item waits."""
-    play = item("s", config=CONFIG, priority=50), bound("s", "a"), started("s")
+    play = add_work("s", config=CONFIG, priority=50), assign_work("s", "a"), started("s")
     return given(RaiseFeatureLevel(2), game_config(), template(), node("a", slots=slots), *steps, *play, RATING)
 
 
@@ -84,12 +84,12 @@ def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
     [
         ("there is room", busy(slots=2)),
         ("another node has room", busy(node("b"))),
-        ("its input is nowhere", busy(LOST).when(CancelWork("rating"), item("r", "evaluation", inputs=(INPUT,)))),
+        ("its input is nowhere", busy(LOST).when(CancelWork("rating"), add_work("r", "evaluation", inputs=(INPUT,)))),
         (
             "no node could run it",
-            busy().when(CancelWork("rating"), item("r", "evaluation", needs=Needs(labels=("x",)))),
+            busy().when(CancelWork("rating"), add_work("r", "evaluation", needs=Needs(labels=("x",)))),
         ),
-        ("less urgent work has the room", busy().when(CancelWork("rating"), item("r", "evaluation", priority=90))),
+        ("less urgent work has the room", busy().when(CancelWork("rating"), add_work("r", "evaluation", priority=90))),
         ("workers claim it", busy().when(CancelWork("rating"), claimable("r", "evaluation"))),
     ],
 )
@@ -107,15 +107,17 @@ def test_a_program_that_no_node_has_is_an_alarm_at_once_with_the_cause() -> None
 
 
 def test_no_alert_for_a_work_type_with_running_jobs() -> None:
-    cluster = given(template(), node("a", slots=1), item("w1"), item("w2"), bound("w1", "a"), started("w1"))
+    cluster = given(
+        template(), node("a", slots=1), add_work("w1"), add_work("w2"), assign_work("w1", "a"), started("w1")
+    )
     assert late(cluster) == ()
 
 
 def test_no_alert_for_work_waiting_on_a_dependency_or_operator() -> None:
     cluster = given(template(), node("a"), claimable("first", "export"), claimed("c1"))
-    cluster.apply_steps(item("w", depends_on=("first",)))
+    cluster.apply_steps(add_work("w", depends_on=("first",)))
     assert late(cluster) == ()
-    cluster = given(template(), item("w"), PauseCluster(True, "a test"))
+    cluster = given(template(), add_work("w"), PauseCluster(True, "a test"))
     assert late(cluster) == ()
 
 
@@ -137,25 +139,27 @@ def test_the_first_of_each_config_is_looked_at() -> None:
 
 
 def test_an_item_that_waits_for_another_hides_none_that_stands_behind_it() -> None:
-    cluster = given(template(), node("a", slots=0), item("first", depends_on=("nobody",), priority=90), item("behind"))
+    cluster = given(
+        template(), node("a", slots=0), add_work("first", depends_on=("nobody",), priority=90), add_work("behind")
+    )
     (alarm,) = late(cluster)
     assert ("behind" in alarm.sentence, [r.code for r in alarm.reasons]) == (True, ["slots"])
-    waiting = [item(f"w{n}", depends_on=("nobody",), priority=90) for n in range(MAX_ITEMS)]
-    assert late(given(template(), node("a", slots=0), *waiting, item("behind"))) == ()
+    waiting = [add_work(f"w{n}", depends_on=("nobody",), priority=90) for n in range(MAX_ITEMS)]
+    assert late(given(template(), node("a", slots=0), *waiting, add_work("behind"))) == ()
 
 
 def test_a_peer_that_is_drained_is_counted_under_its_reason() -> None:
-    cluster = given(template(), node("a"), item("w"), DrainPeer("a", True, "new disk"))
+    cluster = given(template(), node("a"), add_work("w"), DrainPeer("a", True, "new disk"))
     (alarm,) = late(cluster)
     assert [(r.code, r.count) for r in alarm.reasons] == [("draining", 1)]
     assert "new disk" in alarm.sentence
 
 
 def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm() -> None:
-    cluster = given(template(), node("a"), item("w1"), bound("w1", "a"), started("w1"))
-    moon, young = Needs(labels=("moon",)), item("young", config="hex8_4p", needs=Needs(labels=("sun",)))
+    cluster = given(template(), node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
+    moon, young = Needs(labels=("moon",)), add_work("young", config="hex8_4p", needs=Needs(labels=("sun",)))
     cluster.apply_steps(
-        item("w2", needs=moon), item("w3", config="hex8_3p", needs=moon), item("w4", config="", needs=moon)
+        add_work("w2", needs=moon), add_work("w3", config="hex8_3p", needs=moon), add_work("w4", config="", needs=moon)
     )
     assert late(cluster, 8 * LATE_MS) == ()
     cluster.apply_steps(young)

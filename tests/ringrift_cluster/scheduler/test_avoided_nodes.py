@@ -20,7 +20,16 @@ from statemachine.settings import Limits, Timing
 from statemachine.types import Needs
 from tests.support.gangs import gang_item, gang_node, ready
 from tests.support.messages import mentions
-from tests.support.state_machine import StateMachineCluster, bound, completed, failed, given, item, setting, started
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    completed,
+    failed,
+    given,
+    setting,
+    started,
+)
 
 #: The first name in sort order, so that it wins every tie between nodes.
 BAD = "bad"
@@ -63,11 +72,13 @@ def advance_job(cluster: StateMachineCluster, job: Job, fault: str) -> None:
 def fail_starts(cluster: StateMachineCluster, name: str, work_type: str = "evaluation") -> None:
     """Make two consecutive jobs fail to start on a node, which suspends it."""
     for work in (f"{name}-1", f"{name}-2"):
-        cluster.apply_steps(item(work, work_type), bound(work, name), failed(work, "infrastructure"), CancelWork(work))
+        cluster.apply_steps(
+            add_work(work, work_type), assign_work(work, name), failed(work, "infrastructure"), CancelWork(work)
+        )
 
 
 def occupy(cluster: StateMachineCluster, name: str) -> None:
-    cluster.apply_steps(item(f"on-{name}", "export"), bound(f"on-{name}", name), started(f"on-{name}"))
+    cluster.apply_steps(add_work(f"on-{name}", "export"), assign_work(f"on-{name}", name), started(f"on-{name}"))
 
 
 def placements(cluster: StateMachineCluster) -> dict[str, set[str]]:
@@ -117,7 +128,7 @@ def test_a_suspended_node_is_tried_again_later() -> None:
     cluster = cluster_of(BAD, "good")
     fail_starts(cluster, BAD)
     occupy(cluster, "good")
-    cluster.apply_steps(item("w"))
+    cluster.apply_steps(add_work("w"))
     cluster.advance_time(start_failures.MIN_SUSPENSION_MS, beating=cluster.state.peers)
     assert placements(cluster) == {"w": {BAD}}
 
@@ -127,14 +138,16 @@ def test_a_node_keeps_the_work_types_that_start_on_it() -> None:
     fail_starts(cluster, BAD)
     occupy(cluster, BAD)
     occupy(cluster, "good")
-    cluster.apply_steps(completed(f"on-{BAD}"), item("urgent", "evaluation", priority=900), item("other", "report"))
+    cluster.apply_steps(
+        completed(f"on-{BAD}"), add_work("urgent", "evaluation", priority=900), add_work("other", "report")
+    )
     assert placements(cluster) == {"other": {BAD}}
 
 
 def test_an_item_that_no_other_node_can_run_uses_a_suspended_node() -> None:
     cluster = cluster_of(BAD, "good")
     fail_starts(cluster, BAD)
-    cluster.apply_steps(item("w", needs=Needs(peers=(BAD,))))
+    cluster.apply_steps(add_work("w", needs=Needs(peers=(BAD,))))
     assert placements(cluster) == {"w": {BAD}}
 
 
@@ -150,7 +163,7 @@ def test_no_node_is_suspended_if_jobs_fail_to_start_on_most_nodes() -> None:
     cluster = cluster_of("a", "b", "c")
     fail_starts(cluster, "a")
     fail_starts(cluster, "b")
-    cluster.apply_steps(item("w1"), item("w2"), item("w3"))
+    cluster.apply_steps(add_work("w1"), add_work("w2"), add_work("w3"))
     assert placements(cluster) == {"w1": {"c"}, "w2": {"a"}, "w3": {"b"}}
 
 

@@ -21,10 +21,10 @@ from tests.support.fleet import Fleet
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     given,
-    item,
     node,
     setting,
     started,
@@ -84,11 +84,11 @@ def test_terms_are_shown_one_by_one_and_bounded() -> None:
 
 def test_a_config_whose_selfplay_stands_still_rises() -> None:
     cluster = two_configs()
-    cluster.apply_steps(item("w"), bound("w", "a"), started("w"), completed("w"))
+    cluster.apply_steps(add_work("w"), assign_work("w", "a"), started("w"), completed("w"))
     assert config_priorities(cluster.state)[CONFIG].starvation == 0
     cluster.advance_time(24 * MINUTE, beating=("a",))
     assert config_priorities(cluster.state)[CONFIG].starvation == pytest.approx(2)
-    cluster.apply_steps(item("v"), bound("v", "a"))
+    cluster.apply_steps(add_work("v"), assign_work("v", "a"))
     assert config_priorities(cluster.state)[CONFIG].starvation == 0
 
 
@@ -112,7 +112,7 @@ def test_exceeding_the_share_by_one_job_counts_as_over_the_share() -> None:
 
 def test_gpus_and_cpu_slots_are_shared_separately() -> None:
     cluster = two_configs()
-    cluster.apply_steps(item("w"), bound("w", "a"))
+    cluster.apply_steps(add_work("w"), assign_work("w", "a"))
     balance = FairShareBalance(cluster.state, RunningJobUsage(cluster.state.jobs.values()))
     assert balance.types[False].used == {"selfplay": 10 * MINUTE}
     assert balance.types[True].used == {}
@@ -122,11 +122,13 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     cluster = two_configs()
     for n in range(4):
         key = (CONFIG, "hex8_2p")[n % 2]
-        cluster.apply_steps(item(f"s{n}", "export", key), bound(f"s{n}", "a"), started(f"s{n}"))
+        cluster.apply_steps(add_work(f"s{n}", "export", key), assign_work(f"s{n}", "a"), started(f"s{n}"))
         cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed(f"s{n}"))
-    cluster.apply_steps(item("search-0", "search", ""), bound("search-0", "a"), started("search-0"))
+    cluster.apply_steps(add_work("search-0", "search", ""), assign_work("search-0", "a"), started("search-0"))
     cluster.advance_time(1_000).apply_steps(completed("search-0"))
-    cluster.apply_steps(item("more", "export"), item("others", "export", "hex8_2p"), item("search-1", "search", ""))
+    cluster.apply_steps(
+        add_work("more", "export"), add_work("others", "export", "hex8_2p"), add_work("search-1", "search", "")
+    )
     balance = FairShareBalance(cluster.state, RunningJobUsage())
     rows = [cluster.state.work[name] for name in ("more", "others", "search-1")]
     assert min(rows, key=lambda row: balance.urgency(row, on_gpu=False)).work == "search-1"

@@ -26,10 +26,10 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     game_config,
     given,
-    item,
     model_file,
     node,
     setting,
@@ -56,11 +56,11 @@ def with_gpus(join: JoinPeer, *models: str) -> JoinPeer:
 
 
 def gpu_item(work: str, work_type: str = "selfplay", **more: object) -> AddWork:
-    return item(work, work_type, needs=Needs(gpus=1), **more)  # type: ignore[arg-type]
+    return add_work(work, work_type, needs=Needs(gpus=1), **more)  # type: ignore[arg-type]
 
 
 def busy(work: str, peer: str, work_type: str = "selfplay") -> tuple[Step, ...]:
-    return gpu_item(work, work_type), bound(work, peer, ("gpu0",))
+    return gpu_item(work, work_type), assign_work(work, peer, ("gpu0",))
 
 
 def schedule(cluster: StateMachineCluster) -> None:

@@ -12,7 +12,7 @@ from ringrift_cluster.scheduler.placement import AGING_PERIOD, STARVATION_THRESH
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.settings import Timing
 from statemachine.types import Needs
-from tests.support.state_machine import StateMachineCluster, completed, given, item, node, setting
+from tests.support.state_machine import StateMachineCluster, add_work, completed, given, node, setting
 
 GIB = 2**30
 SLOT, GPU, SHARE = Needs(), Needs(gpus=1), Needs(gpus=1, vram_bytes=6 * GIB)
@@ -40,7 +40,7 @@ def busy(small: Needs, nodes: int = 1, priority: int = 1) -> StateMachineCluster
         timeout_ms={"default": FOREVER},
     )
     machines = (node(f"n{n}", gpus=4, disk_free_bytes=100 * GIB) for n in range(nodes))
-    items = (item(f"s{n}", "task", needs=small, priority=priority) for n in range(150))
+    items = (add_work(f"s{n}", "task", needs=small, priority=priority) for n in range(150))
     cluster = given(setting("timing", timing), *machines, *items)
     cluster.apply_steps(*place_work(cluster.state))
     return cluster
@@ -71,7 +71,7 @@ def starts(cluster: StateMachineCluster, seed: int, within: int) -> bool:
 def test_a_large_item_starts_before_the_small_ones_run_out(size, work_type):
     small, large = SIZES[size]
     cluster = busy(small, nodes=2)
-    cluster.apply_steps(item("large", work_type, needs=large, priority=200))
+    cluster.apply_steps(add_work("large", work_type, needs=large, priority=200))
     assert starts(cluster, seed=1, within=60)
 
 
@@ -80,7 +80,7 @@ def test_small_items_that_have_waited_long_do_not_break_a_reservation(seed):
     cluster = busy(SLOT)
     advance(cluster, STARVATION_THRESHOLD_MS)
     cluster.apply_steps(node("n1", slots=2))
-    cluster.apply_steps(*place_work(cluster.state), item("large", "task", needs=Needs(cpu_slots=4), priority=200))
+    cluster.apply_steps(*place_work(cluster.state), add_work("large", "task", needs=Needs(cpu_slots=4), priority=200))
     for work in [name for name in running(cluster) if cluster.job(name).peer == "n0"][1:]:
         cluster.apply_steps(completed(work))
     for _ in range(15 + seed):
@@ -92,7 +92,7 @@ def test_small_items_that_have_waited_long_do_not_break_a_reservation(seed):
 
 def test_a_large_item_of_low_priority_yields_until_it_has_waited_long():
     cluster = busy(SLOT, nodes=2, priority=50)
-    cluster.apply_steps(item("large", "task", needs=Needs(cpu_slots=4), priority=1))
+    cluster.apply_steps(add_work("large", "task", needs=Needs(cpu_slots=4), priority=1))
     assert not starts(cluster, seed=1, within=20)
     advance(cluster, (AGING_PERIOD - 1) * STARVATION_THRESHOLD_MS)
     assert starts(cluster, seed=1, within=20)
@@ -108,13 +108,13 @@ def test_a_large_item_of_low_priority_yields_until_it_has_waited_long():
 )
 def test_an_item_that_cannot_run_reserves_nothing(impossible):
     cluster = busy(SLOT)
-    cluster.apply_steps(item("large", "task", priority=200, **impossible), completed("s0"))
+    cluster.apply_steps(add_work("large", "task", priority=200, **impossible), completed("s0"))
     assert len(place_work(cluster.state)) == 1
 
 
 def test_a_reservation_leaves_other_resources_free_and_is_explained():
     cluster = busy(SLOT)
-    cluster.apply_steps(item("large", "task", needs=Needs(cpu_slots=2), priority=200), completed("s0"))
+    cluster.apply_steps(add_work("large", "task", needs=Needs(cpu_slots=2), priority=200), completed("s0"))
     assert place_work(cluster.state) == []
     reasons, work = SchedulingExplainer(cluster.state), cluster.state.work
     large, small, idle = (
@@ -125,5 +125,5 @@ def test_a_reservation_leaves_other_resources_free_and_is_explained():
     assert [why.reasons[0].code for why in (large, small, idle)] == ["room_kept"] * 3
     assert "s1.1" in large.sentence
     assert "large" in small.sentence
-    cluster.apply_steps(item("gpu", "task", needs=GPU))
+    cluster.apply_steps(add_work("gpu", "task", needs=GPU))
     assert [command.work for command in place_work(cluster.state)] == ["gpu"]

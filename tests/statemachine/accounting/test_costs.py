@@ -10,7 +10,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer
 from statemachine.schema.models import Cost
 from statemachine.types import Needs
-from tests.support.state_machine import bound, completed, given, item, node, setting, started
+from tests.support.state_machine import add_work, assign_work, completed, given, node, setting, started
 
 HOUR = 3_600_000
 
@@ -20,7 +20,9 @@ def machine(name="a", **fields):
 
 
 def an_hour_on(facts, needs, gpus=(), *steps):
-    cluster = given(RaiseFeatureLevel(3), node("a", **facts), *steps, item("w", needs=needs), bound("w", "a", gpus))
+    cluster = given(
+        RaiseFeatureLevel(3), node("a", **facts), *steps, add_work("w", needs=needs), assign_work("w", "a", gpus)
+    )
     cluster.apply_steps(started("w"))
     cluster.advance_time(HOUR, beating=("a",)).apply_steps(completed("w"))
     return cluster
@@ -67,7 +69,7 @@ def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
     job, end = cluster.job("w"), cluster.now_ms
     assert costs.job_cost(cluster.state, job, end - HOUR // 4) == Cost(HOUR // 4, 10 * HOUR // 4)
     assert costs.job_cost(cluster.state, job, end + 1) == Cost()
-    cluster.apply_steps(item("lost"), bound("lost", "a"), started("lost"))
+    cluster.apply_steps(add_work("lost"), assign_work("lost", "a"), started("lost"))
     cluster.advance_time(HOUR)
     lost = cluster.state.jobs["lost.1"]
     assert (lost.actual, costs.job_cost(cluster.state, lost)) == ("lost", Cost())

@@ -12,13 +12,13 @@ from statemachine.schema.models import Cost
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Needs
 from tests.statemachine.accounting.test_costs import machine
-from tests.support.state_machine import bound, completed, given, item, node, setting, started
+from tests.support.state_machine import add_work, assign_work, completed, given, node, setting, started
 
 MINUTE = 60_000
 
 
 def running_job(*steps, level=4):
-    job_steps = (item("w", needs=Needs()), bound("w", "a"), started("w"))
+    job_steps = (add_work("w", needs=Needs()), assign_work("w", "a"), started("w"))
     return given(RaiseFeatureLevel(level), node("a", slots=1, feature_level=4), *steps, *job_steps)
 
 
@@ -103,7 +103,7 @@ def test_the_currency_is_a_setting():
 
 
 def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
-    steps = (node("a", slots=3), machine(cents=1), item("w", needs=Needs()), bound("w", "a"), started("w"))
+    steps = (node("a", slots=3), machine(cents=1), add_work("w", needs=Needs()), assign_work("w", "a"), started("w"))
     cluster = given(RaiseFeatureLevel(3), *steps)
     cluster.advance_time(2, beating=("a",)).advance_time(1).apply_steps(completed("w"))
     expected = job_cost(cluster)

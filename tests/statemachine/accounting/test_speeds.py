@@ -14,12 +14,12 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     claimed,
     completed,
     failed,
     given,
-    item,
     node,
     setting,
     started,
@@ -49,7 +49,9 @@ def played(
     ends: bool = True,
 ) -> int:
     """Run an item whose number of games depends on the machine, and return the number assigned."""
-    cluster.apply_steps(item(work, params={"games": "auto"}, needs=SHARED if gpus else None), bound(work, "a", gpus))
+    cluster.apply_steps(
+        add_work(work, params={"games": "auto"}, needs=SHARED if gpus else None), assign_work(work, "a", gpus)
+    )
     given_games = cluster.job(work).games
     cluster.apply_steps(started(work))
     if ends:
@@ -100,7 +102,7 @@ def test_a_speed_belongs_to_the_number_of_jobs_that_share_the_gpu():
 
 
 def test_a_worker_that_claims_items_gets_games_for_its_own_speed():
-    cluster = learning(*(item(f"w{n}", params={"games": "auto", "seed": "7"}) for n in range(2)))
+    cluster = learning(*(add_work(f"w{n}", params={"games": "auto", "seed": "7"}) for n in range(2)))
     (first,) = cluster.apply_steps(claimed("c1", "theirs"))
     assert first["params"] == {"games": "10", "seed": "7"}
     cluster.apply_steps(started("w0"))
@@ -112,7 +114,7 @@ def test_a_worker_that_claims_items_gets_games_for_its_own_speed():
 def test_a_retry_on_another_machine_gets_another_number_and_the_agent_is_told_it():
     cluster = learning()
     played(cluster, "known", games=60, minutes=1)
-    cluster.apply_steps(item("w", params={"games": "auto"}, needs=SHARED), bound("w", "a", ("gpu0",)))
+    cluster.apply_steps(add_work("w", params={"games": "auto"}, needs=SHARED), assign_work("w", "a", ("gpu0",)))
     row = cluster.state.work["w"]
     assert speeds.copy_item_with_job_params(row, cluster.job("w")).spec.params == {"games": "600"}
     cluster.apply_steps(failed("w", "infrastructure"))
@@ -122,7 +124,7 @@ def test_a_retry_on_another_machine_gets_another_number_and_the_agent_is_told_it
 
 
 def test_an_item_that_names_its_games_plays_them():
-    cluster = learning(item("w", params={"games": "64"}), bound("w", "a"))
+    cluster = learning(add_work("w", params={"games": "64"}), assign_work("w", "a"))
     row = cluster.state.work["w"]
     assert cluster.job("w").games is UNSET
     assert speeds.copy_item_with_job_params(row, cluster.job("w")) is row
@@ -130,12 +132,14 @@ def test_an_item_that_names_its_games_plays_them():
 
 @pytest.mark.parametrize(("config", "games"), [("unheard", 50), (CONFIG, 80)])
 def test_without_a_time_a_job_plays_what_its_config_says(config, games):
-    cluster = learning(rules(job_ms=0), item("w", config=config, params={"games": "auto"}), bound("w", "a"))
+    cluster = learning(rules(job_ms=0), add_work("w", config=config, params={"games": "auto"}), assign_work("w", "a"))
     assert cluster.job("w").games == games
 
 
 def test_below_feature_level_2_nothing_is_learnt():
-    cluster = given(node("a", gpus=1), item("w", params={"games": "auto"}, needs=SHARED), bound("w", "a", ("gpu0",)))
+    cluster = given(
+        node("a", gpus=1), add_work("w", params={"games": "auto"}, needs=SHARED), assign_work("w", "a", ("gpu0",))
+    )
     assert cluster.job("w").games is UNSET
     cluster.apply_steps(started("w"))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("w", 10))
@@ -144,12 +148,12 @@ def test_below_feature_level_2_nothing_is_learnt():
 
 
 def test_jobs_without_games_or_without_a_start_or_of_an_unknown_config_say_nothing():
-    cluster = learning(item("unstarted"), bound("unstarted", "a"))
+    cluster = learning(add_work("unstarted"), assign_work("unstarted", "a"))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("unstarted"))
-    cluster.apply_steps(item("at-once"), bound("at-once", "a"), started("at-once"), completed("at-once"))
-    cluster.apply_steps(item("other", config="unheard"), bound("other", "a"), started("other"))
+    cluster.apply_steps(add_work("at-once"), assign_work("at-once", "a"), started("at-once"), completed("at-once"))
+    cluster.apply_steps(add_work("other", config="unheard"), assign_work("other", "a"), started("other"))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("other"))
-    cluster.apply_steps(item("export", "export"), bound("export", "a"), started("export"))
+    cluster.apply_steps(add_work("export", "export"), assign_work("export", "a"), started("export"))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("export", counts={"files": 3}))
     assert not cluster.state.speeds
 
@@ -158,7 +162,7 @@ def test_a_full_table_evicts_the_least_recently_written_entry(monkeypatch):
     monkeypatch.setattr(speeds, "MAX_ROWS", 2)
     cluster = learning()
     for worker in ("x", "y", "x", "z"):
-        cluster.apply_steps(item(f"w{cluster.index}"), claimed(f"c{cluster.index}", worker))
+        cluster.apply_steps(add_work(f"w{cluster.index}"), claimed(f"c{cluster.index}", worker))
         (name,) = (job.work for job in cluster.state.jobs.values() if job.actual == "pending")
         cluster.apply_steps(started(name))
         cluster.advance_time(MINUTE).apply_steps(completed(name))
@@ -174,9 +178,9 @@ def test_an_unknown_device_is_a_gpu_without_a_name():
 def test_jobs_are_shorter_while_more_configs_wait_than_jobs_run():
     cluster = learning()
     played(cluster, "known", games=60, minutes=1)
-    cluster.apply_steps(item("other0", config="other0_2p"))
+    cluster.apply_steps(add_work("other0", config="other0_2p"))
     assert played(cluster, "of-two", games=300, minutes=5) == 300, "five minutes instead of ten"
-    cluster.apply_steps(bound("other0", "a"), started("other0"))
+    cluster.apply_steps(assign_work("other0", "a"), started("other0"))
     assert played(cluster, "beside-it", games=600, minutes=10) == 600, "each config has a machine"
-    cluster.apply_steps(*(item(f"more{n}", config=f"more{n}_2p") for n in range(20)))
+    cluster.apply_steps(*(add_work(f"more{n}", config=f"more{n}_2p") for n in range(20)))
     assert played(cluster, "of-many", games=150, minutes=3) == 150, "a quarter at least, since each start takes time"

@@ -7,16 +7,16 @@ from statemachine.accounting import usage
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.figures import Usage
 from statemachine.types import Needs
-from tests.support.state_machine import CONFIG, bound, completed, failed, given, item, node, setting, started
+from tests.support.state_machine import CONFIG, add_work, assign_work, completed, failed, given, node, setting, started
 
 MINUTE = 60_000
 SHARED = Needs(gpus=1, vram_bytes=2**30)
 
 
 def test_jobs_count_their_time_whether_they_succeed_or_fail():
-    cluster = given(RaiseFeatureLevel(2), node("a"), item("good"), bound("good", "a"), started("good"))
+    cluster = given(RaiseFeatureLevel(2), node("a"), add_work("good"), assign_work("good", "a"), started("good"))
     cluster.advance_time(2 * MINUTE, beating=("a",)).apply_steps(completed("good", 7))
-    cluster.apply_steps(item("bad"), bound("bad", "a"), started("bad"))
+    cluster.apply_steps(add_work("bad"), assign_work("bad", "a"), started("bad"))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(failed("bad"))
     (row,) = cluster.state.usage.values()
     assert (row.work_type, row.config, row.on_gpu, row.games) == ("selfplay", CONFIG, False, 7)
@@ -27,14 +27,14 @@ def test_jobs_count_their_time_whether_they_succeed_or_fail():
 def test_jobs_that_share_a_gpu_share_its_time():
     cluster = given(RaiseFeatureLevel(2), node("a", gpus=1))
     for name in ("one", "two"):
-        cluster.apply_steps(item(name, needs=SHARED), bound(name, "a", ("gpu0",)), started(name))
+        cluster.apply_steps(add_work(name, needs=SHARED), assign_work(name, "a", ("gpu0",)), started(name))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("two"))
     (row,) = cluster.state.usage.values()
     assert (row.on_gpu, row.total_ms) == (True, MINUTE // 2)
 
 
 def test_a_lost_job_counts_nothing():
-    cluster = given(RaiseFeatureLevel(2), node("a"), item("w"), bound("w", "a"), started("w"))
+    cluster = given(RaiseFeatureLevel(2), node("a"), add_work("w"), assign_work("w", "a"), started("w"))
     cluster.advance_time(400_000)
     assert cluster.status("w") == "pending"
     assert not cluster.state.usage

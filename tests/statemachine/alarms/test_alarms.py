@@ -16,14 +16,14 @@ from statemachine.types import Evidence
 from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
     CONFIG,
-    bound,
+    add_work,
+    assign_work,
     claimed,
     completed,
     digest_of,
     failed,
     game_config,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -37,7 +37,9 @@ LATE_MS = st.Timing().alarm_after_ms
 
 
 def test_items_that_failed_for_good_are_an_alarm() -> None:
-    cluster = given(template(), node("a"), item("w", max_attempts=1), bound("w", "a"), started("w"), failed("w"))
+    cluster = given(
+        template(), node("a"), add_work("w", max_attempts=1), assign_work("w", "a"), started("w"), failed("w")
+    )
     (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("dead_letters", 1)
 
@@ -109,7 +111,9 @@ def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_ne
     def tested(name: str, verdict: str, wins: int = 0, losses: int = 0) -> Evidence:
         games = 2 * (wins + losses)
         cluster.apply_steps(StartGauntlet(name, CONFIG, new, participant("old"), floor_games=2))
-        cluster.apply_steps(item(f"{name}-0", "evaluation", gauntlet=name), claimed(name, work_types=("evaluation",)))
+        cluster.apply_steps(
+            add_work(f"{name}-0", "evaluation", gauntlet=name), claimed(name, work_types=("evaluation",))
+        )
         cluster.apply_steps(completed(f"{name}-0", match=pairs(participant("new"), participant("old"), wins, losses)))
         evidence = Evidence("gauntlet", name, games, games // 2, 3_000, -2_944, 2_944)
         cluster.apply_steps(ConcludeGauntlet(name, verdict, evidence))

@@ -19,12 +19,12 @@ from tests.support.messages import words_in
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     game_config,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -110,7 +110,9 @@ def test_voiding_the_matches_of_a_node_corrects_gauntlets_that_still_run():
     for number, peer in enumerate("ab"):
         result = pairs(participant("m"), "random", wins=number + 1)
         work = f"e{number}"
-        cluster.apply_steps(item(work, "evaluation", gauntlet="g"), bound(work, peer), completed(work, match=result))
+        cluster.apply_steps(
+            add_work(work, "evaluation", gauntlet="g"), assign_work(work, peer), completed(work, match=result)
+        )
     cluster.apply_steps(VoidNodeMatches("b", "broken"))
     assert cluster.state.gauntlets["g"].histogram == (0, 0, 0, 0, 1)
 
@@ -142,10 +144,10 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
 def repeated(first: MatchResult, second: MatchResult) -> StateMachineCluster:
     """Build a cluster with an evaluation on node `a` and its audit on node `b`."""
     cluster = given(RaiseFeatureLevel(2), node("a"), node("b"), game_config())
-    cluster.apply_steps(item("e", "evaluation"), bound("e", "a"), completed("e", match=first))
+    cluster.apply_steps(add_work("e", "evaluation"), assign_work("e", "a"), completed("e", match=first))
     (name,) = cluster.state.matches
-    again = item("audit/1", "audit", params={"audited": name})
-    cluster.apply_steps(again, bound("audit/1", "b"), completed("audit/1", match=second))
+    again = add_work("audit/1", "audit", params={"audited": name})
+    cluster.apply_steps(again, assign_work("audit/1", "b"), completed("audit/1", match=second))
     return cluster
 
 

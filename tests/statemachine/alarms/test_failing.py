@@ -10,13 +10,13 @@ from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     failed,
     game_config,
     games_file,
     given,
-    item,
     setting,
     template,
 )
@@ -27,7 +27,9 @@ MINUTE = 60_000
 def fail(cluster: StateMachineCluster, *names: str) -> None:
     for name in names:
         work = f"selfplay-{CONFIG}-{name}"
-        cluster.apply_steps(item(work, max_attempts=1), claimed(f"claim-{name}"), failed(work, error="no such flag"))
+        cluster.apply_steps(
+            add_work(work, max_attempts=1), claimed(f"claim-{name}"), failed(work, error="no such flag")
+        )
 
 
 def pause_ms(cluster: StateMachineCluster) -> int:
@@ -75,7 +77,7 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
 
 def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:
     cluster = hopeless().advance_time(MINUTE)
-    cluster.apply_steps(item("good"), claimed("c"), completed("good", outputs=(games_file("g", 10),)))
+    cluster.apply_steps(add_work("good"), claimed("c"), completed("good", outputs=(games_file("g", 10),)))
     assert find_selfplay_failures(cluster.state, CONFIG) is None
     stage = Stage(template="run")
     more = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), weight=20)
@@ -91,6 +93,6 @@ def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:
 def test_failures_of_what_people_added_do_not_count() -> None:
     cluster = given(template(), game_config()).advance_time(MINUTE)
     for name in "abcd":
-        cluster.apply_steps(item(name, max_attempts=1), claimed(f"claim-{name}"), failed(name))
+        cluster.apply_steps(add_work(name, max_attempts=1), claimed(f"claim-{name}"), failed(name))
     assert find_selfplay_failures(cluster.state, CONFIG) is None
     assert find_selfplay_failures(cluster.state, "nothing") is None

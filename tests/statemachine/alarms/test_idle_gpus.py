@@ -8,11 +8,11 @@ from statemachine.commands.peers import RecordHeartbeats
 from statemachine.types import Beat, Needs
 from tests.support.state_machine import (
     StateMachineCluster,
+    add_work,
+    assign_work,
     beat,
-    bound,
     completed,
     given,
-    item,
     node,
     started,
     template,
@@ -25,7 +25,7 @@ def report(*gpus: str) -> RecordHeartbeats:
 
 def running(level: int = 4) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(level), template(), node("a", gpus=2, feature_level=4))
-    return cluster.when(item("w", needs=Needs(gpus=1)), bound("w", "a", ("gpu0",)), started("w"))
+    return cluster.when(add_work("w", needs=Needs(gpus=1)), assign_work("w", "a", ("gpu0",)), started("w"))
 
 
 def counts(cluster: StateMachineCluster) -> list[int]:

@@ -23,12 +23,12 @@ from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     game_config,
     given,
-    item,
     model_file,
     pairs,
     participant,
@@ -53,7 +53,7 @@ def learning(*trainings: dict[str, str]) -> StateMachineCluster:
 
 def train(cluster: StateMachineCluster, name: str, metrics: dict[str, str]) -> None:
     work = f"train-{name}"
-    cluster.apply_steps(item(work, "training"), claimed(f"claim-{work}", "trainer", work_types=("training",)))
+    cluster.apply_steps(add_work(work, "training"), claimed(f"claim-{work}", "trainer", work_types=("training",)))
     cluster.apply_steps(completed(work, counts={}, metrics=metrics, outputs=(model_file(name),)))
 
 
@@ -63,7 +63,9 @@ def reject(cluster: StateMachineCluster, name: str) -> None:
     assert row is not None
     cluster.apply_steps(setting(f"config/{CONFIG}", replace(row, gate=replace(row.gate, floor_games=2))))
     evaluation = f"{name}-0"
-    cluster.apply_steps(item(evaluation, "evaluation", gauntlet=name), claimed(evaluation, work_types=("evaluation",)))
+    cluster.apply_steps(
+        add_work(evaluation, "evaluation", gauntlet=name), claimed(evaluation, work_types=("evaluation",))
+    )
     cluster.apply_steps(completed(evaluation, match=pairs(participant(name), participant("first"), losses=9)))
     cluster.apply_steps(ConcludeGauntlet(name, "rejected", Evidence("gauntlet", name, 18, 9, -3_000, -2_944, 2_944)))
 

@@ -16,12 +16,12 @@ from statemachine.types import Evidence, Input, PeerFacts
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
+    add_work,
     claimed,
     completed,
     digest_of,
     games_file,
     given,
-    item,
     node,
     template,
     trained,
@@ -65,7 +65,7 @@ def test_a_manifest_is_read_in_pages_by_name():
 
 
 def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
-    cluster = given(item("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),)))
+    cluster = given(add_work("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
     assert manifest_file(row, "a") == File("x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False)
     cluster.apply_steps(DoubtHolder(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
@@ -78,7 +78,7 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     cluster = given(template(), node("a"), node("b"), *trained("m"), PromoteModel(CONFIG, M, "", Evidence("initial")))
     cluster.apply_steps(*(DropHolder(M, holder) for holder in cluster.state.artifacts[M].holders))
     cluster.apply_steps(AddHolder(M, "a"))
-    cluster.apply_steps(item("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
+    cluster.apply_steps(add_work("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
     assert active_alarms(cluster.state) == ()
     ready = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
     assert "input_unserved" not in [reason.code for reason in ready.reasons]

@@ -15,11 +15,11 @@ from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     digest_of,
     game_config,
     games_file,
     given,
-    item,
     node,
     pairs,
     ran,
@@ -32,9 +32,9 @@ SGF = replace(games_file("sgf", 10), kind="records")
 def with_games(level: int = 4) -> StateMachineCluster:
     """Build a cluster with one self-play job that wrote games and records, and one evaluation that wrote games."""
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
-    cluster.apply_steps(*ran(item("play"), games=10, outputs=(games_file("rows", 10), SGF)))
+    cluster.apply_steps(*ran(add_work("play"), games=10, outputs=(games_file("rows", 10), SGF)))
     cluster.apply_steps(
-        *ran(item("test", "evaluation"), match=pairs("x", "y", wins=2), outputs=(games_file("match", 4),))
+        *ran(add_work("test", "evaluation"), match=pairs("x", "y", wins=2), outputs=(games_file("match", 4),))
     )
     return cluster
 
@@ -46,7 +46,7 @@ def test_evaluation_games_stay_out_of_the_window_from_level_4(level: int, expect
 
 def test_repeated_records_do_not_reduce_the_game_total() -> None:
     cluster = with_games()
-    cluster.apply_steps(*ran(item("again"), games=10, outputs=(games_file("more", 10), SGF)))
+    cluster.apply_steps(*ran(add_work("again"), games=10, outputs=(games_file("more", 10), SGF)))
     assert cluster.state.totals[CONFIG].games == 20
 
 

@@ -25,12 +25,12 @@ from statemachine.settings import Machine, Rented, Retention
 from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,
+    add_work,
     claimed,
     completed,
     digest_of,
     games_file,
     given,
-    item,
     model_file,
     node,
     rows_digest,
@@ -49,13 +49,15 @@ def made(*names: str):
     """Return steps for self-play items that each produce one file."""
     steps = []
     for name in names:
-        steps += [item(name), claimed(f"c-{name}"), completed(name, outputs=(games_file("x", 10),))]
+        steps += [add_work(name), claimed(f"c-{name}"), completed(name, outputs=(games_file("x", 10),))]
     return given(*steps)
 
 
 def test_a_counted_attempt_registers_its_files_with_where_they_came_from():
     model = Input("model", digest_of("champion"))
-    cluster = given(item("w1", inputs=(model,)), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),)))
+    cluster = given(
+        add_work("w1", inputs=(model,)), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),))
+    )
     row = cluster.state.artifacts[X]
     assert (row.kind, row.config, row.size_bytes, row.counts) == ("games", CONFIG, 500, {"games": 10})
     assert (row.holders, row.job, row.fence, row.name, row.parent) == (
@@ -91,8 +93,8 @@ def test_a_file_known_as_something_else_does_not_become_a_model():
 
 
 def test_the_same_bytes_made_twice_are_one_file_with_two_holders():
-    cluster = given(item("w1"), claimed("c1", "b"), completed("w1", outputs=(games_file("x", 10),)))
-    cluster.apply_steps(item("w2"), claimed("c2", "a"), completed("w2", outputs=(games_file("x", 10),)))
+    cluster = given(add_work("w1"), claimed("c1", "b"), completed("w1", outputs=(games_file("x", 10),)))
+    cluster.apply_steps(add_work("w2"), claimed("c2", "a"), completed("w2", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
     assert (row.holders, row.job) == (("a", "b"), "w1.1")
 
@@ -106,7 +108,7 @@ def test_a_file_that_no_job_made_is_registered_once():
 
 
 def test_the_games_of_a_file_that_no_job_made_count_once():
-    cluster = given(item("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("y", 10),)))
+    cluster = given(add_work("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("y", 10),)))
     before = cluster.state.totals[CONFIG].games
     added = AddGames(X, 500, CONFIG, "a", 740, "old.db")
     assert [cluster.apply_steps(added), cluster.apply_steps(replace(added, peer="b", games=9))] == [True, False]
@@ -162,7 +164,7 @@ def test_a_file_is_forgotten_once():
 
 def test_a_file_that_an_open_item_reads_is_kept():
     cluster = made("w1")
-    cluster.apply_steps(item("t1", "training", inputs=(Input("games", X),)))
+    cluster.apply_steps(add_work("t1", "training", inputs=(Input("games", X),)))
     cluster.assert_refused(ForgetArtifact(X), Code.CONFLICT, X, 1)
     cluster.apply_steps(claimed("c1"))
     cluster.assert_refused(ForgetArtifact(X), Code.CONFLICT, X)

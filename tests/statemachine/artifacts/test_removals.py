@@ -17,13 +17,13 @@ from statemachine.work.project_versions import PROJECT
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     files,
     game_config,
     given,
-    item,
     learnt,
     model_file,
     node,
@@ -72,7 +72,8 @@ def test_the_total_of_a_branch_is_not_reduced() -> None:
 def test_the_next_training_does_not_wait_for_removed_games_to_be_played_again(while_running: bool) -> None:
     cluster = with_games()
     cluster.apply_steps(
-        item("t", "training", inputs=files("own"), params={"games_seen": "110"}, unique=UNIQUE), bound("t", "a")
+        add_work("t", "training", inputs=files("own"), params={"games_seen": "110"}, unique=UNIQUE),
+        assign_work("t", "a"),
     )
     steps = [completed("t", counts={}, outputs=(model_file("m"),)), removal("old")]
     cluster.apply_steps(*(steps[::-1] if while_running else steps), *played("later", 7))
@@ -82,8 +83,8 @@ def test_the_next_training_does_not_wait_for_removed_games_to_be_played_again(wh
 @pytest.mark.parametrize("export_done", [False, True])
 def test_a_training_that_reads_the_file_through_a_step_is_cancelled(export_done: bool) -> None:
     cluster = with_games()
-    cluster.apply_steps(item("t-export", "export", inputs=files("own", "old")), bound("t-export", "a"))
-    cluster.apply_steps(item("t", "training", depends_on=("t-export",), unique=UNIQUE))
+    cluster.apply_steps(add_work("t-export", "export", inputs=files("own", "old")), assign_work("t-export", "a"))
+    cluster.apply_steps(add_work("t", "training", depends_on=("t-export",), unique=UNIQUE))
     if export_done:
         cluster.apply_steps(completed("t-export"))
     assert cluster.apply_steps(removal("old"))["cancelled"] == (["t"] if export_done else ["t", "t-export"])
@@ -93,19 +94,19 @@ def test_a_training_that_reads_the_file_through_a_step_is_cancelled(export_done:
 
 GUARDS = {
     "an input of a user's item": [
-        item("mine", "analysis", inputs=files("x")),
+        add_work("mine", "analysis", inputs=files("x")),
         AddGames(digest_of("x"), 9, CONFIG, "a", 1),
     ],
     "a candidate": trained("x"),
     "a checkpoint": [
-        item("long", "analysis"),
-        bound("long", "a"),
+        add_work("long", "analysis"),
+        assign_work("long", "a"),
         lambda cluster: SaveCheckpoint("long.1", cluster.state.jobs["long.1"].fence, digest_of("x"), 9),
     ],
     "listed code": [RegisterArtifact(digest_of("x"), 9, PROJECT, "", "a"), project(ProjectVersion(digest_of("x")))],
     "the games of a kept model": [
         *played("x"),
-        *learnt(item("m", "training", inputs=files("x")), "m"),
+        *learnt(add_work("m", "training", inputs=files("x")), "m"),
         KeepModel(digest_of("m"), keep=True),
     ],
     "a player of a tournament": [
@@ -119,7 +120,7 @@ GUARDS = {
 @pytest.mark.parametrize("guard", GUARDS)
 def test_nothing_is_removed_or_cancelled_if_one_file_is_needed(guard: str) -> None:
     cluster = with_games()
-    cluster.apply_steps(*GUARDS[guard], item("t", "training", inputs=files("old"), unique=UNIQUE))
+    cluster.apply_steps(*GUARDS[guard], add_work("t", "training", inputs=files("old"), unique=UNIQUE))
     cluster.assert_refused(removal("old", "x"), Code.CONFLICT, digest_of("x"))
 
 

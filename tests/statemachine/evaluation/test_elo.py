@@ -43,12 +43,12 @@ from tests.support.messages import integers_in
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     game_config,
     given,
-    item,
     pairs,
     participant,
     setting,
@@ -348,7 +348,7 @@ def promoted_by_test(fresh: int) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(2), *trained("old"), *trained("new"))
     old, new = participant("old"), participant("new")
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
-    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), old), item("e", "evaluation", gauntlet="g"))
+    cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), old), add_work("e", "evaluation", gauntlet="g"))
     cluster.apply_steps(claimed("c", work_types=("evaluation",)), completed("e", match=pairs(new, old, wins=100)))
     evidence = Evidence("gauntlet", "g", 200, 100, 3_000, -2_944, 2_944)
     cluster.apply_steps(ConcludeGauntlet("g", "accepted", evidence))

@@ -20,12 +20,12 @@ from tests.statemachine.invariants import plain_indexes
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     game_config,
     given,
-    item,
     pairs,
     participant,
     setting,
@@ -44,7 +44,7 @@ def gauntlet() -> StateMachineCluster:
 def played(cluster: StateMachineCluster, work: str, result: MatchResult, gauntlet: str = "g") -> StateMachineCluster:
     """Complete an evaluation of the gauntlet with this result."""
     cluster.apply_steps(
-        item(work, "evaluation", gauntlet=gauntlet),
+        add_work(work, "evaluation", gauntlet=gauntlet),
         claimed(f"claim-{work}", work_types=("evaluation",)),
         completed(work, match=result),
     )
@@ -93,7 +93,7 @@ def test_games_against_baselines_are_counted_apart():
 
 def test_a_match_without_the_candidate_does_not_belong_to_its_gauntlet():
     cluster = gauntlet()
-    cluster.apply_steps(item("e1", "evaluation", gauntlet="g"), claimed("c", work_types=("evaluation",)))
+    cluster.apply_steps(add_work("e1", "evaluation", gauntlet="g"), claimed("c", work_types=("evaluation",)))
     cluster.assert_refused(completed("e1", match=pairs(OLD, "random", wins=9)), Code.INVALID, "'g'")
     assert cluster.status("e1") == "claimed"
 
@@ -183,7 +183,7 @@ def test_a_second_verdict_is_refused_and_so_is_an_unknown_word():
 
 
 def test_the_indexes_do_not_remember_in_which_order_evaluations_were_taken_up():
-    cluster = gauntlet().when(item("e1", "evaluation", gauntlet="g"), item("e2", "evaluation", gauntlet="g"))
+    cluster = gauntlet().when(add_work("e1", "evaluation", gauntlet="g"), add_work("e2", "evaluation", gauntlet="g"))
     cluster.apply_steps(claimed("c1", work_types=("evaluation",)))
     assert cluster.state.index.gauntlet_work == {"g": {"e1": None, "e2": None}}
     assert plain_indexes(cluster.state.index) == plain_indexes(cluster.copy_via_snapshot().state.index)

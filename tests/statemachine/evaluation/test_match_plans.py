@@ -18,11 +18,11 @@ from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     given,
-    item,
     pairs,
     participant,
     trained,
@@ -38,7 +38,7 @@ def cup() -> StateMachineCluster:
 
 def played(cluster: StateMachineCluster, work: str, meeting: str, result: MatchResult) -> StateMachineCluster:
     cluster.apply_steps(
-        item(work, "evaluation", gauntlet="cup", params={"meeting": meeting} if meeting else {}),
+        add_work(work, "evaluation", gauntlet="cup", params={"meeting": meeting} if meeting else {}),
         claimed(f"claim-{work}", work_types=("evaluation",)),
         completed(work, match=result),
     )

@@ -10,11 +10,11 @@ from statemachine.tallies import wins_draws_losses_from_counts
 from statemachine.types import MatchResult, Tally
 from tests.support.state_machine import (
     CONFIG,
+    add_work,
     claimed,
     completed,
     digest_of,
     given,
-    item,
     pairs,
     participant,
     rows_digest,
@@ -133,7 +133,7 @@ def test_a_match_is_voided_once():
 
 def test_an_item_queued_anew_under_an_old_name_records_a_match_of_its_own():
     cluster = given(
-        record("e1", pairs("x", "y", wins=1)), item("e1", "evaluation"), claimed("c1"),
+        record("e1", pairs("x", "y", wins=1)), add_work("e1", "evaluation"), claimed("c1"),
         completed("e1", match=pairs("a", "b", wins=2)),
     )  # fmt: skip
     assert list(cluster.state.matches) == ["e1", "e1.1@1"]

@@ -7,13 +7,13 @@ from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     failed,
     game_config,
     given,
-    item,
     pairs,
     participant,
     template,
@@ -26,7 +26,7 @@ MODEL = digest_of("m1")
 def play(cluster: StateMachineCluster, outcome: object) -> None:
     """Run the model's next baseline check with the given outcome."""
     name = validation_items(cluster.state, CONFIG, MODEL)[1]
-    cluster.apply_steps(item(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
+    cluster.apply_steps(add_work(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
     cluster.apply_steps(outcome(name))  # type: ignore[operator]
 
 

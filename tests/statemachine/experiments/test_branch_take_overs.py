@@ -20,7 +20,17 @@ from statemachine.settings.templates import Template
 from statemachine.types import Output
 from statemachine.work.project_versions import versions_in_use
 from tests.statemachine.experiments.test_branches import NEW, OLD, RATE, SLOW, config, played, promoted, spec
-from tests.support.state_machine import CONFIG, TEMPLATE, bound, completed, digest_of, given, item, node, setting
+from tests.support.state_machine import (
+    CONFIG,
+    TEMPLATE,
+    add_work,
+    assign_work,
+    completed,
+    digest_of,
+    given,
+    node,
+    setting,
+)
 
 FAST = f"{CONFIG}.fast"
 
@@ -38,7 +48,7 @@ def take_over(cluster, branch, changes, model, previous):
 
 def training(name, key, weights):
     output = Output("model.pt", digest_of(weights), 1_000, "model")
-    return item(name, "training", config=key), bound(name, "a"), completed(name, 0, outputs=(output,))
+    return add_work(name, "training", config=key), assign_work(name, "a"), completed(name, 0, outputs=(output,))
 
 
 @pytest.mark.parametrize(("stage", "kind", "name"), [("play", "model", "second"), ("show", "games", "ours")])

@@ -34,13 +34,13 @@ from statemachine.work.window import select_training_window
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
-    bound,
+    add_work,
+    assign_work,
     claimed,
     completed,
     digest_of,
     games_file,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -69,7 +69,11 @@ def spec(branch=SLOW, changes=None, **more):
 
 def played(name, games=10, key=CONFIG):
     """Return steps that produce a file of games."""
-    return item(name, config=key), bound(name, "a"), completed(name, games, outputs=(games_file(name, games),))
+    return (
+        add_work(name, config=key),
+        assign_work(name, "a"),
+        completed(name, games, outputs=(games_file(name, games),)),
+    )
 
 
 def promoted(name, previous="", key=CONFIG):
@@ -211,7 +215,7 @@ def test_taking_over_moves_settings_version_champion_and_games_in_one_step_and_b
     )
     before = {name: cluster.state.settings[name].value for name in (f"config/{CONFIG}", "project/othello")}
     ours = cluster.state.models[digest_of("second")]
-    cluster.apply_steps(item("open", config=SLOW), TakeOverBranch(SLOW, "it learns faster"))
+    cluster.apply_steps(add_work("open", config=SLOW), TakeOverBranch(SLOW, "it learns faster"))
     state = cluster.state
     assert queries.champion_digest(state, CONFIG) == queries.champion_digest(state, SLOW) == digest_of("second")
     assert state.models[digest_of("second")].generation == 2
@@ -281,10 +285,14 @@ def test_a_control_run_without_a_champion_changes_nothing_when_it_is_taken_over(
 def test_the_end_of_a_branch_cancels_its_items_and_tests_and_nothing_of_others():
     cluster = learning()
     cluster.apply_steps(
-        StartBranches((spec(),)), *trained("c", SLOW), item("w", config=SLOW), item("r", config=SLOW), item("o")
+        StartBranches((spec(),)),
+        *trained("c", SLOW),
+        add_work("w", config=SLOW),
+        add_work("r", config=SLOW),
+        add_work("o"),
     )
-    cluster.apply_steps(item("x", "export", SLOW, depends_on=("w",)))
-    cluster.apply_steps(bound("r", "a"), started("r"))
+    cluster.apply_steps(add_work("x", "export", SLOW, depends_on=("w",)))
+    cluster.apply_steps(assign_work("r", "a"), started("r"))
     cluster.apply_steps(StartGauntlet("t", SLOW, digest_of("c"), participant("first")))
     cluster.apply_steps(EndBranch(SLOW, "completed", "its time is used"))
     status = {name: str(cluster.state.work[name].status) for name in ("w", "r", "o")}
@@ -353,7 +361,7 @@ def test_machine_time_counts_by_the_speed_of_the_machine_and_ratings_count_nothi
         """Return the machine time that a job of 8 seconds adds."""
         before = state.totals[key].spent.machine_ms
         work = f"{key}-{worker}-{before}"
-        cluster.apply_steps(item(work, config=key), claimed(work, worker, configs=(key,)), started(work))
+        cluster.apply_steps(add_work(work, config=key), claimed(work, worker, configs=(key,)), started(work))
         cluster.advance_time(8_000).apply_steps(completed(work, games))
         return state.totals[key].spent.machine_ms - before
 
@@ -361,6 +369,6 @@ def test_machine_time_counts_by_the_speed_of_the_machine_and_ratings_count_nothi
     spent("slow", 25, CONFIG)
     assert spent("slow", 25, SLOW) == 2_000
     assert spent("unmeasured", 7, SLOW) == 8_000
-    cluster.apply_steps(item("e", "evaluation", SLOW), bound("e", "a"), started("e"))
+    cluster.apply_steps(add_work("e", "evaluation", SLOW), assign_work("e", "a"), started("e"))
     cluster.advance_time(8_000, beating=("a",))
     assert spending.compute_job_spending(state, cluster.job("e")) == Spent()

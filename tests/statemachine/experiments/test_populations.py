@@ -19,10 +19,10 @@ from tests.statemachine.experiments.test_branches import RATE, learning, names, 
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     digest_of,
     failed,
-    item,
     participant,
     started,
     trained,
@@ -72,7 +72,7 @@ def test_members_share_the_new_games_where_trainings_take_most_of_the_machines()
     cluster = population()
     cluster.apply_steps(*played("x", 60, key=WEAK))
     assert totals_with_shared_games(cluster.state, STRONG).untrained_game_count == 70, "10 are those of the parent"
-    cluster.apply_steps(item("t", "training", WEAK), bound("t", "a"), started("t"))
+    cluster.apply_steps(add_work("t", "training", WEAK), assign_work("t", "a"), started("t"))
     cluster.advance_time(8_000, beating=("a",))
     cluster.apply_steps(failed("t"))
     found = totals_with_shared_games(cluster.state, STRONG)
@@ -83,7 +83,14 @@ def test_members_share_the_new_games_where_trainings_take_most_of_the_machines()
 
 def test_jobs_that_run_count_as_machine_time_of_their_member():
     cluster = population()
-    cluster.apply_steps(item("w", config=WEAK), bound("w", "a"), started("w"), item("o"), bound("o", "a"), started("o"))
+    cluster.apply_steps(
+        add_work("w", config=WEAK),
+        assign_work("w", "a"),
+        started("w"),
+        add_work("o"),
+        assign_work("o", "a"),
+        started("o"),
+    )
     cluster.advance_time(8_000, beating=("a",))
     spent = spending.current_spending(cluster.state, [WEAK, STRONG, "chess"])
     begun = cluster.state.branches[WEAK].start.machine_ms
@@ -94,7 +101,7 @@ def test_jobs_that_run_count_as_machine_time_of_their_member():
 def test_the_weakest_goes_on_from_the_champion_of_the_strongest_with_nothing_left_of_its_own():
     cluster = population()
     cluster.apply_steps(*promoted("w", "first", WEAK), *promoted("s", "first", STRONG), *trained("new", WEAK))
-    cluster.apply_steps(item("open", config=WEAK), StartGauntlet("t", WEAK, digest_of("new"), participant("w")))
+    cluster.apply_steps(add_work("open", config=WEAK), StartGauntlet("t", WEAK, digest_of("new"), participant("w")))
     assert cluster.apply_steps(restart())
     for state in (cluster.state, cluster.copy_via_snapshot().state):
         assert queries.champion_digest(state, WEAK) == queries.champion_digest(state, STRONG) == digest_of("s")

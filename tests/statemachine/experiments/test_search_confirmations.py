@@ -9,10 +9,10 @@ from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSe
 from statemachine.errors import Code
 from statemachine.experiments.searches import confirmation_names, parameters_by_name
 from statemachine.types import Dimension
-from tests.support.state_machine import given, item, template
+from tests.support.state_machine import add_work, given, template
 
 START = StartSearch2(
-    "s", (Dimension("p0", "0", "20"),), item("w", "search"), "loss", names=("Skill Level",), confirmations=2
+    "s", (Dimension("p0", "0", "20"),), add_work("w", "search"), "loss", names=("Skill Level",), confirmations=2
 )
 RESULT = (BeginGeneration("s", 1, (("7",),), "state"), TellCandidate("s", 1, 0, "1"))
 
@@ -42,5 +42,5 @@ def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged(
 def test_cancelling_a_search_cancels_its_confirmations():
     cluster = given(RaiseFeatureLevel(4), template(), START, *RESULT)
     names = confirmation_names(cluster.state.searches["s"])
-    cluster.apply_steps(*(item(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
+    cluster.apply_steps(*(add_work(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
     assert [cluster.status(name) for name in names] == ["cancelled", "cancelled"]

@@ -9,7 +9,16 @@ from statemachine.errors import Code
 from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.types import Dimension
-from tests.support.state_machine import StateMachineCluster, bound, completed, given, item, node, pairs, template
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    completed,
+    given,
+    node,
+    pairs,
+    template,
+)
 
 RATE = Dimension("rate", "0.001", "1", log=True)
 ENGINE = Dimension("engine", choices=("a", "b"))
@@ -82,11 +91,15 @@ def test_generations_follow_each_other(cluster: StateMachineCluster):
 def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: StateMachineCluster):
     first, second = (evaluation_name("s", 1, number) for number in (0, 1))
     cluster.apply_steps(
-        node("a"), item(first, "search"), item(second, "search"), bound(second, "a"), generation(2, "0.1", "1")
+        node("a"),
+        add_work(first, "search"),
+        add_work(second, "search"),
+        assign_work(second, "a"),
+        generation(2, "0.1", "1"),
     )
     assert (cluster.status(first), cluster.status(second)) == ("cancelled", "cancelled")
     late = evaluation_name("s", 2, 1)
-    cluster.apply_steps(item(late, "search"), tell(0, "1", at=2), EndSearch("s", "cancelled", "enough"))
+    cluster.apply_steps(add_work(late, "search"), tell(0, "1", at=2), EndSearch("s", "cancelled", "enough"))
     assert cluster.status(late) == "cancelled"
 
 
@@ -134,19 +147,19 @@ def test_a_space_that_makes_no_sense_is_refused_with_the_name_of_the_parameter(s
 
 def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
     cluster = given(template())
-    cluster.assert_refused(search(evaluation=item("w")), Code.INVALID, "measure")
-    cluster.assert_refused(search(evaluation=item("w", template="x"), measure="loss"), Code.INVALID, "template/x")
+    cluster.assert_refused(search(evaluation=add_work("w")), Code.INVALID, "measure")
+    cluster.assert_refused(search(evaluation=add_work("w", template="x"), measure="loss"), Code.INVALID, "template/x")
     cluster.assert_refused(search(population=3), Code.INVALID, "population")
     many = tuple(Dimension(f"x{n}", "0", "1") for n in range(64))
     cluster.assert_refused(search(*many, population=50, spare=20), Code.INVALID, 4000)
     cluster.apply_steps(
-        search(Dimension("x", "1", "9e200", integer=True, start="3"), evaluation=item("w"), measure="loss")
+        search(Dimension("x", "1", "9e200", integer=True, start="3"), evaluation=add_work("w"), measure="loss")
     )
 
 
 def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: StateMachineCluster):
     name = evaluation_name("s", 1, 0)
-    cluster.apply_steps(node("a"), item(name, "evaluation"), bound(name, "a"))
+    cluster.apply_steps(node("a"), add_work(name, "evaluation"), assign_work(name, "a"))
     cluster.apply_steps(completed(name, match=pairs("tuned", "random", 3)))
     assert (cluster.status(name), cluster.state.matches, cluster.state.totals) == ("completed", {}, {})
 

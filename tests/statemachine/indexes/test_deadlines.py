@@ -13,7 +13,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.indexes import deadlines
 from statemachine.settings import codec as settings_codec
 from tests.statemachine.test_snapshot import busy
-from tests.support.state_machine import bound, given, item, node, template
+from tests.support.state_machine import add_work, assign_work, given, node, template
 
 SPANS = some.fixed_dictionaries({span: some.integers(1, 10**9) for span in deadlines.TABLE_BY_DURATION})
 ROWS = busy().state
@@ -50,7 +50,7 @@ def test_a_shorter_span_concerns_its_table(span: str):
 
 
 def test_a_shorter_retention_lets_go_of_what_ended_before_it():
-    cluster = given(item("w1"), item("w2"), CancelWork("w1"))
+    cluster = given(add_work("w1"), add_work("w2"), CancelWork("w1"))
     cluster.advance_time(60_000)
     cluster.apply_steps(ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=30_000))))
     cluster.advance_time(1)
@@ -61,7 +61,7 @@ def test_a_longer_retention_keeps_what_would_have_gone():
     def retention(ms: int) -> ChangeSetting:
         return ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=ms)))
 
-    cluster = given(retention(30_000), item("w1"), CancelWork("w1"), retention(90_000))
+    cluster = given(retention(30_000), add_work("w1"), CancelWork("w1"), retention(90_000))
     cluster.advance_time(60_000)
     assert list(cluster.state.work) == ["w1"]
     cluster.advance_time(31_000)
@@ -71,9 +71,9 @@ def test_a_longer_retention_keeps_what_would_have_gone():
 def test_a_job_that_does_not_start_is_lost_after_the_present_span():
     timing = st.Timing(lease_ms={"default": 200_000})
     cluster = given(
-        ChangeSetting("timing", settings_codec.encode(timing)), template(), node("a"), item("w1", template="run")
+        ChangeSetting("timing", settings_codec.encode(timing)), template(), node("a"), add_work("w1", template="run")
     )
-    cluster.apply_steps(bound("w1", "a"))
+    cluster.apply_steps(assign_work("w1", "a"))
     cluster.apply_steps(ChangeSetting("timing", settings_codec.encode(replace(timing, start_within_ms=210_000))))
     cluster.advance_time(190_000, beating=("a",))
     cluster.advance_time(19_000, beating=("a",))

@@ -30,13 +30,13 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
+    add_work,
+    assign_work,
     beat,
-    bound,
     claimed,
     digest_of,
     game_config,
     given,
-    item,
     model_file,
     node,
     rows_digest,
@@ -95,7 +95,7 @@ def test_each_member_has_its_own_job_fence_and_short_lease() -> None:
     [
         ((), placed("w", "a", "a"), Code.INVALID),
         ((), placed("w", "a", "b", "c"), Code.INVALID),
-        ((), bound("w", "a"), Code.INVALID),
+        ((), assign_work("w", "a"), Code.INVALID),
         ((), placed("w", "a", "missing"), Code.NOT_FOUND),
         ((), PlaceGang("w", (MemberPlacement("a", 1), MemberPlacement("b", 7))), Code.STALE_INCARNATION),
         ((DrainPeer("b", True),), placed("w", "a", "b"), Code.INELIGIBLE),
@@ -143,7 +143,7 @@ def test_no_member_runs_before_all_are_ready() -> None:
 
 
 def test_an_ordinary_job_has_no_barrier() -> None:
-    cluster = queued(item("single"), bound("single", "a"))
+    cluster = queued(add_work("single"), assign_work("single", "a"))
     cluster.assert_refused(ready(cluster.job("single")), Code.INVALID)
 
 
@@ -246,7 +246,7 @@ def test_a_node_loss_overrides_an_earlier_connection_error(loss: str) -> None:
 
 def test_survivors_stop_when_a_node_is_suspect_and_the_item_waits_for_its_lease() -> None:
     cluster, first, _ = running()
-    cluster.apply_steps(item("single"), bound("single", "b"))
+    cluster.apply_steps(add_work("single"), assign_work("single", "b"))
     cluster.advance_time(TIMING.suspect_after_ms, beating=["a"])
     assert desired_states(cluster) == ["stop", "stop"]
     assert cluster.job("single").desired == "run"
@@ -335,7 +335,7 @@ def random_command(cluster: StateMachineCluster, rng: random.Random) -> Command:
     if not live or rng.random() < 0.3:
         size = 2 + int(work[1]) % 2
         rare = (CancelWork(work), RetryWork(work), LeavePeer(peer, 1), DrainPeer(peer, rng.random() < 0.3, "", 1))
-        new_item = item(work, "export", needs=Needs(nodes=size))
+        new_item = add_work(work, "export", needs=Needs(nodes=size))
         return rng.choice((*[new_item, gang_node(peer), placed(work, *rng.sample(NODES, size))] * 4, *rare))
     job = rng.choice(live if rng.random() < 0.9 else list(state.jobs.values()))
     error_class = rng.choice(("user", "oom", "stopped", "lost", "infrastructure"))

@@ -16,14 +16,14 @@ from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     claimed,
     completed,
     digest_of,
     failed,
     games_file,
     given,
-    item,
     model_file,
     node,
     pairs,
@@ -34,7 +34,7 @@ from tests.support.state_machine import (
 
 def one_job(**more) -> StateMachineCluster:
     """An item w1 bound to the agent of node a as job w1.1 under fence 1."""
-    return given(node("a"), node("b"), item("w1", **more), bound("w1", "a"))
+    return given(node("a"), node("b"), add_work("w1", **more), assign_work("w1", "a"))
 
 
 # --- starting ---------------------------------------------------------------------------------------
@@ -119,7 +119,7 @@ def test_the_games_of_a_file_that_another_job_made_before_count_once(level, game
     for work, files in {"w1": ("same",), "w2": ("same",), "w3": ("same", "new")}.items():
         outputs = tuple(games_file(name, 50 if name == "same" else 20) for name in files)
         total = sum(output.counts["games"] for output in outputs)
-        cluster.apply_steps(item(work), claimed(work), completed(work, games=total, outputs=outputs))
+        cluster.apply_steps(add_work(work), claimed(work), completed(work, games=total, outputs=outputs))
     assert cluster.state.totals["square8_2p"].games == games
     assert mentions(cluster.state.work["w2"].reason, 50) is (level == 3)
     assert cluster.state.work["w1"].reason == ""
@@ -128,14 +128,14 @@ def test_the_games_of_a_file_that_another_job_made_before_count_once(level, game
 def test_the_games_of_a_file_count_for_each_config_that_has_it():
     cluster = given(RaiseFeatureLevel(3))
     for config in ("square8_2p", "hex8_2p"):
-        cluster.apply_steps(item(config, config=config), claimed(config))
+        cluster.apply_steps(add_work(config, config=config), claimed(config))
         cluster.apply_steps(completed(config, games=50, outputs=(games_file("same", 50),)))
     assert {key: row.games for key, row in cluster.state.totals.items()} == {"square8_2p": 50, "hex8_2p": 50}
 
 
 def test_games_that_a_worker_uploads_before_it_reports_them_count():
     file = games_file("shard", 50)
-    cluster = given(RaiseFeatureLevel(3), item("w1"), claimed("c1"))
+    cluster = given(RaiseFeatureLevel(3), add_work("w1"), claimed("c1"))
     cluster.apply_steps(RegisterArtifact(file.digest, file.size_bytes, "games", "square8_2p", "worker"))
     cluster.apply_steps(completed("w1", games=50, outputs=(file,)))
     assert cluster.state.totals["square8_2p"].games == 50
@@ -144,7 +144,7 @@ def test_games_that_a_worker_uploads_before_it_reports_them_count():
 def test_a_late_completion_cannot_overtake_its_successor():
     cluster = one_job().when(started("w1"))
     late = completed("w1", games=50)(cluster)
-    cluster.advance_time(302_000, beating=("b",)).apply_steps(bound("w1", "b"))
+    cluster.advance_time(302_000, beating=("b",)).apply_steps(assign_work("w1", "b"))
     second = cluster.job("w1")
     cluster.assert_refused(late, Code.STALE_FENCE, "'w1.1'", cluster.state.jobs["w1.1"].reason)
     assert cluster.job("w1") == second
@@ -152,7 +152,7 @@ def test_a_late_completion_cannot_overtake_its_successor():
 
 
 def test_a_claimed_worker_that_never_reported_a_start_still_used_its_attempt():
-    cluster = given(item("w1"), claimed("c1"), failed("w1")).advance_time(10_000)
+    cluster = given(add_work("w1"), claimed("c1"), failed("w1")).advance_time(10_000)
     cluster.apply_steps(claimed("c2"), completed("w1"))
     assert cluster.state.work["w1"].attempts == 2
 
@@ -177,8 +177,8 @@ def test_an_evaluation_without_a_match_is_no_success():
 
 def test_only_an_evaluation_of_two_participants_needs_a_match_from_level_3_on():
     def running(params: dict[str, str]) -> StateMachineCluster:
-        work = item("w1", "evaluation", params=params)
-        return given(RaiseFeatureLevel(3), node("a"), work, bound("w1", "a"), started("w1"))
+        work = add_work("w1", "evaluation", params=params)
+        return given(RaiseFeatureLevel(3), node("a"), work, assign_work("w1", "a"), started("w1"))
 
     running({"participant_a": "random"}).assert_refused(completed("w1"), Code.INVALID, "evaluation")
     running({}).apply_steps(completed("w1"))
@@ -212,11 +212,11 @@ def test_a_stopped_attempt_may_keep_the_valid_part_of_its_work():
 
 
 def test_a_training_remembers_how_many_games_it_had_seen():
-    cluster = given(item("s1"), claimed("c1"), completed("s1", games=500))
-    cluster.apply_steps(item("t1", "training", params={"games_seen": "400"}), claimed("c2"))
+    cluster = given(add_work("s1"), claimed("c1"), completed("s1", games=500))
+    cluster.apply_steps(add_work("t1", "training", params={"games_seen": "400"}), claimed("c2"))
     cluster.apply_steps(completed("t1", counts={}, outputs=(model_file("m1"),)))
     assert cluster.state.totals["square8_2p"].games_at_training == 400
-    cluster.apply_steps(item("t2", "training", params={"games_seen": "a lot"}), claimed("c3"))
+    cluster.apply_steps(add_work("t2", "training", params={"games_seen": "a lot"}), claimed("c3"))
     cluster.apply_steps(completed("t2", counts={}, outputs=(model_file("m2"),)))
     assert cluster.state.totals["square8_2p"].games_at_training == 500
     assert cluster.state.totals["square8_2p"].training_jobs == 2
@@ -244,9 +244,9 @@ def test_a_repeated_failure_is_answered_and_not_counted_again():
 def test_failures_count_against_their_node_and_fade_with_time():
     cluster = given(setting("timing", Timing(failure_half_life_ms=10_000)), node("a"))
     for n in range(3):
-        cluster.apply_steps(item(f"w{n}"), bound(f"w{n}", "a"), failed(f"w{n}"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), failed(f"w{n}"))
     assert cluster.state.peers["a"].failures == 3
-    cluster.advance_time(10_000).apply_steps(item("w9"), bound("w9", "a"), failed("w9"))
+    cluster.advance_time(10_000).apply_steps(add_work("w9"), assign_work("w9", "a"), failed("w9"))
     assert cluster.state.peers["a"].failures == 2
 
 
@@ -342,11 +342,15 @@ def test_a_job_that_never_starts_returns_to_the_queue_though_its_node_is_alive()
 
 def test_a_job_that_did_not_start_in_time_is_asked_back_before_it_is_given_away():
     """The node may have just started the job, and its report may still be in transit."""
-    late = given(RaiseFeatureLevel(3), node("a"), item("w1"), bound("w1", "a")).advance_time(302_000, beating=("a",))
+    late = given(RaiseFeatureLevel(3), node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(
+        302_000, beating=("a",)
+    )
     assert (late.job("w1").desired, late.status("w1")) == (Desired.STOP, "claimed")
     late.apply_steps(started("w1"))
     assert late.status("w1") == "running"
-    silent = given(RaiseFeatureLevel(3), node("a"), item("w1"), bound("w1", "a")).advance_time(602_000, beating=("a",))
+    silent = given(RaiseFeatureLevel(3), node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(
+        602_000, beating=("a",)
+    )
     assert silent.status("w1") == "pending", "its node neither starts it nor hands it back"
 
 
@@ -365,7 +369,7 @@ def test_an_overdue_job_that_its_executor_forgot_is_lost_a_lease_after_its_limit
 
 
 def test_a_renewal_names_the_fences_that_are_over_and_the_jobs_that_should_stop():
-    cluster = given(*(item(f"w{n}") for n in range(4)), claimed("c1", limit=4))
+    cluster = given(*(add_work(f"w{n}") for n in range(4)), claimed("c1", limit=4))
     cluster.apply_steps(completed("w0"), CancelWork("w1"))
     answer = cluster.apply_steps(
         RenewJobs(
@@ -382,7 +386,7 @@ def test_a_renewal_names_the_fences_that_are_over_and_the_jobs_that_should_stop(
 
 
 def test_a_worker_that_only_renews_has_started_its_item_though_it_was_cancelled():
-    cluster = given(item("w1"), claimed("c1"), CancelWork("w1"))
+    cluster = given(add_work("w1"), claimed("c1"), CancelWork("w1"))
     assert cluster.apply_steps(RenewJobs((JobProgress("w1.1", 1),))) == {"over": [], "stop": ["w1.1"]}
     assert cluster.status("w1") == "cancelled"
 

@@ -16,14 +16,14 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Limits, Timing
 from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
+    add_work,
+    assign_work,
     beat,
-    bound,
     claimed,
     completed,
     failed,
     games_file,
     given,
-    item,
     node,
     setting,
     started,
@@ -41,34 +41,36 @@ def test_a_count_halves_with_each_half_life(count, half_lives, left):
 def test_a_success_forgives_half_of_the_failures():
     cluster = given(node("a"))
     for n in range(4):
-        cluster.apply_steps(item(f"w{n}"), bound(f"w{n}", "a"), failed(f"w{n}"))
-    cluster.apply_steps(item("w9"), bound("w9", "a"), completed("w9"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), failed(f"w{n}"))
+    cluster.apply_steps(add_work("w9"), assign_work("w9", "a"), completed("w9"))
     assert cluster.state.peers["a"].failures == 2
 
 
 def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_hold_is_over():
     cluster = given(setting("limits", Limits(failures_before_hold=3)), node("a"))
     for n in range(3):
-        cluster.apply_steps(item(f"w{n}", max_attempts=1), bound(f"w{n}", "a"), failed(f"w{n}"))
+        cluster.apply_steps(add_work(f"w{n}", max_attempts=1), assign_work(f"w{n}", "a"), failed(f"w{n}"))
     assert cluster.events("PeerHeld") == ["a"]
-    cluster.apply_steps(item("next"))
-    cluster.assert_placement_refused(bound("next", "a"), "held", 3)
+    cluster.apply_steps(add_work("next"))
+    cluster.assert_placement_refused(assign_work("next", "a"), "held", 3)
     explained = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["next"])
     assert [(r.code, r.count) for r in explained.reasons] == [("held", 1)]
     cluster.assert_refused(ClaimWork("c1", "a"), Code.INELIGIBLE, cluster.state.peers["a"].held_reason)
     cluster.advance_time(360_000, beating=("a",))
     assert (cluster.state.peers["a"].held_until_ms, cluster.events("PeerUnheld")) == (0, ["a"])
-    cluster.apply_steps(bound("next", "a"))
+    cluster.apply_steps(assign_work("next", "a"))
 
 
 def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back():
     peers = ("a", "b", "c")
     cluster = given(setting("limits", Limits(failures_before_hold=4)), *(node(peer) for peer in peers))
     items = [f"w{n}" for n in range(30)]
-    cluster.apply_steps(*(item(work) for work in items))
+    cluster.apply_steps(*(add_work(work) for work in items))
     for turn in range(3):
         for n, work in enumerate(items):
-            cluster.apply_steps(bound(work, peers[(n + turn) % 3]), failed(work, "user" if n % 2 else "no_output"))
+            cluster.apply_steps(
+                assign_work(work, peers[(n + turn) % 3]), failed(work, "user" if n % 2 else "no_output")
+            )
         cluster.advance_time(120_000, beating=peers)
     assert {cluster.status(work) for work in items} == {"failed"}
     assert cluster.events("PeerHeld") == []
@@ -76,20 +78,20 @@ def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back():
 
 def test_both_of_two_nodes_may_fail_at_a_program_but_one_alone_is_held_back():
     cluster = given(setting("limits", Limits(failures_before_hold=3)), node("a"), node("b"))
-    cluster.apply_steps(item("b0"), bound("b0", "b"), failed("b0", "user"))
+    cluster.apply_steps(add_work("b0"), assign_work("b0", "b"), failed("b0", "user"))
     for n in range(3):
-        cluster.apply_steps(item(f"a{n}"), bound(f"a{n}", "a"), failed(f"a{n}", "user"))
+        cluster.apply_steps(add_work(f"a{n}"), assign_work(f"a{n}", "a"), failed(f"a{n}", "user"))
     assert (cluster.state.peers["a"].failures, cluster.state.peers["b"].failures) == (0, 1)
     for n in range(3):
         # No job of this other config has failed on node `b`.
-        cluster.apply_steps(item(f"c{n}", config="hex8_3p"), bound(f"c{n}", "a"), failed(f"c{n}", "user"))
+        cluster.apply_steps(add_work(f"c{n}", config="hex8_3p"), assign_work(f"c{n}", "a"), failed(f"c{n}", "user"))
     assert cluster.events("PeerHeld") == ["a"]
 
 
 def test_a_failure_of_the_machine_counts_wherever_else_it_happens_at_level_1():
     cluster = given(setting("limits", Limits(failures_before_hold=2)), node("a"), node("b"))
     for work, peer in (("a0", "a"), ("b0", "b"), ("a1", "a"), ("b1", "b")):
-        cluster.apply_steps(item(work), bound(work, peer), failed(work, "cuda"))
+        cluster.apply_steps(add_work(work), assign_work(work, peer), failed(work, "cuda"))
     assert cluster.events("PeerHeld") == ["a", "b"]
 
 
@@ -109,14 +111,14 @@ def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_
     voter = node("v", slots=0, feature_level=2)
     cluster = fleet(voter, *(node(name, feature_level=2) for name in names), failures_before_hold=4)
     items = [f"w{n}" for n in range(4)]
-    cluster.apply_steps(*(item(work) for work in items))
+    cluster.apply_steps(*(add_work(work) for work in items))
     turn = 0
     while "pending" in {cluster.status(work) for work in items}:
         for work in items:
             row = cluster.state.work[work]
             if row.status == "pending" and row.ready_at_ms <= cluster.now_ms:
                 turn += 1
-                cluster.apply_steps(bound(work, names[turn % 3]), started(work))
+                cluster.apply_steps(assign_work(work, names[turn % 3]), started(work))
                 cluster.apply_steps(failed(work, error_class or CLASSES[turn % len(CLASSES)]))
         cluster.advance_time(60_000, beating=("v", *names))
     assert {cluster.status(work) for work in items} == {"failed"}
@@ -126,7 +128,7 @@ def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_
 def test_a_node_on_which_all_fails_is_held_back_while_others_do_the_same_work():
     cluster = fleet(*(node(name, feature_level=2) for name in "abc"), failures_before_hold=3)
     for n in range(3):
-        cluster.apply_steps(item(f"w{n}"), bound(f"w{n}", "a"), failed(f"w{n}", "infrastructure"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), failed(f"w{n}", "infrastructure"))
     assert cluster.events("PeerHeld") == ["a"]
 
 
@@ -138,34 +140,34 @@ def test_at_most_half_of_the_nodes_of_a_sort_are_held_back():
         for n in range(6):
             # Each item has a different config, so failures cannot be compared between nodes.
             work = f"{peer}-{n}"
-            cluster.apply_steps(item(work, config=work, max_attempts=1))
+            cluster.apply_steps(add_work(work, config=work, max_attempts=1))
             if not cluster.state.peers[peer].held_until_ms:
-                cluster.apply_steps(bound(work, peer), failed(work))
+                cluster.apply_steps(assign_work(work, peer), failed(work))
     assert cluster.events("PeerHeld") == ["g1", "a"]
 
 
 def test_the_only_node_is_never_held_back_nor_is_the_only_one_with_gpus():
     for fleet_of in ((node("a", feature_level=2),), (node("a", gpus=1, feature_level=2), node("b", feature_level=2))):
         cluster = fleet(*fleet_of, failures_before_hold=1, flaps_before_hold=1)
-        cluster.apply_steps(item("w"), bound("w", "a"), failed("w"))
+        cluster.apply_steps(add_work("w"), assign_work("w", "a"), failed("w"))
         cluster.advance_time(50_000, beating=("b",)).apply_steps(beat("a"))
         assert (cluster.state.peers["a"].flaps, cluster.events("PeerHeld")) == (1, [])
 
 
 def test_a_job_without_a_process_does_not_count_against_its_node():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"), failed("w1", "lost"))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"), failed("w1", "lost"))
     assert (cluster.state.peers["a"].failures, cluster.state.work["w1"].attempts) == (0, 0)
     assert cluster.status("w1") == "pending"
 
 
 def test_a_node_that_flaps_is_held_back_and_an_operator_may_lift_it():
-    cluster = given(setting("limits", Limits(flaps_before_hold=2)), node("a"), item("w1"))
+    cluster = given(setting("limits", Limits(flaps_before_hold=2)), node("a"), add_work("w1"))
     for _ in range(2):
         assert cluster.state.peers["a"].held_until_ms == 0
         cluster.advance_time(50_000).apply_steps(beat("a"))
     assert integers_in(cluster.state.peers["a"].held_reason) == [2]
-    cluster.assert_placement_refused(bound("w1", "a"), "held", cluster.state.peers["a"].held_reason)
-    cluster.apply_steps(DrainPeer("a", False), bound("w1", "a"))
+    cluster.assert_placement_refused(assign_work("w1", "a"), "held", cluster.state.peers["a"].held_reason)
+    cluster.apply_steps(DrainPeer("a", False), assign_work("w1", "a"))
     assert cluster.events("PeerUnheld") == ["a"]
 
 
@@ -179,7 +181,7 @@ def test_returns_that_lie_far_apart_hold_nobody_back():
 
 
 def test_a_worker_that_is_no_peer_is_neither_blamed_nor_credited():
-    cluster = given(item("w1"), claimed("c1", "stranger"), completed("w1"))
+    cluster = given(add_work("w1"), claimed("c1", "stranger"), completed("w1"))
     assert cluster.state.peers == {}
 
 
@@ -187,14 +189,14 @@ def test_a_worker_that_is_no_peer_is_neither_blamed_nor_credited():
 
 
 def test_a_node_that_leaves_gives_its_work_back_at_once_and_is_expected_no_more():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
     cluster.apply_steps(LeavePeer("a", 1, "the provider takes it back"), LeavePeer("a", 1))
     assert cluster.status("w1") == "pending"
     assert cluster.state.work["w1"].attempts == 0
     row = cluster.state.peers["a"]
     assert (row.status, row.left) == (PeerStatus.DEAD, "the provider takes it back")
     assert cluster.events("PeerLeft") == ["a"]
-    cluster.assert_placement_refused(bound("w1", "a"), "peer_left", row.left)
+    cluster.assert_placement_refused(assign_work("w1", "a"), "peer_left", row.left)
     assert cluster.apply_steps(beat("a")) == {"a": "not_found"}
     cluster.apply_steps(RemovePeer("a", "sold"))
 
@@ -215,7 +217,7 @@ def test_only_the_current_process_of_a_node_can_leave():
 
 
 def test_a_job_that_is_stopped_because_it_hangs_ends_as_a_failure_with_the_evidence():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
     cluster.apply_steps(StopJob("w1.1", 1, "it made no progress for 900 s", "hung"), failed("w1", "stopped", "SIGTERM"))
     job = cluster.state.jobs["w1.1"]
     assert (job.actual, job.error_class) == (Actual.FAILED, "hung")
@@ -226,7 +228,7 @@ def test_a_job_that_is_stopped_because_it_hangs_ends_as_a_failure_with_the_evide
 
 
 def test_what_a_hung_job_had_made_counts_and_its_node_is_blamed_all_the_same():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
     cluster.apply_steps(StopJob("w1.1", 1, "no progress", "hung"))
     cluster.apply_steps(CompleteJob("w1.1", 1, counts={"games": 3}, outputs=(games_file("x", 3),), stopped=True))
     assert cluster.status("w1") == "completed"

@@ -17,7 +17,16 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
 from statemachine.types import Beat, JobProgress
 from tests.support.messages import mentions
-from tests.support.state_machine import StateMachineCluster, bound, completed, failed, given, item, node, started
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    completed,
+    failed,
+    given,
+    node,
+    started,
+)
 
 
 def restarted(count: int = 1, error_class: str = "cuda", error: str = "CUDA error: lost") -> RestartJob:
@@ -25,7 +34,7 @@ def restarted(count: int = 1, error_class: str = "cuda", error: str = "CUDA erro
 
 
 def running() -> StateMachineCluster:
-    return given(node("a"), node("b"), item("w"), bound("w", "a"), started("w"))
+    return given(node("a"), node("b"), add_work("w"), assign_work("w", "a"), started("w"))
 
 
 def told(cluster: StateMachineCluster, counts: dict[str, int], total: dict[str, int] | None = None) -> None:
@@ -58,7 +67,7 @@ def test_a_repeat_of_a_restart_is_answered_like_the_first_and_counts_once() -> N
 
 
 def test_a_program_that_failed_before_anybody_saw_it_run_has_started_all_the_same() -> None:
-    cluster = given(node("a"), item("w"), bound("w", "a"))
+    cluster = given(node("a"), add_work("w"), assign_work("w", "a"))
     assert cluster.apply_steps(restarted()) == "run"
     assert cluster.job("w").actual is Actual.RUNNING
     assert cluster.state.work["w"].attempts == 1

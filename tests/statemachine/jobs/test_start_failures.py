@@ -18,13 +18,13 @@ from tests.support.gangs import gang_item, gang_node, latest_members, placed, re
 from tests.support.state_machine import (
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     claimable,
     claimed,
     digest_of,
     failed,
     given,
-    item,
     node,
     project,
     setting,
@@ -50,7 +50,7 @@ def counts(cluster: StateMachineCluster, name: str = "a") -> dict[str, int]:
 
 
 def not_started(work: str, work_type: str = "selfplay") -> tuple[Step, ...]:
-    return item(work, work_type), bound(work, "a"), failed(work, "infrastructure")
+    return add_work(work, work_type), assign_work(work, "a"), failed(work, "infrastructure")
 
 
 def released(work: str) -> Step:
@@ -60,7 +60,7 @@ def released(work: str) -> Step:
 @pytest.mark.parametrize("level", [4, 5])
 @pytest.mark.parametrize("fault", ["hangs", "fails", "releases"])
 def test_a_job_that_does_not_start_counts_once_against_its_node(fault: str, level: int) -> None:
-    cluster = cluster_with(item("w"), bound("w", "a"), level=level)
+    cluster = cluster_with(add_work("w"), assign_work("w", "a"), level=level)
     if fault == "hangs":
         cluster.advance_time(2 * WINDOW_MS, beating=NODES)
     else:
@@ -75,9 +75,9 @@ def test_a_job_that_does_not_start_counts_once_against_its_node(fault: str, leve
 @pytest.mark.parametrize(
     "steps",
     [
-        (item("w"), bound("w", "a"), failed("w", "user")),
-        (item("w"), bound("w", "a"), started("w"), failed("w", "infrastructure")),
-        (item("w"), bound("w", "a"), CancelWork("w"), released("w")),
+        (add_work("w"), assign_work("w", "a"), failed("w", "user")),
+        (add_work("w"), assign_work("w", "a"), started("w"), failed("w", "infrastructure")),
+        (add_work("w"), assign_work("w", "a"), CancelWork("w"), released("w")),
         (claimable("w"), claimed("claim", "a"), released("w")),
     ],
     ids=["the item is invalid", "the job had started", "the item was cancelled", "an external worker"],
@@ -87,7 +87,7 @@ def test_other_failures_do_not_count(steps: tuple[Step, ...]) -> None:
 
 
 def test_a_node_without_heartbeats_is_not_charged() -> None:
-    cluster = cluster_with(item("w"), bound("w", "a")).advance_time(WINDOW_MS)
+    cluster = cluster_with(add_work("w"), assign_work("w", "a")).advance_time(WINDOW_MS)
     assert (cluster.status("w"), counts(cluster)) == ("pending", {})
 
 
@@ -116,7 +116,7 @@ def test_the_member_without_the_checkpoint_is_charged_even_if_it_has_rank_0() ->
 
 
 def test_simultaneous_failures_and_quick_retries_count_once() -> None:
-    cluster = cluster_with(item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
+    cluster = cluster_with(add_work("w1"), add_work("w2"), assign_work("w1", "a"), assign_work("w2", "a"))
     cluster.advance_time(WINDOW_MS, beating=NODES)
     assert counts(cluster)["selfplay"] == 1
     cluster.apply_steps(*not_started("w3"), *not_started("w4"))
@@ -127,9 +127,11 @@ def test_simultaneous_failures_and_quick_retries_count_once() -> None:
 
 def test_a_job_that_starts_clears_only_the_records_that_it_disproves() -> None:
     cluster = cluster_with(*not_started("w", "training"))
-    cluster.apply_steps(item("s1"), bound("s1", "a"), started("s1"), item("s2"), bound("s2", "a"), started("s2"))
+    cluster.apply_steps(
+        add_work("s1"), assign_work("s1", "a"), started("s1"), add_work("s2"), assign_work("s2", "a"), started("s2")
+    )
     assert counts(cluster) == {"training": 1}
-    cluster.apply_steps(item("t", "training", "other"), bound("t", "a"), started("t"))
+    cluster.apply_steps(add_work("t", "training", "other"), assign_work("t", "a"), started("t"))
     assert counts(cluster) == {}
     assert cluster.state.index.start_failures == {}
 
@@ -144,7 +146,7 @@ def test_a_restart_or_a_drain_resets_the_count(reset: tuple[Step, ...]) -> None:
 
 def test_a_slow_build_counts_only_until_it_has_ended() -> None:
     version = ProjectVersion(digest_of("version"))
-    cluster = cluster_with(project(version), template(project="othello"), item("w"), bound("w", "a"))
+    cluster = cluster_with(project(version), template(project="othello"), add_work("w"), assign_work("w", "a"))
     cluster.advance_time(WINDOW_MS, beating=NODES)
     assert counts(cluster)["selfplay"] == 1
     cluster.apply_steps(RecordHeartbeats((Beat("a", 1, programs={version.digest: ""}),)))

@@ -13,11 +13,11 @@ from tests.support.gangs import gang_item, gang_node, latest_members, placed, st
 from tests.support.state_machine import (
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     claimable,
     claimed,
     given,
-    item,
     setting,
     started,
 )
@@ -39,7 +39,7 @@ def assert_requeued_after(cluster: StateMachineCluster, wait_ms: int) -> None:
 
 @pytest.mark.parametrize(("level", "wait_ms"), [(4, LEASE_MS), (5, WINDOW_MS)])
 def test_the_item_of_a_dead_node_is_requeued_when_the_start_lease_expires(level: int, wait_ms: int) -> None:
-    cluster = cluster_with(item("w"), bound("w", "a"), level=level)
+    cluster = cluster_with(add_work("w"), assign_work("w", "a"), level=level)
     assert cluster.job("w").lease_ms == wait_ms
     assert_requeued_after(cluster, wait_ms)
     assert cluster.state.work["w"].attempts == 0
@@ -47,27 +47,27 @@ def test_the_item_of_a_dead_node_is_requeued_when_the_start_lease_expires(level:
 
 @pytest.mark.parametrize("report", [RENEWAL, started("w")], ids=["renewed", "running"])
 def test_a_job_that_may_be_running_keeps_its_item_for_the_full_lease(report: Step) -> None:
-    cluster = cluster_with(item("w"), bound("w", "a"), report, report)
+    cluster = cluster_with(add_work("w"), assign_work("w", "a"), report, report)
     assert cluster.copy_via_snapshot().state.jobs == cluster.state.jobs
     assert_requeued_after(cluster, LEASE_MS)
 
 
 @pytest.mark.parametrize(("reports", "wait_ms"), [((), WINDOW_MS), ((RENEWAL,), LEASE_MS)])
 def test_a_live_node_is_asked_to_release_a_late_job(reports: tuple[Step, ...], wait_ms: int) -> None:
-    cluster = cluster_with(item("w"), bound("w", "a"), *reports)
+    cluster = cluster_with(add_work("w"), assign_work("w", "a"), *reports)
     assert cluster.advance_time(wait_ms - 1, beating="a").job("w").desired == "run"
     assert cluster.advance_time(1, beating="a").job("w").desired == "stop"
     assert cluster.apply_steps(ReleaseJob("w.1", 1, "asked")) == "pending"
 
 
 def test_a_job_that_must_stop_does_not_get_the_full_lease() -> None:
-    cluster = cluster_with(item("w"), bound("w", "a"), StopJob("w.1", 1, "asked"))
+    cluster = cluster_with(add_work("w"), assign_work("w", "a"), StopJob("w.1", 1, "asked"))
     assert cluster.apply_steps(RENEWAL) == {"over": [], "stop": ["w.1"]}
     assert_requeued_after(cluster, WINDOW_MS)
 
 
 def test_a_start_lease_lasts_at_least_three_heartbeats() -> None:
-    cluster = cluster_with(item("w"), bound("w", "a"), timing=replace(TIMING, start_within_ms=1))
+    cluster = cluster_with(add_work("w"), assign_work("w", "a"), timing=replace(TIMING, start_within_ms=1))
     assert cluster.job("w").lease_ms == 3 * TIMING.heartbeat_ms
 
 
@@ -82,7 +82,7 @@ def test_every_member_of_a_gang_has_a_start_lease() -> None:
 
 
 def test_raising_the_level_does_not_shorten_the_lease_of_an_assigned_job() -> None:
-    cluster = cluster_with(item("w"), bound("w", "a"), RaiseFeatureLevel(5), level=4)
+    cluster = cluster_with(add_work("w"), assign_work("w", "a"), RaiseFeatureLevel(5), level=4)
     twin = cluster.copy_via_snapshot()
     assert_requeued_after(cluster, LEASE_MS)
     assert_requeued_after(twin, LEASE_MS)

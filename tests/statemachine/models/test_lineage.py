@@ -17,12 +17,12 @@ from statemachine.types import Input, Output, Take
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     files,
     given,
-    item,
     learnt,
     model_file,
     node,
@@ -41,7 +41,7 @@ OTHER = ProjectVersion("c" * 64)
 def learns(name, *games, init="", **told):
     """Steps that train a model on files."""
     inputs = (*files(*games), *((Input("init", digest_of(init)),) if init else ()))
-    return learnt(item(f"train-{name}", "training", inputs=inputs, params={"steps": "9"}), name, **told)
+    return learnt(add_work(f"train-{name}", "training", inputs=inputs, params={"steps": "9"}), name, **told)
 
 
 def fleet(level=3, **template):
@@ -78,15 +78,15 @@ def test_games_are_followed_through_the_steps_before_a_training_and_so_is_their_
     cluster = fleet()
     cluster.apply_steps(*played("g", 10), RegisterArtifact(digest_of("openings"), 5, "book", CONFIG, "a"))
     inputs = (Input("book", digest_of("openings")), *files("g"))
-    cluster.apply_steps(item("export", "export", inputs=inputs))
-    cluster.apply_steps(bound("export", "a"), started("export"))
+    cluster.apply_steps(add_work("export", "export", inputs=inputs))
+    cluster.apply_steps(assign_work("export", "a"), started("export"))
     cluster.advance_time(4_000, beating=("a",))
     data = Output("data.npz", digest_of("data"), 5, "data")
     cluster.apply_steps(completed("export", counts={}, outputs=(data,)))
     cluster.apply_steps(
         AddWork2("t", "training", CONFIG, template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
     )
-    cluster.apply_steps(bound("t", "a"), completed("t", counts={}, outputs=(model_file("m"),)))
+    cluster.apply_steps(assign_work("t", "a"), completed("t", counts={}, outputs=(model_file("m"),)))
     row = cluster.state.derivations[digest_of("m")]
     assert row.window.games == 10
     assert row.cost.machine_ms == 4_000
@@ -140,7 +140,7 @@ def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_s
     cluster.apply_steps(setting("retention", Retention(work_ms=60_000)), *learns("m"))
     cluster.advance_time(120_000, beating=("a",))
     if again:
-        cluster.apply_steps(item("train-m", "training"), bound("train-m", "a"))
+        cluster.apply_steps(add_work("train-m", "training"), assign_work("train-m", "a"))
     cluster.apply_steps(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"))
     assert lineage.model_lineage(cluster.state, digest_of("m")) is None
     assert lineage.model_lineage(cluster.state, digest_of("brought")) is None

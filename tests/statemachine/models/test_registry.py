@@ -15,11 +15,11 @@ from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     given,
-    item,
     model_file,
     pairs,
     participant,
@@ -45,7 +45,7 @@ def passed(cluster: StateMachineCluster, gauntlet: str, candidate: str, against:
     work = f"eval-{gauntlet}"
     cluster.apply_steps(
         StartGauntlet(gauntlet, CONFIG, digest_of(candidate), participant(against)),
-        item(work, "evaluation", gauntlet=gauntlet),
+        add_work(work, "evaluation", gauntlet=gauntlet),
         claimed(f"claim-{gauntlet}", work_types=("evaluation",)),
         completed(work, match=pairs(participant(candidate), participant(against), wins=pairs_won)),
     )
@@ -59,7 +59,7 @@ def status(cluster: StateMachineCluster, name: str) -> ModelStatus:
 
 
 def test_a_training_makes_a_candidate_with_the_next_generation():
-    cluster = given(item("s"), claimed("c"), completed("s", games=7), *trained("first", work_type="initial"))
+    cluster = given(add_work("s"), claimed("c"), completed("s", games=7), *trained("first", work_type="initial"))
     cluster.apply_steps(*trained("second"))
     first, second = (cluster.state.models[digest_of(n)] for n in ("first", "second"))
     assert (first.generation, second.generation) == (0, 1)
@@ -69,21 +69,21 @@ def test_a_training_makes_a_candidate_with_the_next_generation():
 
 
 def test_the_same_weights_trained_again_stay_one_model():
-    cluster = given(*trained("m"), item("again", "training"), claimed("c"))
+    cluster = given(*trained("m"), add_work("again", "training"), claimed("c"))
     cluster.apply_steps(completed("again", counts={}, outputs=(model_file("m"),)))
     assert cluster.state.models[digest_of("m")].work == "train-m"
     assert cluster.state.totals[CONFIG].generations == 1
 
 
 def test_weights_that_belong_to_another_config_are_not_silently_swallowed():
-    cluster = given(*trained("m"), item("other", "training", "hex8_3p"), claimed("c"))
+    cluster = given(*trained("m"), add_work("other", "training", "hex8_3p"), claimed("c"))
     job = cluster.job("other")
     report = CompleteJob(job.job, job.fence, outputs=(model_file("m"),))
     cluster.assert_refused(report, Code.CONFLICT, "'other'", CONFIG, "hex8_3p")
 
 
 def test_a_model_names_the_one_it_was_trained_from():
-    cluster = given(item("t", "training", inputs=(Input("init", digest_of("old")),)), claimed("c"))
+    cluster = given(add_work("t", "training", inputs=(Input("init", digest_of("old")),)), claimed("c"))
     cluster.apply_steps(completed("t", counts={}, outputs=(model_file("new"),)))
     assert cluster.state.models[digest_of("new")].parent == digest_of("old")
 
@@ -231,7 +231,7 @@ def test_a_rollback_needs_a_former_champion_and_the_present_one():
 
 @pytest.mark.parametrize("work_type", ["selfplay", "export"])
 def test_any_work_that_makes_a_model_file_makes_a_candidate(work_type):
-    cluster = given(item("w", work_type), claimed("c"), completed("w", outputs=(model_file("m"),)))
+    cluster = given(add_work("w", work_type), claimed("c"), completed("w", outputs=(model_file("m"),)))
     assert status(cluster, "m") is ModelStatus.CANDIDATE
 
 

@@ -19,12 +19,12 @@ from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     files,
     given,
-    item,
     learnt,
     model_file,
     node,
@@ -45,7 +45,7 @@ def cluster_with(*made, version=OLD):
     cluster = given(RaiseFeatureLevel(3), node("a", slots=9), setting("retention", Retention(work_ms=MINUTE)))
     cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")), project(version))
     cluster.apply_steps(RegisterArtifact(version.digest, 5, "project", "", "a"))
-    training = item("t", "training", inputs=files("g"), params={"steps": "9"}, unique="training", timeout_ms=MINUTE)
+    training = add_work("t", "training", inputs=files("g"), params={"steps": "9"}, unique="training", timeout_ms=MINUTE)
     cluster.apply_steps(*played("g"), *learnt(training, *made or ("m",)))
     return cluster
 
@@ -97,7 +97,7 @@ def test_the_same_training_runs_again_and_does_not_touch_the_loop():
     assert second == replace(
         first, work="again", work_type="reproduction", unique="", params={"steps": "9", "seed": "7"}
     )
-    cluster.apply_steps(bound("again", "a"))
+    cluster.apply_steps(assign_work("again", "a"))
     [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.version == OLD, "the selected one is another"
     cluster.apply_steps(completed("again", counts={}, outputs=(model_file("other"),)))
@@ -108,7 +108,7 @@ def test_the_same_training_runs_again_and_does_not_touch_the_loop():
 
 def test_a_model_that_is_made_again_is_a_candidate_if_somebody_asks_for_it():
     cluster = cluster_with()
-    cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7, candidate=True), bound("again", "a"))
+    cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7, candidate=True), assign_work("again", "a"))
     cluster.apply_steps(completed("again", counts={}, outputs=(model_file("other"),)))
     row = cluster.state.models[digest_of("other")]
     assert (row.status, row.work, row.generation) == ("candidate", "again", 2)
@@ -133,7 +133,7 @@ def test_missing_inputs_are_listed(lose, said):
 
 def test_of_many_deleted_files_a_few_are_named():
     cluster = given(RaiseFeatureLevel(3), node("a"))
-    cluster.apply_steps(*learnt(item("t", "training", inputs=files(*"123456789")), "m"))
+    cluster.apply_steps(*learnt(add_work("t", "training", inputs=files(*"123456789")), "m"))
     detail = cluster.assert_refused(
         ReproduceModel(MODEL, "again", 1), Code.CONFLICT, "games-0", "games-1", "games-2", 6
     )

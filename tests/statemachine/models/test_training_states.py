@@ -28,12 +28,12 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     game_config,
     given,
-    item,
     model_file,
     node,
     ran,
@@ -60,7 +60,9 @@ def training(number: int, config: str = CONFIG, *, start: int = 0, has_state: bo
     """Return steps that train the model `number`, optionally from the state `start`."""
     inputs = (Input("state", state_digest(start)),) if start else ()
     outputs = (model_file(str(number)), *([state_file(number)] if has_state else []))
-    return ran(item(f"training-{config}-g{number}-0", "training", config, inputs=inputs), counts={}, outputs=outputs)
+    return ran(
+        add_work(f"training-{config}-g{number}-0", "training", config, inputs=inputs), counts={}, outputs=outputs
+    )
 
 
 def promotion(number: int, config: str = CONFIG) -> Step:
@@ -104,18 +106,20 @@ def test_a_champion_without_state_starts_a_new_line_unless_its_job_had_an_input_
 
 
 def test_a_late_export_does_not_make_its_state_the_newest() -> None:
-    first = item(f"training-{CONFIG}-g1-0", "training", params={NEXT_ITEM: "export"})
+    first = add_work(f"training-{CONFIG}-g1-0", "training", params={NEXT_ITEM: "export"})
     cluster = new_cluster(*ran(first, counts={}, outputs=(state_file(1),)))
     assert continued(cluster) == (state_digest(1), "")
     cluster.apply_steps(*training(2, start=1))
-    cluster.apply_steps(*ran(item("export", "export", params={TRAINING_ITEM: first.work}), outputs=(model_file("1"),)))
+    cluster.apply_steps(
+        *ran(add_work("export", "export", params={TRAINING_ITEM: first.work}), outputs=(model_file("1"),))
+    )
     assert cluster.state.models[digest_of("1")].state == state_digest(1)
     assert continued(cluster) == pair(2, 2)
 
 
 def test_the_state_of_a_reproduction_is_not_continued() -> None:
     cluster = new_cluster(*training(1), *training(2, start=1))
-    cluster.apply_steps(ReproduceModel(digest_of("1"), "again", seed=1, candidate=True), bound("again", "a"))
+    cluster.apply_steps(ReproduceModel(digest_of("1"), "again", seed=1, candidate=True), assign_work("again", "a"))
     cluster.apply_steps(completed("again", counts={}, outputs=(model_file("9"), state_file(9))))
     assert cluster.state.models[digest_of("9")].state == state_digest(9)
     assert continued(cluster) == pair(2, 2)

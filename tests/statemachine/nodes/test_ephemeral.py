@@ -25,11 +25,11 @@ from statemachine.schema.peers import PREEMPTED, STOPPING
 from statemachine.types import Scope, VoterInfo
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     digest_of,
     facts,
     given,
-    item,
     node,
     setting,
     started,
@@ -69,7 +69,7 @@ def test_a_node_that_leaves_loses_its_token_and_is_removed_soon():
 
 def test_a_silent_node_is_removed_only_after_its_leases_have_expired():
     cluster = with_pod()
-    cluster.apply_steps(item("w", "training"), bound("w", "pod"), started("w"))
+    cluster.apply_steps(add_work("w", "training"), assign_work("w", "pod"), started("w"))
     lease_ms = cluster.job("w").lease_ms
     assert lease_ms > DEAD_MS + EPHEMERAL_RETENTION_MS
     assert cluster.advance_time(lease_ms - 2_000).status("w") == "running"

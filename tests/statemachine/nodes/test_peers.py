@@ -15,8 +15,9 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Limits, Retention
 from statemachine.types import Beat, MachineLoad, VoterInfo
 from tests.support.state_machine import (
+    add_work,
+    assign_work,
     beat,
-    bound,
     claimed,
     completed,
     digest_of,
@@ -24,7 +25,6 @@ from tests.support.state_machine import (
     failed,
     games_file,
     given,
-    item,
     node,
     setting,
     started,
@@ -72,19 +72,21 @@ def test_a_newer_process_of_a_node_takes_over_and_the_older_one_must_stop():
 
 
 def test_a_restarted_node_process_adopts_its_jobs():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"), node("a", incarnation=2))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"), node("a", incarnation=2))
     assert cluster.status("w1") == "running"
     assert cluster.state.index.live_jobs_of("a") == ["w1.1"]
 
 
 def test_a_rebooted_machine_has_lost_its_jobs_at_once_and_nobody_is_to_blame():
-    cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), started("w1"), bound("w2", "a"))
+    cluster = given(
+        node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a"), started("w1"), assign_work("w2", "a")
+    )
     cluster.apply_steps(node("a", incarnation=2, boot="boot2"))
     assert (cluster.status("w1"), cluster.status("w2")) == ("pending", "pending")
     assert cluster.state.jobs["w1.1"].actual == "lost"
     assert cluster.state.work["w1"].attempts == 0
     assert cluster.state.peers["a"].failures == 0
-    cluster.apply_steps(bound("w1", "a"))
+    cluster.apply_steps(assign_work("w1", "a"))
 
 
 def test_two_machines_with_one_name_do_not_throw_each_other_out():
@@ -139,7 +141,7 @@ def test_a_heartbeat_brings_a_suspect_or_a_dead_peer_back(silence):
 
 
 def test_a_busy_node_whose_heartbeats_stop_keeps_its_work_until_the_lease_is_over():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).advance_time(200_000)
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1")).advance_time(200_000)
     assert cluster.state.peers["a"].status is PeerStatus.DEAD
     assert cluster.status("w1") == "running"
     cluster.apply_steps(completed("w1"))
@@ -147,7 +149,7 @@ def test_a_busy_node_whose_heartbeats_stop_keeps_its_work_until_the_lease_is_ove
 
 
 def test_a_dead_peers_jobs_are_lost_when_their_leases_lapse():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).advance_time(302_000)
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1")).advance_time(302_000)
     assert cluster.status("w1") == "pending"
     assert cluster.state.jobs["w1.1"].actual is Actual.LOST
 
@@ -156,7 +158,7 @@ def test_a_dead_peers_jobs_are_lost_when_their_leases_lapse():
 
 
 def test_a_vouched_suspect_is_not_dead_but_its_leases_still_lapse():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1")).advance_time(100_000)
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1")).advance_time(100_000)
     for _ in range(3):
         assert cluster.apply_steps(VouchForPeer("a", 1, "b")) is True
         cluster.advance_time(100_000)
@@ -187,7 +189,7 @@ def test_draining_takes_a_peer_out_of_placement_and_back_in():
 
 
 def test_jobs_of_a_draining_peer_run_on_until_the_deadline_and_are_told_to_stop_then():
-    cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
+    cluster = given(node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a"), assign_work("w2", "a"))
     cluster.apply_steps(StopJob("w2.1", 2, "preempted"), DrainPeer("a", True, "move", deadline_ms=10_000))
     cluster.advance_time(9_000, beating=("a",))
     assert cluster.job("w1").desired is Desired.RUN
@@ -229,7 +231,9 @@ def test_a_drained_node_that_still_runs_is_not_removed_because_it_would_join_aga
 
 
 def test_a_removed_peer_leaves_no_jobs_and_no_files_behind():
-    cluster = given(node("a"), node("b"), item("w1"), item("w2"), bound("w1", "a"), bound("w2", "a"))
+    cluster = given(
+        node("a"), node("b"), add_work("w1"), add_work("w2"), assign_work("w1", "a"), assign_work("w2", "a")
+    )
     cluster.apply_steps(completed("w1", outputs=(games_file("x", 1), games_file("y", 1))))
     cluster.apply_steps(AddHolder(digest_of("x"), "b"), RegisterArtifact(digest_of("z"), 1, "games", "", "b"))
     cluster.apply_steps(DrainPeer("a", True))
@@ -252,13 +256,13 @@ def test_a_dead_peer_is_removed_without_a_drain_and_may_join_again():
 
 
 def test_a_failure_of_a_worker_that_is_no_peer_blames_nobody():
-    cluster = given(item("w1"), claimed("c1", "stranger"), failed("w1"))
+    cluster = given(add_work("w1"), claimed("c1", "stranger"), failed("w1"))
     assert cluster.state.peers == {}
 
 
 @pytest.mark.parametrize(("level", "refused"), [(3, False), (4, True)])
 def test_a_clone_with_the_same_address_cannot_evict_a_live_node(level, refused):
-    cluster = given(RaiseFeatureLevel(level), node("a"), item("w"), bound("w", "a")).advance_time(40_000)
+    cluster = given(RaiseFeatureLevel(level), node("a"), add_work("w"), assign_work("w", "a")).advance_time(40_000)
     cluster.when(node("a", incarnation=2, boot="clone"))
     assert (cluster.state.peers["a"].boot_id == "boot1") == refused
     assert bool(cluster.state.index.live_jobs_of("a")) == refused

@@ -19,11 +19,11 @@ from tests.statemachine.invariants import check_indexes
 from tests.support.messages import mentions, numbers_in
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     failed,
     given,
-    item,
     node,
     setting,
     started,
@@ -40,7 +40,7 @@ def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> State
         setting(f"machine/{NAME}", Machine(rented=RENTED)),
         setting("rentals", Rentals({NAME: rental}, types=types)),
     )
-    return given(RaiseFeatureLevel(5), template(), node(NAME), item("x"), *records)
+    return given(RaiseFeatureLevel(5), template(), node(NAME), add_work("x"), *records)
 
 
 def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
@@ -60,7 +60,7 @@ def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
 )
 def test_a_job_counts_as_use_unless_it_fails_early(minutes: int, ending: Any, is_useful: bool) -> None:
     cluster = rented_cluster()
-    cluster.apply_steps(bound("x", NAME), started("x"))
+    cluster.apply_steps(assign_work("x", NAME), started("x"))
     cluster.advance_time(minutes * MINUTE_MS, beating=[NAME])
     cluster.apply_steps(*filter(None, [ending]))
     assert time_since_useful_job_ms(cluster.state, NAME, RENTED, RENTAL) == (0 if is_useful else cluster.state.now_ms)
@@ -69,14 +69,16 @@ def test_a_job_counts_as_use_unless_it_fails_early(minutes: int, ending: Any, is
 
 def test_a_machine_whose_job_failed_is_reported_even_while_it_is_terminated() -> None:
     cluster = rented_cluster(replace(RENTAL, ending_ms=HOUR_MS))
-    cluster.advance_time(MINUTE_MS, beating=[NAME]).apply_steps(bound("x", NAME), failed("x", "infrastructure"))
+    cluster.advance_time(MINUTE_MS, beating=[NAME]).apply_steps(assign_work("x", NAME), failed("x", "infrastructure"))
     assert "idle_machines" in alerts(cluster.advance_time(HOUR_MS))
 
 
 def test_an_idle_machine_waits_for_its_turn_behind_the_machines_that_existed_since_its_last_job() -> None:
     cluster = rented_cluster()
     cluster.apply_steps(setting("autoscaling", Autoscaling(failed_checks=0, down_pause_ms=10 * MINUTE_MS)))
-    cluster.advance_time(5 * MINUTE_MS, beating=[NAME]).apply_steps(bound("x", NAME), started("x"), completed("x"))
+    cluster.advance_time(5 * MINUTE_MS, beating=[NAME]).apply_steps(
+        assign_work("x", NAME), started("x"), completed("x")
+    )
     ended = {f"rented-{minute}": replace(RENTAL, gone=True, billed_ms=minute * MINUTE_MS) for minute in (4, 6)}
     cluster.apply_steps(setting("rentals", Rentals({NAME: RENTAL, **ended})))
     assert "idle_machines" not in alerts(cluster.advance_time(79 * MINUTE_MS))
@@ -86,7 +88,7 @@ def test_an_idle_machine_waits_for_its_turn_behind_the_machines_that_existed_sin
 def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted() -> None:
     cluster = rented_cluster()
     cluster.apply_steps(
-        setting("retention", Retention(work_ms=MINUTE_MS)), bound("x", NAME), started("x"), completed("x")
+        setting("retention", Retention(work_ms=MINUTE_MS)), assign_work("x", NAME), started("x"), completed("x")
     )
     cluster.advance_time(3 * MINUTE_MS, beating=[NAME])
     assert (cluster.state.index.useful_jobs, time_since_useful_job_ms(cluster.state, NAME, RENTED, RENTAL)) == (

@@ -17,13 +17,13 @@ from statemachine.work.chains import MAX_INPUTS, NEXT_ITEM, TRAINING_ITEM
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     files,
     game_config,
     given,
-    item,
     model_file,
     node,
     played,
@@ -48,8 +48,10 @@ def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
     paths = ["b.npz", "sub/ü a.json", f"{'x' * 200}.npz"]
     outputs = (output("state", TRAINING_STATE), *map(output, paths), output("log", "text"))
     takes = Take("data", "shuffle"), Take("data-", "shuffle", "*"), Take("rows-", "shuffle", "*dataset")
-    cluster, reader = new_cluster(), with_upstream_inputs(item("reader", "other"), *takes)
-    cluster.apply_steps(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
+    cluster, reader = new_cluster(), with_upstream_inputs(add_work("reader", "other"), *takes)
+    cluster.apply_steps(
+        add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), completed("shuffle", outputs=outputs)
+    )
 
     inputs = inputs_of(cluster, "reader")
     listed = [name for name in sorted(inputs) if name.startswith("data-")]
@@ -62,20 +64,22 @@ def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
 
 def test_selecting_all_outputs_is_refused_below_level_4_and_if_names_collide() -> None:
     take = Take("data-", "shuffle", "*")
-    shuffle = ran(item("shuffle", "other"), outputs=(output("a"),))
+    shuffle = ran(add_work("shuffle", "other"), outputs=(output("a"),))
     cluster = new_cluster(3)
     cluster.apply_steps(*shuffle)
-    cluster.assert_refused(with_upstream_inputs(item("reader", "other"), take), Code.INVALID, "shuffle")
+    cluster.assert_refused(with_upstream_inputs(add_work("reader", "other"), take), Code.INVALID, "shuffle")
     cluster = new_cluster()
     cluster.apply_steps(*shuffle)
-    colliding = item("reader", "other", inputs=(Input("data-0000-a", digest_of("a")),))
+    colliding = add_work("reader", "other", inputs=(Input("data-0000-a", digest_of("a")),))
     cluster.assert_refused(with_upstream_inputs(colliding, take), Code.INVALID, "reader")
 
 
 def test_an_item_that_would_have_too_many_inputs_is_cancelled() -> None:
     cluster, outputs = new_cluster(), tuple(output(str(number)) for number in range(MAX_INPUTS))
-    reader = with_upstream_inputs(item("reader", "other"), Take("data", "shuffle"), Take("data-", "shuffle", "*"))
-    cluster.apply_steps(item("shuffle", "other"), reader, bound("shuffle", "a"), completed("shuffle", outputs=outputs))
+    reader = with_upstream_inputs(add_work("reader", "other"), Take("data", "shuffle"), Take("data-", "shuffle", "*"))
+    cluster.apply_steps(
+        add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), completed("shuffle", outputs=outputs)
+    )
     assert cluster.copy_via_snapshot().status("reader") == "cancelled"
 
 
@@ -83,16 +87,16 @@ def trained_with_export(level: int = 4) -> StateMachineCluster:
     """Build a cluster whose training has left weights and state, and whose export is assigned to a node."""
     cluster = new_cluster(level)
     cluster.apply_steps(
-        *played("games"), *ran(item("earlier", "other"), outputs=(output("old state", TRAINING_STATE),))
+        *played("games"), *ran(add_work("earlier", "other"), outputs=(output("old state", TRAINING_STATE),))
     )
     inputs = (*files("games"), Input("init", digest_of("parent")), Input("state", digest_of("old state")))
-    export = item("export", "export", params={TRAINING_ITEM: "train"})
+    export = add_work("export", "export", params={TRAINING_ITEM: "train"})
     cluster.apply_steps(
-        item("train", "training", inputs=inputs, params={NEXT_ITEM: "export", "steps": "7"}),
+        add_work("train", "training", inputs=inputs, params={NEXT_ITEM: "export", "steps": "7"}),
         with_upstream_inputs(export, Take("data", "train")),
-        bound("train", "a"),
+        assign_work("train", "a"),
         completed("train", counts={}, outputs=(model_file("raw"), output("new state", TRAINING_STATE))),
-        bound("export", "a"),
+        assign_work("export", "a"),
     )
     return cluster
 
@@ -128,8 +132,8 @@ def test_weights_that_the_last_stage_passes_on_unchanged_are_stored_as_a_model()
 @pytest.mark.parametrize(("level", "kind"), [(3, "weights"), (4, "games"), (4, TRAINING_STATE)])
 def test_other_files_keep_their_kind_if_a_model_has_the_same_content(level: int, kind: str) -> None:
     cluster = new_cluster(level)
-    cluster.apply_steps(*ran(item("first", "other"), outputs=(output("same", kind),)))
-    cluster.apply_steps(*ran(item("train", "training"), outputs=(output("same", "model"),)))
+    cluster.apply_steps(*ran(add_work("first", "other"), outputs=(output("same", kind),)))
+    cluster.apply_steps(*ran(add_work("train", "training"), outputs=(output("same", "model"),)))
     assert cluster.state.artifacts[digest_of("same")].kind == kind
 
 
@@ -145,10 +149,10 @@ def test_links_to_items_without_a_result_are_ignored() -> None:
     cluster = new_cluster()
     params = {TRAINING_ITEM: "waiting"}
     cluster.apply_steps(
-        item("waiting", "training"), *ran(item("own", "other", params=params), outputs=(model_file("m"),))
+        add_work("waiting", "training"), *ran(add_work("own", "other", params=params), outputs=(model_file("m"),))
     )
     assert cluster.state.models[digest_of("m")].work == "own"
-    cluster.apply_steps(*ran(item("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),)))
+    cluster.apply_steps(*ran(add_work("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),)))
     orphan = replace(cluster.state.models[digest_of("m")], work="orphan")
     assert lineage.find_producers(cluster.state, orphan) == []
 
@@ -160,12 +164,12 @@ def test_a_reproduction_repeats_the_stages_after_training(candidate: bool) -> No
     assert {digest_of("old state"), digest_of("raw")} <= {*cluster.state.index.kept}
     command = ReproduceModel(digest_of("net"), "again", seed=1, candidate=candidate)
     cluster.assert_refused(command, Code.CONFLICT, "init")
-    cluster.apply_steps(*ran(item("restore", "other"), outputs=(output("parent"),)), command)
+    cluster.apply_steps(*ran(add_work("restore", "other"), outputs=(output("parent"),)), command)
     assert cluster.apply_steps(command)["repeat"]
 
     assert inputs_of(cluster, "again-stage1")["state"] == digest_of("old state")
-    cluster.apply_steps(bound("again-stage1", "a"), completed("again-stage1", outputs=(model_file("raw again"),)))
+    cluster.apply_steps(assign_work("again-stage1", "a"), completed("again-stage1", outputs=(model_file("raw again"),)))
     assert inputs_of(cluster, "again") == {"data": digest_of("raw again")}
-    cluster.apply_steps(bound("again", "a"), completed("again", outputs=(model_file("net again"),)))
+    cluster.apply_steps(assign_work("again", "a"), completed("again", outputs=(model_file("net again"),)))
     assert {*cluster.state.models} == {digest_of("net"), *([digest_of("net again")] * candidate)}
     assert cluster.state.totals[CONFIG].training_jobs == 1

@@ -20,13 +20,13 @@ from statemachine.types import Output
 from statemachine.work import checkpoints
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     facts,
     failed,
     given,
-    item,
     node,
     setting,
     started,
@@ -49,8 +49,8 @@ def running(*more: object) -> StateMachineCluster:
         template(),
         node("a", feature_level=4),
         node("b", feature_level=4),
-        item("w"),
-        bound("w", "a"),
+        add_work("w"),
+        assign_work("w", "a"),
         started("w"),
         *more,
     )
@@ -58,7 +58,7 @@ def running(*more: object) -> StateMachineCluster:
 
 
 def test_the_next_attempt_on_another_node_is_given_the_checkpoint_and_who_has_it() -> None:
-    cluster = running(saved("w"), failed("w", "preempted"), bound("w", "b"))
+    cluster = running(saved("w"), failed("w", "preempted"), assign_work("w", "b"))
     (assignment,) = queries.node_job_assignments(cluster.state, "b")
     assert assignment.checkpoint is not None
     assert (assignment.checkpoint.digest, assignment.checkpoint.size_bytes) == (ONE, 500)
@@ -72,10 +72,10 @@ def test_a_first_attempt_has_none() -> None:
 
 
 def test_a_newer_checkpoint_takes_the_place_of_the_one_before() -> None:
-    cluster = running(saved("w"), failed("w", "preempted"), bound("w", "b"), started("w"), saved("w", TWO))
+    cluster = running(saved("w"), failed("w", "preempted"), assign_work("w", "b"), started("w"), saved("w", TWO))
     assert list(cluster.state.artifacts) == [TWO]
     assert cluster.state.artifacts[TWO].holders == ("b",)
-    cluster.when(failed("w", "preempted"), bound("w", "a"))
+    cluster.when(failed("w", "preempted"), assign_work("w", "a"))
     (assignment,) = queries.node_job_assignments(cluster.state, "a")
     assert assignment.checkpoint is not None
     assert assignment.checkpoint.digest == TWO
@@ -111,7 +111,7 @@ def test_a_checkpoint_removed_by_an_operator_is_not_required() -> None:
 
 
 def test_a_checkpoint_under_a_fence_that_is_over_is_refused() -> None:
-    cluster = running(failed("w", "preempted"), bound("w", "b"))
+    cluster = running(failed("w", "preempted"), assign_work("w", "b"))
     cluster.assert_refused(SaveCheckpoint("w.1", 1, ONE, 5), Code.ILLEGAL_TRANSITION, "w.1")
     cluster.assert_refused(SaveCheckpoint("w.2", 1, ONE, 5), Code.STALE_FENCE)
 
@@ -146,7 +146,7 @@ def kept(cluster: StateMachineCluster) -> list[str]:
 def test_the_last_two_checkpoints_are_kept_across_attempts() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), saved("w", THREE))
     assert kept(cluster) == [THREE, TWO]
-    cluster.apply_steps(failed("w", "preempted"), bound("w", "b"), started("w"), saved("w", FOUR))
+    cluster.apply_steps(failed("w", "preempted"), assign_work("w", "b"), started("w"), saved("w", FOUR))
     assert kept(cluster) == [FOUR, THREE]
     assert set(cluster.state.artifacts) == {FOUR, THREE}
 
@@ -180,7 +180,7 @@ def test_the_last_two_replicated_checkpoints_survive_any_order_of_saves_and_copi
             replicated.add(digest := rng.choice(kept(cluster)))
             cluster.apply_steps(AddHolder(digest, "store:s3"))
         else:
-            cluster.apply_steps(failed("w", "lost"), bound("w", rng.choice("ab")), started("w"))
+            cluster.apply_steps(failed("w", "lost"), assign_work("w", rng.choice("ab")), started("w"))
         assert set(cluster.state.artifacts) == {*order[-2:], *[d for d in order if d in replicated][-2:]}
         assert len(cluster.job("w").outputs) <= 5
     cluster.apply_steps(completed("w"))
@@ -190,7 +190,7 @@ def test_the_last_two_replicated_checkpoints_survive_any_order_of_saves_and_copi
 def test_all_checkpoints_of_a_cancelled_item_are_deleted_with_it() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), failed("w", "preempted"))
     cluster.apply_steps(
-        bound("w", "b"), started("w"), saved("w", THREE), failed("w", "preempted"), CancelWork("w", "a test")
+        assign_work("w", "b"), started("w"), saved("w", THREE), failed("w", "preempted"), CancelWork("w", "a test")
     )
     assert len(cluster.state.artifacts) == 3
     cluster.apply_steps(setting("retention", Retention(work_ms=1_000)))
@@ -210,7 +210,7 @@ def test_the_older_checkpoint_is_assigned_when_the_newer_one_was_removed() -> No
 
 
 def test_a_known_checkpoint_is_not_saved_again_and_never_shared_between_items() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), item("v"), bound("v", "b"))
+    cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), add_work("v"), assign_work("v", "b"))
     assert cluster.apply_steps(saved("w", ONE)) is False
     assert kept(cluster) == [TWO, ONE]
     cluster.assert_refused(saved("v", ONE), Code.CONFLICT)
@@ -261,7 +261,7 @@ def targets(cluster: StateMachineCluster) -> list[str]:
 def test_a_checkpoint_is_uploaded_to_another_machine_even_from_a_storage_node(origin: str) -> None:
     own, host = joined("own", "voter", "storage"), joined("host", "ssh", address="http://own:1")
     others = joined("voter", "voter"), joined("storage", "follower", "storage"), joined("worker", "follower")
-    cluster = given(LEVEL_4, own, host, *others, item("w"), bound("w", origin), started("w"), saved("w"))
+    cluster = given(LEVEL_4, own, host, *others, add_work("w"), assign_work("w", origin), started("w"), saved("w"))
     cluster.apply_steps(AddHolder(ONE, "own"), AddHolder(ONE, "worker"))
     assert targets(cluster) == ["storage", "voter"]
     cluster.apply_steps(DrainPeer("storage", True, "a test"))

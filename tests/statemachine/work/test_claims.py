@@ -9,7 +9,17 @@ from statemachine.errors import Code
 from statemachine.schema.jobs import Actual
 from statemachine.types import Input, JobProgress, Needs
 from statemachine.work.assignment import MAX_TRACKED_WORKERS, WORKER_ACTIVE_MS, has_active_worker
-from tests.support.state_machine import claimable, claimed, completed, digest_of, failed, given, item, node, template
+from tests.support.state_machine import (
+    add_work,
+    claimable,
+    claimed,
+    completed,
+    digest_of,
+    failed,
+    given,
+    node,
+    template,
+)
 
 
 def claims(cluster, *names, **more):
@@ -19,7 +29,7 @@ def claims(cluster, *names, **more):
 
 def test_a_claim_answers_with_all_that_a_worker_needs():
     model = Input("model", digest_of("m"))
-    cluster = given(item("w1", params={"seed": "7"}, inputs=(model,), timeout_ms=9_000), claimed("c1"))
+    cluster = given(add_work("w1", params={"seed": "7"}, inputs=(model,), timeout_ms=9_000), claimed("c1"))
     assert cluster.then_done() == [
         {
             "job": "w1.1",
@@ -38,18 +48,20 @@ def test_a_claim_answers_with_all_that_a_worker_needs():
 
 
 def test_the_best_priority_goes_first_and_among_equals_the_oldest():
-    cluster = given(item("old"), item("new"), item("urgent", priority=90), item("late", priority=10))
+    cluster = given(add_work("old"), add_work("new"), add_work("urgent", priority=90), add_work("late", priority=10))
     assert claims(cluster, "c1") == ["urgent", "old", "new", "late"]
 
 
 def test_a_claim_takes_up_to_its_limit_over_all_types_and_configs():
-    cluster = given(item("a"), item("b", "evaluation", priority=60), item("c", config="hex8_3p", priority=70))
+    cluster = given(
+        add_work("a"), add_work("b", "evaluation", priority=60), add_work("c", config="hex8_3p", priority=70)
+    )
     assert len(cluster.apply_steps(claimed("c1", limit=2))) == 2
     assert (cluster.status("c"), cluster.status("b"), cluster.status("a")) == ("claimed", "claimed", "pending")
 
 
 def test_a_claim_may_ask_for_types_and_configs():
-    cluster = given(item("a"), item("b", "evaluation"), item("c", config="hex8_3p"))
+    cluster = given(add_work("a"), add_work("b", "evaluation"), add_work("c", config="hex8_3p"))
     assert claims(cluster, "c1", work_types=("evaluation", "export")) == ["b"]
     assert claims(cluster, "c2", configs=("hex8_3p",)) == ["c"]
     assert claims(cluster, "c3", work_types=("selfplay",), configs=("square8_2p",)) == ["a"]
@@ -57,10 +69,10 @@ def test_a_claim_may_ask_for_types_and_configs():
 
 def test_a_worker_takes_no_item_that_is_for_other_nodes_or_for_labels_it_has_not():
     items = (
-        item("for-b", needs=Needs(peers=("b",))),
-        item("for-hosts", needs=Needs(labels=("ssh",))),
-        item("by-template", template="run"),
-        item("for-all", needs=Needs(cpu_slots=64)),
+        add_work("for-b", needs=Needs(peers=("b",))),
+        add_work("for-hosts", needs=Needs(labels=("ssh",))),
+        add_work("by-template", template="run"),
+        add_work("for-all", needs=Needs(cpu_slots=64)),
     )
     labelled = template(needs=Needs(labels=("ssh",)))
     assert claims(given(labelled, *items), "c1", peer="worker") == ["for-all"]
@@ -73,67 +85,67 @@ def test_a_worker_takes_no_item_that_is_for_other_nodes_or_for_labels_it_has_not
 def test_a_claim_with_nothing_to_give_is_empty_and_may_succeed_later():
     cluster = given()
     assert claims(cluster, "c1") == []
-    cluster.apply_steps(item("w1"))
+    cluster.apply_steps(add_work("w1"))
     assert claims(cluster, "c1") == ["w1"]
 
 
 def test_a_repeated_claim_answers_with_the_same_jobs_and_takes_no_more():
-    cluster = given(item("w1"), item("w2"), item("w3"))
+    cluster = given(add_work("w1"), add_work("w2"), add_work("w3"))
     first = cluster.apply_steps(claimed("c1", limit=2))
     assert cluster.apply_steps(claimed("c1", limit=2)) == first
     assert cluster.status("w3") == "pending"
 
 
 def test_two_workers_that_chose_one_claim_id_never_share_a_job():
-    cluster = given(item("w1"), item("w2"), claimed("c1", "left"))
+    cluster = given(add_work("w1"), add_work("w2"), claimed("c1", "left"))
     cluster.assert_refused(claimed("c1", "right"), Code.CONFLICT, "'c1'", "'left'")
 
 
 def test_items_that_wait_for_their_backoff_do_not_hide_the_ready_ones_behind_them():
-    cluster = given(*(item(f"w{n}", priority=90) for n in range(5)), item("ready", priority=10))
+    cluster = given(*(add_work(f"w{n}", priority=90) for n in range(5)), add_work("ready", priority=10))
     for n in range(5):
         cluster.apply_steps(claimed(f"c{n}"), failed(f"w{n}"))
     assert claims(cluster, "c9") == ["ready"]
 
 
 def test_a_long_queue_of_one_config_does_not_starve_the_workers_of_another():
-    cluster = given(*(item(f"a{n}", priority=90) for n in range(600)), item("b", config="hex8_3p", priority=1))
+    cluster = given(*(add_work(f"a{n}", priority=90) for n in range(600)), add_work("b", config="hex8_3p", priority=1))
     assert claims(cluster, "c1", configs=("hex8_3p",)) == ["b"]
 
 
 def test_items_with_open_dependencies_are_passed_over():
-    cluster = given(item("second", depends_on=("first",), priority=90), item("first"))
+    cluster = given(add_work("second", depends_on=("first",), priority=90), add_work("first"))
     assert claims(cluster, "c1") == ["first"]
     cluster.apply_steps(completed("first"))
     assert claims(cluster, "c2") == ["second"]
 
 
 def test_one_claim_does_not_take_two_trainings_of_a_config():
-    cluster = given(item("t1", "training"), item("t2", "training"), item("t3", "training", "hex8_3p"))
+    cluster = given(add_work("t1", "training"), add_work("t2", "training"), add_work("t3", "training", "hex8_3p"))
     assert claims(cluster, "c1") == ["t1", "t3"]
     assert claims(cluster, "c2") == []
 
 
 def test_nothing_is_claimed_while_the_cluster_is_paused_but_repeats_are_answered():
-    cluster = given(item("w1"), item("w2"), claimed("c1"), PauseCluster(True))
+    cluster = given(add_work("w1"), add_work("w2"), claimed("c1"), PauseCluster(True))
     cluster.assert_refused(claimed("c2"), Code.PAUSED)
     assert claims(cluster, "c1") == ["w1"]
 
 
 def test_a_draining_node_claims_nothing():
-    cluster = given(node("a"), item("w1"), DrainPeer("a", True))
+    cluster = given(node("a"), add_work("w1"), DrainPeer("a", True))
     cluster.assert_refused(claimed("c1", "a"), Code.INELIGIBLE, "'a'")
 
 
 def test_a_claimed_job_lives_by_its_own_renewals_and_not_by_heartbeats():
-    cluster = given(node("a"), item("w1"), claimed("c1", "a"))
+    cluster = given(node("a"), add_work("w1"), claimed("c1", "a"))
     cluster.advance_time(302_000, beating=("a",))
     assert cluster.status("w1") == "pending"
     assert cluster.state.jobs["w1.1"].actual is Actual.LOST
 
 
 def test_a_worker_that_only_renews_keeps_its_job_and_has_started_it():
-    cluster = given(item("w1"), claimed("c1"))
+    cluster = given(add_work("w1"), claimed("c1"))
     renewal = RenewJobs((JobProgress("w1.1", 1, {"games": 3}, {"games": 50}),))
     for _ in range(10):
         assert cluster.apply_steps(renewal) == {"over": [], "stop": []}

@@ -24,14 +24,14 @@ from tests.support.state_machine import (
     TEMPLATE,
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     claimable,
     claimed,
     digest_of,
     failed,
     game_config,
     given,
-    item,
     model_file,
     played,
     ran,
@@ -60,23 +60,23 @@ def cancelled(*steps: Step) -> tuple[Step, ...]:
 
 
 def training(work: str) -> Step:
-    return item(work, "training", template="stateful")
+    return add_work(work, "training", template="stateful")
 
 
 def newer_training(output: Output) -> tuple[Step, ...]:
     params = {NEXT_ITEM: "pack"} if output.kind == TRAINING_STATE else {}
-    return ran(item("newer", "training", template="stateful", params=params), counts={}, outputs=(output,))
+    return ran(add_work("newer", "training", template="stateful", params=params), counts={}, outputs=(output,))
 
 
 STORE_FILE = RegisterArtifact(FILE, 1, "rows", CONFIG, "a")
 CONSUMER = AddWork2("w", "report", template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
-EXPORT = ran(item("export", "export"), counts={}, outputs=(Output("rows", FILE, 1, "rows"),))
+EXPORT = ran(add_work("export", "export"), counts={}, outputs=(Output("rows", FILE, 1, "rows"),))
 PLAN = StartPlan("test", CONFIG, Format.FIXED, ("heuristic", "random"), 4)
 GAUNTLET = StartGauntlet("test", CONFIG, digest_of("m0"), "random")
-TEST_ITEM = item("w", "evaluation", gauntlet="test")
+TEST_ITEM = add_work("w", "evaluation", gauntlet="test")
 #: The steps that leave the item `w` retryable, the steps that then make it obsolete, and a value that the error names.
 OBSOLETE: dict[str, tuple[tuple[Step, ...], tuple[Step, ...], str]] = {
-    "input deleted": (cancelled(STORE_FILE, item("w", inputs=READS_FILE)), (DELETE_FILE,), FILE),
+    "input deleted": (cancelled(STORE_FILE, add_work("w", inputs=READS_FILE)), (DELETE_FILE,), FILE),
     "window file deleted": (
         cancelled(*played("file"), AddWork3("w", "training", CONFIG, template=TEMPLATE, window_games=1)),
         (DELETE_FILE,),
@@ -91,12 +91,12 @@ OBSOLETE: dict[str, tuple[tuple[Step, ...], tuple[Step, ...], str]] = {
         "test",
     ),
     "branch ended": (
-        cancelled(POPULATION, item("w", config=BRANCH)),
+        cancelled(POPULATION, add_work("w", config=BRANCH)),
         (EndBranch(BRANCH, "completed", "done"),),
         BRANCH,
     ),
     "branch restarted": (
-        cancelled(POPULATION, item("w", config=BRANCH)),
+        cancelled(POPULATION, add_work("w", config=BRANCH)),
         (EndRound(POPULATION.population, Round(1, weakest=BRANCH, strongest=SIBLING)),),
         BRANCH,
     ),
@@ -119,8 +119,8 @@ def test_the_retry_of_an_obsolete_item_is_refused_from_level_5(case: str) -> Non
     "steps",
     [
         cancelled(claimable("w", inputs=READS_FILE)),
-        (*cancelled(item("w", "training")), *trained("m1")),
-        (POPULATION, item("w", config=BRANCH), TakeOverBranch(BRANCH, "try"), TakeBackBranch(BRANCH, "undo")),
+        (*cancelled(add_work("w", "training")), *trained("m1")),
+        (POPULATION, add_work("w", config=BRANCH), TakeOverBranch(BRANCH, "try"), TakeBackBranch(BRANCH, "undo")),
     ],
     ids=["an external worker may have the input", "training without state", "the branch has resumed"],
 )
@@ -130,12 +130,12 @@ def test_a_harmless_retry_is_accepted(steps: tuple[Step, ...]) -> None:
 
 def test_an_item_that_was_added_after_its_branch_had_ended_can_be_retried() -> None:
     cluster = cluster_with(POPULATION, EndBranch(BRANCH, "completed", "done")).advance_time(1)
-    assert cluster.apply_steps(*cancelled(item("w", config=BRANCH)), RetryWork("w")) == "pending"
+    assert cluster.apply_steps(*cancelled(add_work("w", config=BRANCH)), RetryWork("w")) == "pending"
 
 
 @pytest.mark.parametrize(("level", "status"), [(4, "pending"), (5, "failed")])
 def test_an_item_whose_input_does_not_exist_fails_after_one_job(level: int, status: str) -> None:
-    cluster = cluster_with(item("w", inputs=READS_FILE, unique="slot"), bound("w", "a"), level=level)
+    cluster = cluster_with(add_work("w", inputs=READS_FILE, unique="slot"), assign_work("w", "a"), level=level)
     assert cluster.apply_steps(failed("w", "infrastructure")) == status
     assert mentions(cluster.state.work["w"].reason, FILE) == (status == "failed")
     assert ("slot" in cluster.state.index.unique) == (status == "pending")
@@ -151,7 +151,9 @@ def test_a_gang_whose_input_does_not_exist_fails_and_can_be_retried_after_an_upl
     assert cluster.apply_steps(STORE_FILE, RetryWork("w")) == "pending"
 
 
-@pytest.mark.parametrize("assignment", [(STORE_FILE, bound("w", "a")), (claimed("claim"),)], ids=["stored", "worker"])
+@pytest.mark.parametrize(
+    "assignment", [(STORE_FILE, assign_work("w", "a")), (claimed("claim"),)], ids=["stored", "worker"]
+)
 def test_other_infrastructure_failures_requeue_the_item(assignment: tuple[Step, ...]) -> None:
-    cluster = cluster_with(item("w", inputs=READS_FILE), *assignment)
+    cluster = cluster_with(add_work("w", inputs=READS_FILE), *assignment)
     assert cluster.apply_steps(failed("w", "infrastructure")) == "pending"

@@ -16,13 +16,13 @@ from statemachine.types import Gpu, GpuDrain, Needs
 from statemachine.work.eligibility import placeable_gpus, placement_obstacle
 from tests.support.messages import mentions
 from tests.support.state_machine import (
-    bound,
+    add_work,
+    assign_work,
     claimable,
     claimed,
     completed,
     failed,
     given,
-    item,
     node,
     setting,
     started,
@@ -30,7 +30,7 @@ from tests.support.state_machine import (
 
 
 def test_a_placed_item_becomes_a_job_under_a_new_fence():
-    cluster = given(node("a"), item("w1"))
+    cluster = given(node("a"), add_work("w1"))
     assert cluster.apply_steps(PlaceWork("w1", "a", 1, reason="most room")) == {"job": "w1.1", "fence": 1}
     job = cluster.job("w1")
     assert (job.peer, job.incarnation, job.fence, job.placed) == ("a", 1, 1, "most room")
@@ -40,25 +40,25 @@ def test_a_placed_item_becomes_a_job_under_a_new_fence():
 
 
 def test_an_item_that_is_bound_already_cannot_be_placed_again():
-    cluster = given(node("a"), node("b"), item("w1"), bound("w1", "a"))
-    cluster.assert_refused(bound("w1", "b"), Code.ILLEGAL_TRANSITION, "'w1'", "claimed")
+    cluster = given(node("a"), node("b"), add_work("w1"), assign_work("w1", "a"))
+    cluster.assert_refused(assign_work("w1", "b"), Code.ILLEGAL_TRANSITION, "'w1'", "claimed")
 
 
 def test_a_placement_names_things_that_exist():
-    cluster = given(node("a"), item("w1"))
-    cluster.assert_refused(bound("w9", "a"), Code.NOT_FOUND, "'w9'")
-    cluster.assert_refused(bound("w1", "z"), Code.NOT_FOUND, "'z'")
+    cluster = given(node("a"), add_work("w1"))
+    cluster.assert_refused(assign_work("w9", "a"), Code.NOT_FOUND, "'w9'")
+    cluster.assert_refused(assign_work("w1", "z"), Code.NOT_FOUND, "'z'")
 
 
 def test_a_placement_made_for_an_older_process_of_the_node_is_refused():
-    cluster = given(node("a"), item("w1"), node("a", incarnation=2))
+    cluster = given(node("a"), add_work("w1"), node("a", incarnation=2))
     cluster.assert_refused(PlaceWork("w1", "a", 1), Code.STALE_INCARNATION, "'a'", "2", "1")
 
 
 def test_nothing_is_placed_while_the_cluster_is_paused():
-    cluster = given(node("a"), item("w1"), PauseCluster(True, "maintenance"))
-    cluster.assert_refused(bound("w1", "a"), Code.PAUSED, "maintenance")
-    cluster.apply_steps(PauseCluster(False), bound("w1", "a"))
+    cluster = given(node("a"), add_work("w1"), PauseCluster(True, "maintenance"))
+    cluster.assert_refused(assign_work("w1", "a"), Code.PAUSED, "maintenance")
+    cluster.apply_steps(PauseCluster(False), assign_work("w1", "a"))
 
 
 @pytest.mark.parametrize(
@@ -74,129 +74,133 @@ def test_nothing_is_placed_while_the_cluster_is_paused():
     ],
 )
 def test_a_peer_that_cannot_run_it_is_refused_with_the_reason(peer, needs, reason, values):
-    cluster = given(peer, item("w1", needs=needs))
-    cluster.assert_placement_refused(bound("w1", "a"), reason, "'w1'", "'a'", *values)
+    cluster = given(peer, add_work("w1", needs=needs))
+    cluster.assert_placement_refused(assign_work("w1", "a"), reason, "'w1'", "'a'", *values)
 
 
 def test_an_item_that_names_its_nodes_runs_on_any_of_them():
-    cluster = given(node("a"), node("b"), item("w1", needs=Needs(peers=("b", "c"))))
-    cluster.apply_steps(bound("w1", "b"))
+    cluster = given(node("a"), node("b"), add_work("w1", needs=Needs(peers=("b", "c"))))
+    cluster.apply_steps(assign_work("w1", "b"))
 
 
 def test_a_full_peer_takes_no_more_until_a_job_ends():
-    cluster = given(node("a", slots=1), item("w1"), item("w2"), bound("w1", "a"))
-    cluster.assert_placement_refused(bound("w2", "a"), "slots", 1)
-    cluster.apply_steps(completed("w1"), bound("w2", "a"))
+    cluster = given(node("a", slots=1), add_work("w1"), add_work("w2"), assign_work("w1", "a"))
+    cluster.assert_placement_refused(assign_work("w2", "a"), "slots", 1)
+    cluster.apply_steps(completed("w1"), assign_work("w2", "a"))
 
 
 def test_jobs_on_gpus_leave_the_cpu_slots_alone():
-    cluster = given(node("a", slots=1, gpus=1), item("g", needs=Needs(gpus=1)), item("w1"))
-    cluster.apply_steps(bound("g", "a", ("gpu0",)), bound("w1", "a"))
+    cluster = given(node("a", slots=1, gpus=1), add_work("g", needs=Needs(gpus=1)), add_work("w1"))
+    cluster.apply_steps(assign_work("g", "a", ("gpu0",)), assign_work("w1", "a"))
 
 
 def test_a_peer_has_a_cap_on_jobs_whatever_its_slots_say():
-    cluster = given(setting("limits", Limits(jobs_per_peer=1)), node("a"), item("w1"), item("w2"), bound("w1", "a"))
-    cluster.assert_placement_refused(bound("w2", "a"), "job_cap")
+    cluster = given(
+        setting("limits", Limits(jobs_per_peer=1)), node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a")
+    )
+    cluster.assert_placement_refused(assign_work("w2", "a"), "job_cap")
 
 
 def test_a_draining_peer_takes_nothing():
-    cluster = given(node("a"), item("w1"), DrainPeer("a", True, "kernel update"))
-    cluster.assert_placement_refused(bound("w1", "a"), "draining", "kernel update")
+    cluster = given(node("a"), add_work("w1"), DrainPeer("a", True, "kernel update"))
+    cluster.assert_placement_refused(assign_work("w1", "a"), "draining", "kernel update")
 
 
 def test_a_suspect_takes_nothing_until_it_is_heard_again():
-    cluster = given(node("a"), item("w1")).advance_time(46_000)
-    cluster.assert_placement_refused(bound("w1", "a"), "peer_suspect")
-    cluster.advance_time(2_000, beating=("a",)).apply_steps(bound("w1", "a"))
+    cluster = given(node("a"), add_work("w1")).advance_time(46_000)
+    cluster.assert_placement_refused(assign_work("w1", "a"), "peer_suspect")
+    cluster.advance_time(2_000, beating=("a",)).apply_steps(assign_work("w1", "a"))
 
 
 def test_selfplay_and_training_never_share_a_gpu_that_one_of_them_fills():
     whole = Needs(gpus=1)
-    cluster = given(node("a", gpus=2), item("w1", needs=whole), item("w2", needs=whole))
-    cluster.apply_steps(bound("w1", "a", ("gpu0",)))
-    cluster.assert_refused(bound("w2", "a", ("gpu0",)), Code.INVALID, "gpu0", "gpu1")
-    cluster.apply_steps(bound("w2", "a", ("gpu1",)))
+    cluster = given(node("a", gpus=2), add_work("w1", needs=whole), add_work("w2", needs=whole))
+    cluster.apply_steps(assign_work("w1", "a", ("gpu0",)))
+    cluster.assert_refused(assign_work("w2", "a", ("gpu0",)), Code.INVALID, "gpu0", "gpu1")
+    cluster.apply_steps(assign_work("w2", "a", ("gpu1",)))
 
 
 def test_two_jobs_that_say_what_vram_they_need_may_share_a_gpu_while_it_fits():
     half = Needs(gpus=1, vram_bytes=10 * 2**30)
-    cluster = given(node("a", gpus=1), *(item(f"w{n}", needs=half) for n in range(3)))
-    cluster.apply_steps(bound("w0", "a", ("gpu0",)), bound("w1", "a", ("gpu0",)))
-    cluster.assert_placement_refused(bound("w2", "a", ("gpu0",)), "gpu", 0)
+    cluster = given(node("a", gpus=1), *(add_work(f"w{n}", needs=half) for n in range(3)))
+    cluster.apply_steps(assign_work("w0", "a", ("gpu0",)), assign_work("w1", "a", ("gpu0",)))
+    cluster.assert_placement_refused(assign_work("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 @pytest.mark.parametrize("gpus", [(), ("gpu0",), ("gpu0", "gpu0"), ("gpu0", "gpu1", "gpu1"), ("gpu0", "nobody")])
 def test_a_placement_names_exactly_the_gpus_it_takes(gpus):
-    cluster = given(node("a", gpus=2), item("w1", needs=Needs(gpus=2)))
-    cluster.assert_refused(bound("w1", "a", gpus), Code.INVALID, 2)
-    cluster.apply_steps(bound("w1", "a", ("gpu1", "gpu0")))
+    cluster = given(node("a", gpus=2), add_work("w1", needs=Needs(gpus=2)))
+    cluster.assert_refused(assign_work("w1", "a", gpus), Code.INVALID, 2)
+    cluster.apply_steps(assign_work("w1", "a", ("gpu1", "gpu0")))
 
 
 def test_a_placement_without_need_of_a_gpu_takes_none():
-    cluster = given(node("a", gpus=1), item("w1"))
-    cluster.assert_refused(bound("w1", "a", ("gpu0",)), Code.INVALID)
+    cluster = given(node("a", gpus=1), add_work("w1"))
+    cluster.assert_refused(assign_work("w1", "a", ("gpu0",)), Code.INVALID)
 
 
 def test_at_most_one_training_of_a_config_runs_at_a_time():
-    cluster = given(node("a"), item("t1", "training"), item("t2", "training"), item("t3", "training", "hex8_3p"))
-    cluster.apply_steps(bound("t1", "a"), bound("t3", "a"))
-    cluster.assert_placement_refused(bound("t2", "a"), "exclusive")
-    cluster.apply_steps(started("t1"), failed("t1"), bound("t2", "a"))
+    cluster = given(
+        node("a"), add_work("t1", "training"), add_work("t2", "training"), add_work("t3", "training", "hex8_3p")
+    )
+    cluster.apply_steps(assign_work("t1", "a"), assign_work("t3", "a"))
+    cluster.assert_placement_refused(assign_work("t2", "a"), "exclusive")
+    cluster.apply_steps(started("t1"), failed("t1"), assign_work("t2", "a"))
 
 
 def test_an_item_waits_for_the_items_it_depends_on():
-    cluster = given(node("a"), item("w2", depends_on=("w1",)))
-    cluster.assert_placement_refused(bound("w2", "a"), "dependency_missing", "'w1'")
-    cluster.apply_steps(item("w1"))
-    cluster.assert_placement_refused(bound("w2", "a"), "dependency", "'w1'", "pending")
-    cluster.apply_steps(claimed("c1"), completed("w1"), bound("w2", "a"))
+    cluster = given(node("a"), add_work("w2", depends_on=("w1",)))
+    cluster.assert_placement_refused(assign_work("w2", "a"), "dependency_missing", "'w1'")
+    cluster.apply_steps(add_work("w1"))
+    cluster.assert_placement_refused(assign_work("w2", "a"), "dependency", "'w1'", "pending")
+    cluster.apply_steps(claimed("c1"), completed("w1"), assign_work("w2", "a"))
 
 
 def test_an_item_in_backoff_is_not_placed_before_its_time():
-    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"), failed("w1"))
-    cluster.assert_placement_refused(bound("w1", "a"), "backoff", 10, "it broke")
-    cluster.advance_time(10_000).apply_steps(bound("w1", "a"))
+    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"), failed("w1"))
+    cluster.assert_placement_refused(assign_work("w1", "a"), "backoff", 10, "it broke")
+    cluster.advance_time(10_000).apply_steps(assign_work("w1", "a"))
 
 
 def test_an_item_without_a_template_is_not_placed_and_the_refusal_says_what_to_do():
     cluster = given(node("a"), claimable("w1"))
-    cluster.assert_refused(bound("w1", "a"), Code.INELIGIBLE, "'w1'", "template")
+    cluster.assert_refused(assign_work("w1", "a"), Code.INELIGIBLE, "'w1'", "template")
 
 
 def test_needs_come_from_the_item_then_the_template_then_the_default():
     modest = setting("template/modest", Template(argv=("true",), needs=Needs(cpu_slots=3)))
-    cluster = given(modest, node("a", slots=4), item("w1", template="modest"), item("w2", template="modest"))
-    cluster.apply_steps(bound("w1", "a"))
+    cluster = given(modest, node("a", slots=4), add_work("w1", template="modest"), add_work("w2", template="modest"))
+    cluster.apply_steps(assign_work("w1", "a"))
     assert cluster.job("w1").needs == Needs(cpu_slots=3)
-    cluster.assert_placement_refused(bound("w2", "a"), "slots", 3, 4)
-    cluster.apply_steps(item("w3", template="modest", needs=Needs(cpu_slots=1)), bound("w3", "a"))
+    cluster.assert_placement_refused(assign_work("w2", "a"), "slots", 3, 4)
+    cluster.apply_steps(add_work("w3", template="modest", needs=Needs(cpu_slots=1)), assign_work("w3", "a"))
     assert cluster.job("w3").needs == Needs(cpu_slots=1)
-    cluster.apply_steps(completed("w3"), item("w4"), bound("w4", "a"))
+    cluster.apply_steps(completed("w3"), add_work("w4"), assign_work("w4", "a"))
     assert cluster.job("w4").needs == Needs()
 
 
 def test_jobs_reserve_disk_above_the_nodes_floor():
     want = Needs(disk_bytes=6 * 2**30)
-    cluster = given(node("a", disk_free_bytes=10 * 2**30), item("w1", needs=want), item("w2", needs=want))
-    cluster.apply_steps(bound("w1", "a"))
-    cluster.assert_placement_refused(bound("w2", "a"), "disk")
+    cluster = given(node("a", disk_free_bytes=10 * 2**30), add_work("w1", needs=want), add_work("w2", needs=want))
+    cluster.apply_steps(assign_work("w1", "a"))
+    cluster.assert_placement_refused(assign_work("w2", "a"), "disk")
 
 
 def test_a_training_has_its_gpu_alone_though_it_says_what_vram_it_needs():
     some = Needs(gpus=1, vram_bytes=4 * 2**30)
-    cluster = given(node("a", gpus=1), item("t", "training", needs=some), item("w", needs=some))
-    cluster.apply_steps(bound("w", "a", ("gpu0",)))
-    cluster.assert_placement_refused(bound("t", "a", ("gpu0",)), "gpu", 0)
-    cluster.apply_steps(completed("w"), bound("t", "a", ("gpu0",)), item("w2", needs=some))
-    cluster.assert_placement_refused(bound("w2", "a", ("gpu0",)), "gpu", 0)
+    cluster = given(node("a", gpus=1), add_work("t", "training", needs=some), add_work("w", needs=some))
+    cluster.apply_steps(assign_work("w", "a", ("gpu0",)))
+    cluster.assert_placement_refused(assign_work("t", "a", ("gpu0",)), "gpu", 0)
+    cluster.apply_steps(completed("w"), assign_work("t", "a", ("gpu0",)), add_work("w2", needs=some))
+    cluster.assert_placement_refused(assign_work("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 def test_a_gpu_is_shared_by_so_many_slots_and_no_more():
     little = Needs(gpus=1, vram_bytes=2**20)
     cluster = given(setting("limits", Limits(jobs_per_gpu=2)), node("a", gpus=1))
-    cluster.apply_steps(*(item(f"w{n}", needs=little) for n in range(3)))
-    cluster.apply_steps(bound("w0", "a", ("gpu0",)), bound("w1", "a", ("gpu0",)))
-    cluster.assert_placement_refused(bound("w2", "a", ("gpu0",)), "gpu", 0)
+    cluster.apply_steps(*(add_work(f"w{n}", needs=little) for n in range(3)))
+    cluster.apply_steps(assign_work("w0", "a", ("gpu0",)), assign_work("w1", "a", ("gpu0",)))
+    cluster.assert_placement_refused(assign_work("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 def with_strangers(gib: int):
@@ -206,21 +210,23 @@ def with_strangers(gib: int):
 
 
 def test_gpu_memory_of_other_processes_blocks_exclusive_use():
-    cluster = given(with_strangers(gib=8), item("big", needs=Needs(gpus=1, vram_bytes=20 * 2**30)))
-    cluster.apply_steps(item("small", needs=Needs(gpus=1, vram_bytes=15 * 2**30)), item("whole", needs=Needs(gpus=1)))
-    cluster.assert_placement_refused(bound("big", "a", ("gpu0",)), "gpu", 0)
-    cluster.assert_placement_refused(bound("whole", "a", ("gpu0",)), "gpu", 0)
-    cluster.apply_steps(bound("small", "a", ("gpu0",)))
+    cluster = given(with_strangers(gib=8), add_work("big", needs=Needs(gpus=1, vram_bytes=20 * 2**30)))
+    cluster.apply_steps(
+        add_work("small", needs=Needs(gpus=1, vram_bytes=15 * 2**30)), add_work("whole", needs=Needs(gpus=1))
+    )
+    cluster.assert_placement_refused(assign_work("big", "a", ("gpu0",)), "gpu", 0)
+    cluster.assert_placement_refused(assign_work("whole", "a", ("gpu0",)), "gpu", 0)
+    cluster.apply_steps(assign_work("small", "a", ("gpu0",)))
 
 
 def test_a_drained_gpu_takes_nothing_its_neighbour_does_and_it_comes_back_by_itself():
     cluster = given(node("a", gpus=2), DrainGpu("a", "gpu0", True, "xid 79", 5_000))
-    cluster.apply_steps(item("w1", needs=Needs(gpus=2)), item("w2", needs=Needs(gpus=1)))
-    cluster.assert_placement_refused(bound("w1", "a", ("gpu0", "gpu1")), "gpu", 1, "gpu0", "xid 79")
-    cluster.apply_steps(bound("w2", "a", ("gpu1",)), completed("w2"))
+    cluster.apply_steps(add_work("w1", needs=Needs(gpus=2)), add_work("w2", needs=Needs(gpus=1)))
+    cluster.assert_placement_refused(assign_work("w1", "a", ("gpu0", "gpu1")), "gpu", 1, "gpu0", "xid 79")
+    cluster.apply_steps(assign_work("w2", "a", ("gpu1",)), completed("w2"))
     cluster.advance_time(4_999, beating=("a",))
-    cluster.assert_refused(bound("w1", "a", ("gpu0", "gpu1")), Code.INELIGIBLE)
-    cluster.advance_time(1, beating=("a",)).apply_steps(bound("w1", "a", ("gpu0", "gpu1")))
+    cluster.assert_refused(assign_work("w1", "a", ("gpu0", "gpu1")), Code.INELIGIBLE)
+    cluster.advance_time(1, beating=("a",)).apply_steps(assign_work("w1", "a", ("gpu0", "gpu1")))
     assert cluster.events("GpuDrained") == cluster.events("GpuUndrained") == ["a"]
 
 
@@ -228,11 +234,11 @@ def test_a_drain_without_an_end_is_lifted_by_hand_and_a_faulty_gpu_is_named_besi
     faulty = node("a", gpus=2)
     gpus = (replace(faulty.facts.gpus[0], fault="ecc: 3 errors"), faulty.facts.gpus[1])
     cluster = given(replace(faulty, facts=replace(faulty.facts, gpus=gpus)), DrainGpu("a", "gpu1", True))
-    cluster.when(item("w", needs=Needs(gpus=1))).advance_time(100_000, beating=("a",))
-    cluster.assert_placement_refused(bound("w", "a", ("gpu1",)), "gpu", "gpu0", "ecc", "gpu1")
+    cluster.when(add_work("w", needs=Needs(gpus=1))).advance_time(100_000, beating=("a",))
+    cluster.assert_placement_refused(assign_work("w", "a", ("gpu1",)), "gpu", "gpu0", "ecc", "gpu1")
     assert cluster.apply_steps(DrainGpu("a", "gpu1", False)) is False
     assert cluster.apply_steps(DrainGpu("a", "gpu1", False)) is False
-    cluster.apply_steps(bound("w", "a", ("gpu1",)))
+    cluster.apply_steps(assign_work("w", "a", ("gpu1",)))
     assert cluster.events("GpuUndrained") == ["a"]
 
 

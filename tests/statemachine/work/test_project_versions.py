@@ -23,7 +23,7 @@ from statemachine.work.project_versions import (
     versions_in_use,
 )
 from tests.support.messages import words_in
-from tests.support.state_machine import TEMPLATE, bound, completed, games_file, given, item, node, setting
+from tests.support.state_machine import TEMPLATE, add_work, assign_work, completed, games_file, given, node, setting
 
 OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40) for digit in "ab")
 BOTH = ProjectVersions((OLD, NEW), selected=OLD.digest)
@@ -32,8 +32,10 @@ PROGRAM = Template(("play",), project="othello")
 
 def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_files_name_it():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
-    cluster.apply_steps(setting("project/othello", replace(BOTH, selected=NEW.digest)), item("w2"), bound("w2", "a"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
+    cluster.apply_steps(
+        setting("project/othello", replace(BOTH, selected=NEW.digest)), add_work("w2"), assign_work("w2", "a")
+    )
     first, second = queries.node_job_assignments(cluster.state, "a")
     assert (first.version, second.version) == (OLD, NEW)
     assert first.packed is not None
@@ -45,20 +47,20 @@ def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_f
 
 def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"))
     cluster.apply_steps(
         RecordHeartbeats((Beat("a", 1, programs={OLD.digest: "its build failed", "other": "no tree"}),))
     )
-    cluster.assert_placement_refused(bound("w1", "a"), "program", "its build failed")
-    cluster.apply_steps(node("b"), item("w2"), bound("w2", "b"))
-    cluster.apply_steps(setting("project/othello", replace(BOTH, selected=NEW.digest)), bound("w1", "a"))
+    cluster.assert_placement_refused(assign_work("w1", "a"), "program", "its build failed")
+    cluster.apply_steps(node("b"), add_work("w2"), assign_work("w2", "b"))
+    cluster.apply_steps(setting("project/othello", replace(BOTH, selected=NEW.digest)), assign_work("w1", "a"))
     assert cluster.job("w1").version == NEW.digest
 
 
 @pytest.mark.parametrize("template", [Template(("play",)), PROGRAM])
 def test_a_job_without_a_known_project_has_no_version(template):
-    cluster = given(RaiseFeatureLevel(3), node("a"), setting(f"template/{TEMPLATE}", template), item("w1"))
-    cluster.apply_steps(bound("w1", "a"))
+    cluster = given(RaiseFeatureLevel(3), node("a"), setting(f"template/{TEMPLATE}", template), add_work("w1"))
+    cluster.apply_steps(assign_work("w1", "a"))
     [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.job.version is UNSET
     assert found.version is found.packed is None
@@ -104,9 +106,9 @@ def test_the_oldest_versions_leave_the_list_but_none_that_is_used():
 
 def test_versions_of_jobs_that_are_not_over_are_used():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.apply_steps(item("w0"), bound("w0", "a"))
+    cluster.apply_steps(add_work("w0"), assign_work("w0", "a"))
     assert versions_in_use(cluster.state) == set()
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
+    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
     assert versions_in_use(cluster.state) == {OLD.digest}
     cluster.apply_steps(completed("w1"))
     assert versions_in_use(cluster.state) == set()

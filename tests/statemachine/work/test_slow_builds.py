@@ -9,7 +9,7 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
 from statemachine.work.project_versions import describe_build
-from tests.support.state_machine import TEMPLATE, StateMachineCluster, bound, given, item, node, setting
+from tests.support.state_machine import TEMPLATE, StateMachineCluster, add_work, assign_work, given, node, setting
 
 VERSION = ProjectVersion("b" * 64)
 
@@ -19,7 +19,7 @@ def building(level: int = 3) -> StateMachineCluster:
     cluster = given(RaiseFeatureLevel(level), node("a"))
     cluster.apply_steps(setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))
     cluster.apply_steps(
-        setting(f"template/{TEMPLATE}", Template(("play",), project="othello")), item("w1"), bound("w1", "a")
+        setting(f"template/{TEMPLATE}", Template(("play",), project="othello")), add_work("w1"), assign_work("w1", "a")
     )
     cluster.apply_steps(ReportJob("w1.1", cluster.job("w1").fence, "starting"))
     return cluster

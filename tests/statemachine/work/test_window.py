@@ -15,7 +15,7 @@ from statemachine.work.window import name_window_inputs
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    assign_work,
     claimed,
     digest_of,
     given,
@@ -39,7 +39,7 @@ def training(games: int) -> AddWork3:
 
 def test_an_agent_gets_every_file_of_a_large_window_also_after_a_snapshot() -> None:
     cluster = with_files(1_600)
-    cluster.apply_steps(training(1_500), bound("t", "a"))
+    cluster.apply_steps(training(1_500), assign_work("t", "a"))
     (assignment,) = queries.node_job_assignments(cluster.copy_via_snapshot().state, "a")
     names = [(f"games-{n - 100:04d}.db", digest_of(f"g{n}")) for n in range(100, 1_600)] + [("init", INIT.digest)]
     assert list(assignment.inputs) == [queries.resolve_input(cluster.state, *name) for name in names]

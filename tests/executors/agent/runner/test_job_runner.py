@@ -22,7 +22,9 @@ from tests.support.waiting import wait_until_async
 
 async def test_a_job_completes_and_its_output_is_in_the_store_under_its_digest(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        job = one.granted(program(GAMES, require_outputs=("games",), require_counts=("games",)), work_type="selfplay")
+        job = one.assign_job(
+            program(GAMES, require_outputs=("games",), require_counts=("games",)), work_type="selfplay"
+        )
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work = one.cluster.work("w")
         assert work.counts == {"games": 5, "positions": 50}
@@ -52,7 +54,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"told": json.dumps(told, 
 """
 
     async with node(tmp_path) as one:
-        job = one.granted(program(code), params={"games": "50"})
+        job = one.assign_job(program(code), params={"games": "50"})
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert json.loads(one.cluster.work("w").metrics["told"]) == {
             "job": "w.1", "fence": job.fence, "params": {"games": "50"}, "gpus": [], "id": "w", "seed": True,
@@ -74,7 +76,7 @@ async def test_failure_is_reported_with_its_class_and_final_output(
     tmp_path: Path, code: str, error_class: str, words: str
 ) -> None:
     async with node(tmp_path) as one:
-        job = one.granted(program(code))
+        job = one.assign_job(program(code))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == error_class
@@ -90,8 +92,8 @@ async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, w
     async with node(tmp_path) as one:
         one.cluster.setting("template/bad", Template(argv=("{python}", "{missing}")))
         one.cluster.setting("template/absent", Template(argv=("/no/such/program",)))
-        one.cluster.add("w", template)
-        job = one.cluster.place("w", "n1")
+        one.cluster.add_work("w", template)
+        job = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert words in row.error
@@ -128,7 +130,7 @@ async def test_a_cancelled_item_ends_its_process_and_publishes_nothing(tmp_path:
 
 async def test_a_job_over_its_limit_is_stopped_and_fails_as_timeout(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        job = one.granted(program(WAIT), timeout_ms=300)
+        job = one.assign_job(program(WAIT), timeout_ms=300)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "timeout"
 
@@ -155,9 +157,9 @@ async def test_a_shim_that_is_killed_takes_its_program_with_it_and_is_reported(t
 async def test_a_report_whose_answer_was_lost_counts_once(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(GAMES))
-        one.cluster.add("w", "t", work_type="selfplay")
-        one.cluster.lose_answers = 2
-        one.cluster.place("w", "n1")
+        one.cluster.add_work("w", "t", work_type="selfplay")
+        one.cluster.responses_to_lose = 2
+        one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: not one.agent.runners and one.cluster.work("w").finished_at_ms)
         assert one.cluster.state.totals[""].games == 5
 
@@ -174,7 +176,7 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
     monkeypatch.setattr(StateDb, "handle", full)
 
     async with node(tmp_path) as one:
-        one.granted(program(WAIT))
+        one.assign_job(program(WAIT))
         told: list[FailJob] = []
 
         def failed() -> bool:
@@ -197,7 +199,7 @@ async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
     monkeypatch.setattr(StateDb, "record_start_intent", full)
 
     async with node(tmp_path) as one:
-        job = one.granted(program(WAIT))
+        job = one.assign_job(program(WAIT))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"
@@ -206,7 +208,7 @@ async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
 
 async def test_a_shim_that_cannot_write_how_the_program_ended_says_why(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        job = one.granted(program("import os; os.mkdir('exit.json')"))
+        job = one.assign_job(program("import os; os.mkdir('exit.json')"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"

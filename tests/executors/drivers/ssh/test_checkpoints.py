@@ -28,11 +28,11 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
         cluster, directory = gateway.cluster, gateway.root / "c1/h1/checkpoints/w"
         cluster.must(JoinPeer("gate", 2, "boot", "follower", "http://gate:1", PeerFacts(feature_level=4)))
         enable(cluster)
-        job = gateway.place("w", program(RESUMES))
+        job = gateway.assign_job("w", program(RESUMES))
         await gateway.says(job.job, "up")
         await save(cluster, directory, "1")
         await gateway.crash()
-        gateway.begin()
+        gateway.start_gateway()
         digests = [await save(cluster, directory, step) for step in "23"]
         await wait_until_async(
             lambda: {cluster.state.artifacts[digest].holders for digest in kept(cluster)} == {("gate",)}
@@ -43,8 +43,8 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
         shutil.rmtree(directory)  # as on another host
         gateway.blobs.path_for_digest(digests[1]).unlink()
         cluster.must(DropHolder(digests[1], "gate"))
-        cluster.place("w", "h1")
-        await gateway.ended("w")
+        cluster.place_work("w", "h1")
+        await gateway.wait_for_work_status("w")
         assert cluster.work("w").metrics == {"step": "2"}
         assert len(events(cluster, "CheckpointLost")) == 1
         assert not list(gateway.data_dir.glob("hosts/h1/jobs/*/*.tar*"))

@@ -51,10 +51,10 @@ async def test_on_a_node(tmp_path: Path) -> None:
     async with node(tmp_path) as local:
         cluster = local.cluster
         use_level_4(cluster)
-        first = local.granted(TEMPLATE)
+        first = local.assign_job(TEMPLATE)
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
-        cluster.add("w2", "t", inputs=as_inputs(cluster.state.jobs[first.job].outputs))
-        second = cluster.place("w2", "n1")
+        cluster.add_work("w2", "t", inputs=as_inputs(cluster.state.jobs[first.job].outputs))
+        second = cluster.place_work("w2", "n1")
         await wait_until_async(lambda: cluster.work("w2").status is WorkStatus.COMPLETED)
         check_second_job(
             cluster.state.jobs[second.job].outputs, BlobStore(tmp_path / "artifacts"), tmp_path / "unpacked"
@@ -64,8 +64,8 @@ async def test_on_a_node(tmp_path: Path) -> None:
 async def test_on_an_ssh_host(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as remote:
         use_level_4(remote.cluster)
-        first = remote.place("w1", TEMPLATE)
-        await remote.ended("w1")
-        second = remote.place("w2", TEMPLATE, inputs=as_inputs(remote.cluster.state.jobs[first.job].outputs))
-        await remote.ended("w2")
+        first = remote.assign_job("w1", TEMPLATE)
+        await remote.wait_for_work_status("w1")
+        second = remote.assign_job("w2", TEMPLATE, inputs=as_inputs(remote.cluster.state.jobs[first.job].outputs))
+        await remote.wait_for_work_status("w2")
         check_second_job(remote.cluster.state.jobs[second.job].outputs, remote.blobs, tmp_path / "unpacked")

@@ -33,31 +33,31 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
         digest = one.blobs.add(b"an input" * 100_000)
         one.cluster.must(RegisterArtifact(digest, 800_000, "data", "", "gate"))
         code = "import sys; print(len(open('inputs/model').read()), flush=True)\n" + GAMES
-        job = one.place("w1", program(code), inputs=(Input("model", digest),))
-        await one.ended("w1")
+        job = one.assign_job("w1", program(code), inputs=(Input("model", digest),))
+        await one.wait_for_work_status("w1")
         assert "800000" in JobLogReader(one.data_dir).tail(job.job)
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert one.blobs.path(output.digest).read_bytes() == b"five games of " + job.job.encode()
         await wait_until_async(lambda: one.cluster.state.artifacts[output.digest].holders == ("gate",))
-        await wait_until_async(lambda: one.over_there() == [])
+        await wait_until_async(lambda: one.list_remote_job_dirs() == [])
         assert (one.root / "c1/h1/files" / digest).is_file()
 
 
 async def test_remote_failure_has_its_class_and_final_output(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program("import sys; sys.exit('board-marker')"))
+        job = one.assign_job("w1", program("import sys; sys.exit('board-marker')"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.exit_code) == ("user", 1)
         assert "board-marker" in row.error
-        two = one.place("w2", replace_tree(program(WAIT), "/nowhere/at/all"))
+        two = one.assign_job("w2", replace_tree(program(WAIT), "/nowhere/at/all"))
         await wait_until_async(lambda: one.cluster.state.jobs[two.job].actual is Actual.FAILED)
         assert "/nowhere/at/all" in one.cluster.state.jobs[two.job].error
 
 
 async def test_nobody_else_on_the_host_may_read_what_a_program_was_started_with(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        one.place("w1", program(WAIT))
+        one.assign_job("w1", program(WAIT))
         jobs = one.root / "c1/h1/jobs"
         await wait_until_async(lambda: list(jobs.glob("*/exit.json")) or list(jobs.glob("*/pids.json")))
         (order,) = jobs.glob("*/order.json")
@@ -70,12 +70,12 @@ def replace_tree(template: Template, tree: str) -> Template:
 
 async def test_stopped_job_keeps_partial_results_or_is_killed_if_it_hangs(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        kind = one.place("w1", program(KEEPS_A_PART))
+        kind = one.assign_job("w1", program(KEEPS_A_PART))
         await one.says(kind.job, "up")
         one.cluster.must(StopJob(kind.job, kind.fence, "by hand"))
         await wait_until_async(lambda: one.cluster.state.jobs[kind.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[kind.job].counts == {"games": 2}
-        stubborn = one.place("w2", program(STUBBORN, grace_ms=100))
+        stubborn = one.assign_job("w2", program(STUBBORN, grace_ms=100))
         await one.says(stubborn.job, "up")
         one.cluster.must(StopJob(stubborn.job, stubborn.fence, "by hand"))
         await wait_until_async(lambda: one.cluster.state.jobs[stubborn.job].actual is Actual.STOPPED)
@@ -92,8 +92,8 @@ async def test_output_rules_and_the_result_command_work_on_the_host(server: Sshd
         rules = (OutputRule("a-*.jsonl", "games", "lines", "games"), OutputRule("tree/b.txt", "report"))
         argv = ("{python}", "{tree}/count.py")
         template = Template(program(code).argv, tree=str(tree), outputs=rules, result=argv, private=True)
-        job = one.place("w1", template)
-        await one.ended("w1")
+        job = one.assign_job("w1", template)
+        await one.wait_for_work_status("w1")
         row = one.cluster.state.jobs[job.job]
         assert row.counts == {"games": 2, "matches": 3}
         assert sorted(output.path for output in row.outputs) == ["a-17.jsonl", "tree/b.txt"]
@@ -109,14 +109,14 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}}))
 """
 
     async with site(server, tmp_path) as one:
-        one.place("w1", program(code))
+        one.assign_job("w1", program(code))
         await wait_until_async(lambda: one.cluster.state.work["w1"].status is WorkStatus.PENDING)
         (row,) = [row for row in one.cluster.state.artifacts.values() if row.kind == "checkpoint"]
         await wait_until_async(lambda: one.cluster.state.artifacts[row.digest].holders == ("gate",))
         shutil.rmtree(one.root / "c1/h1/checkpoints/w1")  # as if it had been another host
         await wait_until_async(lambda: ready(one.cluster, "w1"))
-        one.cluster.place("w1", "h1")
-        await one.ended("w1")
+        one.cluster.place_work("w1", "h1")
+        await one.wait_for_work_status("w1")
         await wait_until_async(lambda: list((one.root / "c1/h1/checkpoints").iterdir()) == [])
         assert not list(one.data_dir.glob("hosts/h1/jobs/*/*.tar")), "it is in the store"
 
@@ -138,17 +138,17 @@ open("result.json", "w").write(json.dumps({"counts": {"games": number}, "outputs
 
     async with site(server, tmp_path, keys=SshOptions(jobs=1)) as one:
         restart = Restart(attempts=2, delay_ms=300, cap_ms=300)
-        job = one.place("w1", program(code, restart=restart))
+        job = one.assign_job("w1", program(code, restart=restart))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].times_restarted)
         await one.crash()
-        one.begin()
-        await one.joined()
-        await one.ended("w1")
+        one.start_gateway()
+        await one.register_host()
+        await one.wait_for_work_status("w1")
         row = one.cluster.state.jobs[job.job]
         assert (row.counts, row.times_restarted, len(one.cluster.jobs_of("w1"))) == ({"games": 3}, 2, 1)
         (output,) = row.outputs
         assert one.blobs.path(output.digest).read_bytes() == b"of start 3"
-        await wait_until_async(lambda: one.over_there() == [])
+        await wait_until_async(lambda: one.list_remote_job_dirs() == [])
 
 
 def ready(cluster: MemoryCluster, work: str) -> bool:
@@ -179,8 +179,8 @@ async def test_text_for_a_host_is_utf_8_whatever_its_locale(latin: Sshd, tmp_pat
     async with site(latin, tmp_path) as one:
         template = program(READS_ITS_SPEC, env={"WHO": "{who}"})
         template = msgspec.structs.replace(template, argv=(*template.argv, "{who}"))
-        one.place("w1", template, params={"who": "Jörg Ω"})
-        await one.ended("w1")
+        one.assign_job("w1", template, params={"who": "Jörg Ω"})
+        await one.wait_for_work_status("w1")
 
 
 async def test_what_can_never_work_on_a_host_fails_with_the_reason(
@@ -189,7 +189,7 @@ async def test_what_can_never_work_on_a_host_fails_with_the_reason(
     monkeypatch.setattr("executors.drivers.ssh.driver._read_spec_files", lambda folder: {"a\0b": ""})
 
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program(GAMES))
+        job = one.assign_job("w1", program(GAMES))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.error) == ("user", "embedded null byte")

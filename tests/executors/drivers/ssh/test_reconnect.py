@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until_async
 
 async def test_dropped_connection_is_restored_without_affecting_the_job(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", pulse(tmp_path / "go"))
+        job = one.assign_job("w1", pulse(tmp_path / "go"))
         await one.says(job.job, "beat")
         process = next(iter(one.gateway.hosts["h1"].driver._jobs.values())).process
         one.proxy.closed = True
@@ -33,7 +33,7 @@ async def test_dropped_connection_is_restored_without_affecting_the_job(server: 
         await wait_until_async(driver.is_reachable)
         assert [job.process for job in driver._jobs.values()] == [process]
         (tmp_path / "go").touch()
-        await one.ended("w1")
+        await one.wait_for_work_status("w1")
         text = one.folder(job.job).joinpath("stdout.log").read_text()
         assert [int(line.split()[1]) for line in text.splitlines()] == list(range(1, text.count("\n") + 1))
         assert one.cluster.state.work["w1"].attempts == 1
@@ -46,8 +46,8 @@ async def test_interrupted_upload_resumes_on_the_next_connection(server: Sshd, t
         one.cluster.must(RegisterArtifact(digest, len(data), "data", "", "gate"))
         one.proxy.cut_after_up = 4_000_000
         code = "import hashlib; print(hashlib.sha256(open('inputs/model','rb').read()).hexdigest())\n" + GAMES
-        job = one.place("w1", program(code), inputs=(Input("model", digest),))
-        await one.ended("w1")
+        job = one.assign_job("w1", program(code), inputs=(Input("model", digest),))
+        await one.wait_for_work_status("w1")
         assert digest in JobLogReader(one.data_dir).tail(job.job)
         assert one.proxy.cuts == 1
 
@@ -63,8 +63,8 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "outputs": [{
 
     async with site(server, tmp_path) as one:
         one.proxy.cut_after_down = 4_000_000
-        job = one.place("w1", program(code))
-        await one.ended("w1")
+        job = one.assign_job("w1", program(code))
+        await one.wait_for_work_status("w1")
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert output.digest in JobLogReader(one.data_dir).tail(job.job)
         assert hashlib.sha256(one.blobs.path(output.digest).read_bytes()).hexdigest() == output.digest
@@ -73,17 +73,17 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "outputs": [{
 
 async def test_a_gateway_that_is_killed_adopts_the_job_by_its_identity(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", pulse(tmp_path / "go"))
+        job = one.assign_job("w1", pulse(tmp_path / "go"))
         await one.says(job.job, "beat")
         (before,) = one.runners
         await one.crash()
-        one.begin()
-        await one.joined()
+        one.start_gateway()
+        await one.register_host()
         await wait_until_async(lambda: one.runners)
         (after,) = one.runners
         assert after.process == before.process
         (tmp_path / "go").touch()
-        await one.ended("w1")
+        await one.wait_for_work_status("w1")
         assert one.cluster.state.work["w1"].attempts == 1
 
 
@@ -91,7 +91,7 @@ async def test_an_ssh_server_that_is_killed_and_started_again_finds_the_job_runn
     server: Sshd, tmp_path: Path
 ) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", pulse(tmp_path / "go"))
+        job = one.assign_job("w1", pulse(tmp_path / "go"))
         await one.says(job.job, "beat")
         await asyncio.to_thread(server.kill)
         driver = one.gateway.hosts["h1"].driver
@@ -99,7 +99,7 @@ async def test_an_ssh_server_that_is_killed_and_started_again_finds_the_job_runn
         await asyncio.to_thread(server.start)
         await wait_until_async(driver.is_reachable)
         (tmp_path / "go").touch()
-        await one.ended("w1")
+        await one.wait_for_work_status("w1")
         assert one.cluster.state.work["w1"].attempts == 1
 
 
@@ -107,18 +107,18 @@ async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_ar
     server: Sshd, tmp_path: Path
 ) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program(STUBBORN))
+        job = one.assign_job("w1", program(STUBBORN))
         await one.says(job.job, "up")
-        assert one.living()
+        assert one.list_remote_job_pids()
         await one.crash()
         one.proxy.closed = True
         one.proxy.cut()
-        (folder,) = map(str, one.over_there())
+        (folder,) = map(str, one.list_remote_job_dirs())
         assert 0 < shim.read_lease(folder, 0.0) <= shim.seconds_since_boot() + job.lease_ms / 1000
 
         def has_ended_by_lease() -> bool:
             # Written at each poll, because a renewal that was in transit may still arrive.
             shim.write_lease(folder, shim.seconds_since_boot())
-            return not one.living()
+            return not one.list_remote_job_pids()
 
         await wait_until_async(has_ended_by_lease)

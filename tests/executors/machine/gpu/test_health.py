@@ -35,11 +35,11 @@ from tests.executors.agents import program
 from tests.executors.nvml import Driver
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     failed,
     given,
-    item,
     node,
     started,
     template,
@@ -141,7 +141,7 @@ def fleet() -> StateMachineCluster:
 
 def on_gpu(cluster: StateMachineCluster, work: str, peer: str, gpu: str, program: str = "run") -> None:
     cluster.apply_steps(
-        item(work, template=program, needs=Needs(gpus=1)), bound(work, peer, gpus=(gpu,)), started(work)
+        add_work(work, template=program, needs=Needs(gpus=1)), assign_work(work, peer, gpus=(gpu,)), started(work)
     )
 
 
@@ -204,15 +204,15 @@ async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp
         cluster, suspects = one.cluster, one.agent.node.suspects
         cluster.setting("template/broken", program(BROKEN))
         for n in range(MIN_FAILED_ITEMS):
-            cluster.add(f"w{n}", "broken", needs=Needs(gpus=1))
-            job = cluster.place(f"w{n}", "n1", ("GPU-0",))
+            cluster.add_work(f"w{n}", "broken", needs=Needs(gpus=1))
+            job = cluster.place_work(f"w{n}", "n1", ("GPU-0",))
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.FAILED)
             assert cluster.state.jobs[job.job].error_class == "user"
         await wait_until_async(suspects.failures_to_check)
         assert not cluster.state.peers["n1"].gpu_drains
         cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts(gpus=(Gpu("GPU-9", "x", 1),))))
-        cluster.add("well", "broken", needs=Needs(gpus=1))
-        job = cluster.place("well", "n2", ("GPU-9",))
+        cluster.add_work("well", "broken", needs=Needs(gpus=1))
+        job = cluster.place_work("well", "n2", ("GPU-9",))
         cluster.must(CompleteJob(job.job, job.fence, {"games": 1}))
         await wait_until_async(lambda: cluster.state.peers["n1"].gpu_drains)
         (drain,) = cluster.state.peers["n1"].gpu_drains

@@ -18,13 +18,13 @@ from tests.ringrift_cluster.api.refusals import assert_mentions
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     game_config,
     games_file,
     given,
-    item,
     node,
     setting,
     template,
@@ -67,7 +67,7 @@ def exporting() -> StateMachineCluster:
         *trained("m"), AddHolder(digest_of("m"), "a"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
     )
     games = completed("g", 1_000, outputs=(games_file("g", 1_000),))
-    cluster.apply_steps(item("g"), claimed("c", "a", work_types=("selfplay",)), games)
+    cluster.apply_steps(add_work("g"), claimed("c", "a", work_types=("selfplay",)), games)
     cluster.apply_steps(*queue_training(cluster.state))
     cluster.apply_steps(claimed("d", "a", work_types=("export",)))
     return cluster

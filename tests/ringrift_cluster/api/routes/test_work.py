@@ -24,7 +24,7 @@ from statemachine.types import Evidence, Take
 from statemachine.versioned_structs import as_known_at
 from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import CONFIG, claimed, digest_of, item, model_file, setting
+from tests.support.state_machine import CONFIG, add_work, claimed, digest_of, model_file, setting
 
 
 async def test_one_item_is_queued_with_the_fields_of_the_old_clients(
@@ -457,7 +457,7 @@ async def test_a_program_that_asks_for_a_model_gets_the_champion_unless_one_is_n
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     replica.run(setting("template/play", Template(argv=("p", "--model={each:model}"))))
-    _, (grant,) = replica.run(item("t", "training", template=""), claimed("c", work_types=("training",)))
+    _, (grant,) = replica.run(add_work("t", "training", template=""), claimed("c", work_types=("training",)))
     replica.run(CompleteJob("t.1", grant["fence"], outputs=(model_file("m"),)))
     wanted = {"work_type": "selfplay", "config": CONFIG, "template": "play"}
     await client.post("/work/add", json={**wanted, "work_id": "early"})

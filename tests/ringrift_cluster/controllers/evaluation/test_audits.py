@@ -11,11 +11,11 @@ from statemachine.commands.matches import RecordMatch
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     game_config,
     given,
-    item,
     node,
     pairs,
     setting,
@@ -31,7 +31,9 @@ def evaluated(permille: int = 1000, level: int = 2) -> StateMachineCluster:
             setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille)))
         )
     result = pairs("heuristic", "random", 3, 1)
-    cluster.apply_steps(item("e", "evaluation", params={"groups": "4"}), bound("e", "a"), completed("e", match=result))
+    cluster.apply_steps(
+        add_work("e", "evaluation", params={"groups": "4"}), assign_work("e", "a"), completed("e", match=result)
+    )
     return cluster
 
 
@@ -43,7 +45,7 @@ def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
     assert again.params["seed"].isdecimal()
     cluster.apply_steps(again)
     assert queue_audits(cluster.state) == []
-    cluster.apply_steps(bound(again.work, "b"), completed(again.work, match=pairs("heuristic", "random", 3, 1)))
+    cluster.apply_steps(assign_work(again.work, "b"), completed(again.work, match=pairs("heuristic", "random", 3, 1)))
     (found,) = compare_repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", "equal")
     assert queue_audits(cluster.state) == [], "a repetition is not repeated"

@@ -30,10 +30,10 @@ from statemachine.types import Format, MatchResult, Needs, Tally
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     digest_of,
     game_config,
     given,
-    item,
     node,
     setting,
     template,
@@ -147,7 +147,7 @@ def test_some_jobs_are_never_shortened(stage) -> None:
 
 
 def test_the_slot_of_a_finished_gating_evaluation_goes_to_the_gating_match() -> None:
-    arena = arena_with(GATE, *(item(f"selfplay-{number}") for number in range(9)), nodes=1, slots=3)
+    arena = arena_with(GATE, *(add_work(f"selfplay-{number}") for number in range(9)), nodes=1, slots=3)
     cluster = arena.cluster
     assert arena.jobs_by_test() == {"t": 2, "": 1}
     for name in ("t-1", "t-0"):
@@ -161,7 +161,7 @@ def test_a_long_gating_match_leaves_self_play_its_fair_share() -> None:
     arena = arena_with(LONG_GATE, nodes=1)
     assert arena.jobs_by_test() == {"t": 20}
     cluster = arena.cluster
-    cluster.apply_steps(*(item(f"selfplay-{number}") for number in range(20)))
+    cluster.apply_steps(*(add_work(f"selfplay-{number}") for number in range(20)))
     for job in arena.jobs():
         cluster.advance_time(5_000, beating=arena.nodes).apply_steps(arena.result(job))
         arena.control()
@@ -197,7 +197,7 @@ def test_a_long_test_keeps_the_cluster_busy_and_wastes_few_games(start, seed: in
 
 @pytest.mark.long("simulate-sprt")
 def test_two_long_tests_and_self_play_share_the_cluster() -> None:
-    arena = arena_with(LONG_TEST, replace(LONG_TEST, plan="u"), *(item(f"selfplay-{n}") for n in range(900)))
+    arena = arena_with(LONG_TEST, replace(LONG_TEST, plan="u"), *(add_work(f"selfplay-{n}") for n in range(900)))
     usage: Counter[str] = Counter()
     for _ in range(120):
         arena.step()

@@ -25,13 +25,13 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     failed,
     game_config,
     given,
-    item,
     node,
     participant,
     template,
@@ -110,7 +110,7 @@ def test_a_gauntlet_is_abandoned_when_its_opponent_is_lost_during_calibration() 
     cluster = run_controllers(cluster_with(*trained("m1"), *trained("m2"), gauntlet(CONFIG, participant("m2"))))
     evaluation = open_items(cluster)[0]
     wins_only = MatchResult(participant("m1"), participant("m2"), (Tally(1, 1, 1, 1, 0),))
-    cluster.apply_steps(bound(evaluation, "a"), completed(evaluation, games=2, match=wins_only))
+    cluster.apply_steps(assign_work(evaluation, "a"), completed(evaluation, games=2, match=wins_only))
     assert any(not cluster.state.work[name].spec.gauntlet for name in open_items(run_controllers(cluster)))
     cluster.apply_steps(DropHolder(digest_of("m2"), "trainer"))
     assert run_controllers(cluster).state.gauntlets["test"].status == "abandoned"
@@ -122,7 +122,7 @@ def test_a_population_ends_when_all_of_its_branches_have_ended() -> None:
 
 
 def searching(*steps: Step, inputs: tuple[Input, ...] = ()) -> StateMachineCluster:
-    evaluation = item("candidate", "search", BRANCH, inputs=inputs)
+    evaluation = add_work("candidate", "search", BRANCH, inputs=inputs)
     search = StartSearch("s", (Dimension("x", "0", "1"),), evaluation=evaluation, measure="score")
     return run_controllers(cluster_with(*steps, search, BeginGeneration("s", 1, (("0",), ("1",)), "state")))
 
@@ -136,7 +136,7 @@ def test_a_search_fails_when_its_branch_ends() -> None:
 def test_a_search_fails_when_its_input_has_been_deleted() -> None:
     cluster = searching(RaiseFeatureLevel(5), inputs=(Input("model", digest_of("deleted")),))
     for name in open_items(cluster):
-        cluster.apply_steps(bound(name, "a"), failed(name, "infrastructure"))
+        cluster.apply_steps(assign_work(name, "a"), failed(name, "infrastructure"))
     assert run_controllers(cluster).state.searches["s"].status == "failed"
 
 

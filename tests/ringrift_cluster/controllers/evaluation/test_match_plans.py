@@ -20,13 +20,13 @@ from statemachine.types import Evidence, Format, MatchResult
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     digest_of,
     failed,
     game_config,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -70,7 +70,9 @@ def play(cluster: StateMachineCluster, result: Callable[[AddWork], MatchResult] 
     while found := waiting(decided(cluster)):
         for spec in found:
             count += 1
-            cluster.apply_steps(bound(spec.work, "a"), started(spec.work), completed(spec.work, match=result(spec)))
+            cluster.apply_steps(
+                assign_work(spec.work, "a"), started(spec.work), completed(spec.work, match=result(spec))
+            )
     return count
 
 
@@ -109,7 +111,7 @@ def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
     cluster = decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=1_000))
     first = waiting(cluster)[0]
     cluster.apply_steps(
-        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
     )
     decided(cluster)
     assert (cluster.state.plans["cup"].winner, waiting(cluster)) == (PLAYERS[0], [])
@@ -126,7 +128,7 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
     decided(cluster)
     first = waiting(cluster)[0]
     cluster.apply_steps(
-        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
     )
     cluster.elect_new_leader()
     assert advance_match_plans(cluster.copy_via_snapshot().state) == []
@@ -141,7 +143,7 @@ def give_up(cluster: StateMachineCluster, work: str, error: str) -> None:
         if name not in cluster.state.peers:
             cluster.apply_steps(node(name, slots=64))
         cluster.advance_time(60_000, beating=("a", "bad0", "bad1", "bad2"))
-        cluster.apply_steps(bound(work, name), started(work), failed(work, error=error))
+        cluster.apply_steps(assign_work(work, name), started(work), failed(work, error=error))
 
 
 def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
@@ -162,7 +164,7 @@ def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
     first, second, *_ = waiting(cluster)
     give_up(cluster, second.work, "out of memory")
     cluster.apply_steps(
-        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
     )
     assert play(cluster) == 7
     row = cluster.state.plans["cup"]
@@ -173,7 +175,7 @@ def test_an_unattributed_failure_blames_the_player_without_games() -> None:
     cluster = decided(arena(Format.ROUND_ROBIN))
     first, second = waiting(cluster)
     cluster.apply_steps(
-        bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
     )
     give_up(cluster, second.work, "it broke")
     decided(cluster)
@@ -198,7 +200,7 @@ def test_a_player_whose_file_is_lost_forfeits() -> None:
 
 def test_an_unrelated_item_with_the_id_of_an_evaluation_is_skipped() -> None:
     cluster = arena(Format.SINGLE_ELIMINATION, PLAYERS[:2])
-    cluster.apply_steps(item("cup/1-0", "selfplay", params={"groups": "many"}))
+    cluster.apply_steps(add_work("cup/1-0", "selfplay", params={"groups": "many"}))
     assert [spec.work for spec in waiting(decided(cluster))] == ["cup/1-1"]
 
 
@@ -215,7 +217,7 @@ def test_a_plan_of_which_nothing_can_be_played_is_given_up() -> None:
 def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() -> None:
     cluster = decided(arena())
     planned = [spec.work for spec in waiting(cluster)]
-    cluster.apply_steps(item("mine", "evaluation"), EndPlan("cup", "cancelled", "mistake"))
+    cluster.apply_steps(add_work("mine", "evaluation"), EndPlan("cup", "cancelled", "mistake"))
     commands = advance_match_plans(cluster.state)
     assert [(type(command), command.work) for command in commands] == [(CancelWork, work) for work in planned]
     assert ["cancelled" in command.reason for command in commands] == [True, True]

@@ -23,7 +23,7 @@ from tests.statemachine.experiments import test_branches as branch_tests
 from tests.statemachine.experiments import test_populations as populations
 from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
-from tests.support.state_machine import CONFIG, claimed, failed, item, setting
+from tests.support.state_machine import CONFIG, add_work, claimed, failed, setting
 
 GAME = "connect4_2p"
 SLOW = f"{GAME}.slow"
@@ -121,7 +121,7 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster = populations.population()
     cluster.advance_time(5)
     keys = (populations.WEAK, populations.STRONG)
-    cluster.apply_steps(*(item(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
+    cluster.apply_steps(*(add_work(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
     assert [next_item_name(cluster.state, key) for key in keys] == [None, None]
     cluster.apply_steps(populations.restart())
     assert [next_item_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
@@ -135,7 +135,9 @@ def test_old_failures_are_ignored_after_a_restart_or_parent_change():
         cluster.advance_time(5)
         for n in range(3):
             name = f"selfplay-{populations.WEAK}-{n}"
-            cluster.apply_steps(item(name, "selfplay", populations.WEAK, max_attempts=1), claimed(name), failed(name))
+            cluster.apply_steps(
+                add_work(name, "selfplay", populations.WEAK, max_attempts=1), claimed(name), failed(name)
+            )
         assert find_selfplay_failures(cluster.state, populations.WEAK)
         cluster.advance_time(5)
         cluster.apply_steps(*mends)

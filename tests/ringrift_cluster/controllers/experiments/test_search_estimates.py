@@ -14,7 +14,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration, StartSearch2
 from statemachine.commands.work import CancelWork
 from statemachine.types import Dimension
-from tests.support.state_machine import bound, completed, given, item, node, template
+from tests.support.state_machine import add_work, assign_work, completed, given, node, template
 
 CANDIDATES, GAMES = 30, 40
 
@@ -29,7 +29,7 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
     start = StartSearch2(
         "s",
         space,
-        item("w", "search"),
+        add_work("w", "search"),
         "score",
         maximize=True,
         generations=1,
@@ -47,7 +47,9 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
                 cluster.apply_steps(CancelWork(work.work))
                 continue
             wins = sum(rng.random() < true_score(work.spec.params["Skill Level"]) for _ in range(GAMES))
-            cluster.apply_steps(bound(work.work, "a"), completed(work.work, counts={"games": GAMES, "wins": wins}))
+            cluster.apply_steps(
+                assign_work(work.work, "a"), completed(work.work, counts={"games": GAMES, "wins": wins})
+            )
     return build_search_view(cluster.state.searches["s"], detailed=False)
 
 

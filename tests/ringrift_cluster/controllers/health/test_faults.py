@@ -10,11 +10,11 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.settings import Limits, Timing
 from tests.support.state_machine import (
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     completed,
     failed,
     given,
-    item,
     node,
     setting,
     started,
@@ -24,16 +24,16 @@ from tests.support.state_machine import (
 def silent_jobs(count: int) -> StateMachineCluster:
     cluster = given(setting("timing", Timing(hung_floor_ms=60_000)), node("a", slots=16))
     for n in range(3):
-        cluster.apply_steps(item(f"ok{n}"), bound(f"ok{n}", "a"), started(f"ok{n}"))
+        cluster.apply_steps(add_work(f"ok{n}"), assign_work(f"ok{n}", "a"), started(f"ok{n}"))
         cluster.advance_time(10_000, beating=("a",)).apply_steps(completed(f"ok{n}"))
     for n in range(count):
-        cluster.apply_steps(item(f"w{n}"), bound(f"w{n}", "a"), started(f"w{n}"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), started(f"w{n}"))
     return cluster
 
 
 def test_jobs_that_hang_are_stopped_as_failures_of_their_own_class() -> None:
     cluster = silent_jobs(2)
-    cluster.apply_steps(item("young"), bound("young", "a"))
+    cluster.apply_steps(add_work("young"), assign_work("young", "a"))
     assert stop_hung_jobs(cluster.state) == []
     cluster.advance_time(60_000, beating=("a",))
     stops = stop_hung_jobs(cluster.state)
@@ -51,7 +51,7 @@ def test_a_pass_stops_a_bounded_number(monkeypatch) -> None:
 def fail_on(cluster: StateMachineCluster, *peers: str) -> None:
     for peer in peers:
         work = f"{peer}-{cluster.index}"
-        cluster.apply_steps(item(work, config=work), bound(work, peer), failed(work))
+        cluster.apply_steps(add_work(work, config=work), assign_work(work, peer), failed(work))
 
 
 def lifted(cluster: StateMachineCluster) -> list[str]:

@@ -29,13 +29,13 @@ from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
     failed,
     game_config,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -103,7 +103,7 @@ def test_a_candidate_that_a_worker_without_a_node_has_is_tested() -> None:
 def test_a_finished_gauntlet_cancels_only_its_own_pending_evaluations() -> None:
     cluster = decided(league())
     (test,) = cluster.state.gauntlets
-    cluster.apply_steps(item("mine", "evaluation", gauntlet=test))
+    cluster.apply_steps(add_work("mine", "evaluation", gauntlet=test))
     cluster.apply_steps(ConcludeGauntlet(test, "abandoned", Evidence("gauntlet")))
     cancelled = [command for command in run_gauntlets(cluster.state) if isinstance(command, CancelWork)]
     assert [command.work for command in cancelled] == [f"{test}-0", f"{test}-1"]

@@ -24,6 +24,7 @@ from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_work,
     claimed,
     completed,
     digest_of,
@@ -31,7 +32,6 @@ from tests.support.state_machine import (
     game_config,
     games_file,
     given,
-    item,
     node,
     pairs,
     setting,
@@ -90,7 +90,7 @@ def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
     cluster = promoted()
     assert models_of_the_stock(cluster) == [NEW, NEW]
     cluster.apply_steps(
-        item("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random")
+        add_work("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random")
     )
     assert queue_selfplay(cluster.state) == []
     cluster.advance_time(200_000, beating=("a",))
@@ -101,9 +101,9 @@ def test_user_items_and_items_of_an_available_former_champion_stay() -> None:
 
 def test_blocked_user_items_do_not_count_towards_the_queue_depth() -> None:
     cluster = promoted()
-    cluster.apply_steps(*(item(f"theirs{n}", depends_on=("never",)) for n in range(5)))
+    cluster.apply_steps(*(add_work(f"theirs{n}", depends_on=("never",)) for n in range(5)))
     assert len(queue_selfplay(cluster.state)) == 2
-    cluster.apply_steps(item("runs"), claimed("c", "a"))
+    cluster.apply_steps(add_work("runs"), claimed("c", "a"))
     assert len(queue_selfplay(cluster.state)) == 1
 
 
@@ -139,7 +139,7 @@ def test_selfplay_goes_on_when_all_games_that_waited_for_a_training_are_lost() -
     stage = Stage(template="run")
     selfplay, training = Selfplay(stage, ahead_games=1_000), Training(stage, games_between=1_000)
     bounded = GameConfig(initial=stage, selfplay=selfplay, training=training, gate=Gate(stage))
-    cluster.apply_steps(setting(f"config/{CONFIG}", bounded), item("w"), claimed("c", "a"))
+    cluster.apply_steps(setting(f"config/{CONFIG}", bounded), add_work("w"), claimed("c", "a"))
     cluster.apply_steps(completed("w", 1_000, outputs=(games_file("g", 1_000),)))
     assert queue_selfplay(cluster.state) == [], "a training is to use them first"
     cluster.advance_time(200_000, beating=("b",))

@@ -24,7 +24,8 @@ from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    bound,
+    add_work,
+    assign_work,
     claimed,
     completed,
     digest_of,
@@ -32,7 +33,6 @@ from tests.support.state_machine import (
     game_config,
     games_file,
     given,
-    item,
     node,
     pairs,
     participant,
@@ -59,7 +59,7 @@ def played(*shards: tuple[str, str], level: int = 2) -> StateMachineCluster:
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     for name, holder in shards:
         games = completed(name, GAMES, outputs=(games_file(name, GAMES),))
-        cluster.apply_steps(item(name), claimed(f"claim-{name}", holder, work_types=("selfplay",)), games)
+        cluster.apply_steps(add_work(name), claimed(f"claim-{name}", holder, work_types=("selfplay",)), games)
     return cluster
 
 
@@ -95,7 +95,7 @@ def test_training_resumes_from_the_newest_available_model() -> None:
 
 def test_where_games_come_before_the_first_model_training_waits_for_it() -> None:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
-    cluster.apply_steps(item("g"), claimed("c", "a", work_types=("selfplay",)))
+    cluster.apply_steps(add_work("g"), claimed("c", "a", work_types=("selfplay",)))
     cluster.apply_steps(completed("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
     config = cluster.state.configs()[CONFIG]
@@ -141,7 +141,7 @@ def test_a_training_does_not_go_on_from_a_candidate_that_could_not_play() -> Non
     )
     cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "a"))
     match = f"validation-{CONFIG}-{digest_of('later')[:16]}"
-    cluster.apply_steps(item(match, "evaluation", max_attempts=1), bound(match, "a"), started(match))
+    cluster.apply_steps(add_work(match, "evaluation", max_attempts=1), assign_work(match, "a"), started(match))
     assert inputs(wanted(cluster))[1] == digest_of("later")
     cluster.apply_steps(failed(match))
     assert inputs(wanted(cluster))[1] == digest_of("m")
@@ -193,7 +193,7 @@ def test_user_items_and_items_with_files_in_a_store_are_not_cancelled() -> None:
     assert queue_training(cluster.state) == []
     mine = played(("g0", "a"), ("g1", "b"))
     theirs = wanted(mine)
-    mine.apply_steps(item("mine", "training", inputs=theirs.inputs, unique=theirs.unique))
+    mine.apply_steps(add_work("mine", "training", inputs=theirs.inputs, unique=theirs.unique))
     mine.advance_time(LOST_AFTER_MS, beating=("a",))
     assert queue_training(mine.state) == []
 
@@ -237,7 +237,12 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
     assert isinstance(training, AddWork)
     assert isinstance(pack, AddWork)
     cluster.apply_steps(
-        export, pack, training, bound(export.work, "a"), started(export.work), failed(export.work, error="no games")
+        export,
+        pack,
+        training,
+        assign_work(export.work, "a"),
+        started(export.work),
+        failed(export.work, error="no games"),
     )
     commands = queue_training(cluster.state)
     assert [command.work for command in commands if isinstance(command, CancelWork)] == [training.work, pack.work]
@@ -253,11 +258,11 @@ def test_a_model_that_lost_to_an_earlier_champion_is_not_built_on() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
     cluster.apply_steps(*trained("late"), *moved("late", "a"), *trained("lost"), *moved("lost", "a"))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("lost"), participant("m")))
-    cluster.apply_steps(item("g-0", "evaluation", gauntlet="g"), claimed("g-0", work_types=("evaluation",)))
+    cluster.apply_steps(add_work("g-0", "evaluation", gauntlet="g"), claimed("g-0", work_types=("evaluation",)))
     cluster.apply_steps(completed("g-0", match=pairs(participant("lost"), participant("m"), losses=150)))
     cluster.apply_steps(ConcludeGauntlet("g", "rejected", Evidence("gauntlet", "g", 300, 150, -3_000, -2_944, 2_944)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("late"), digest_of("m"), Evidence("operator", note="good")))
-    cluster.apply_steps(item("more"), claimed("more", "a", work_types=("selfplay",)), completed("more", 2 * GAMES))
+    cluster.apply_steps(add_work("more"), claimed("more", "a", work_types=("selfplay",)), completed("more", 2 * GAMES))
     assert inputs(wanted(cluster))[1] == digest_of("late")
 
 

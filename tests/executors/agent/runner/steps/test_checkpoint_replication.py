@@ -126,7 +126,7 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
         await wait_until_async(lambda: not first.agent.runners)
         for digest in {"missing": digests[1:], "both": digests}.get(damage, ()):
             blobs.path_for_digest(digest).unlink()
-        job = cluster.place("w", "n2")
+        job = cluster.place_work("w", "n2")
         if step is None:
             await second.says(job.job, "up")
             assert all(digest[:12] in cluster.work("w").reason for digest in digests)
@@ -151,7 +151,7 @@ async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_check
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING and ready(cluster))
         assert kept(cluster) == [digest]
         assert events(cluster, "CheckpointNotSaved")
-        cluster.place("w", "n1")
+        cluster.place_work("w", "n1")
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
         assert cluster.work("w").metrics == {"step": "1"}
 

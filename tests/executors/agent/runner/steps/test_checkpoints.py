@@ -135,16 +135,16 @@ def ready(cluster: MemoryCluster) -> bool:
 def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
         cluster.setting("template/t", program(COUNTS))
-        cluster.add("w", "t")
+        cluster.add_work("w", "t")
         for peer, at in (("n1", one), ("n2", other)):
-            job = cluster.place("w", peer)
+            job = cluster.place_work("w", peer)
             await at.says(job.job, "up")
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
             cluster.must(StopJob(job.job, job.fence, "a test"))
             await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
             await wait_until_async(lambda: ready(cluster))
         # The first node's local checkpoint is older than the one that the second node saved.
-        cluster.place("w", "n1")
+        cluster.place_work("w", "n1")
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
         assert cluster.work("w").metrics == {"count": "2"}
         assert not [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
@@ -155,8 +155,8 @@ def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
 def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, _: AgentNode) -> None:
         cluster.setting("template/t", program(COUNTS))
-        cluster.add("w", "t")
-        job = cluster.place("w", "n1")
+        cluster.add_work("w", "t")
+        job = cluster.place_work("w", "n1")
         await one.says(job.job, "up")
         cluster.must(DrainPeer("n1", True, "a test", deadline_ms=1))
         await wait_until_async(lambda: ready(cluster) and cluster.work("w").status is WorkStatus.PENDING)
@@ -169,8 +169,8 @@ def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> Non
 def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
         cluster.setting("template/t", program(COUNTS))
-        cluster.add("w", "t")
-        job = cluster.place("w", "n1")
+        cluster.add_work("w", "t")
+        job = cluster.place_work("w", "n1")
         await one.says(job.job, "up")
         await wait_until_async(lambda: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         cluster.must(StopJob(job.job, job.fence, "a test"))
@@ -178,7 +178,7 @@ def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
         (digest,) = cluster.state.artifacts
         one.agent.resources.store.blobs.path_for_digest(digest).unlink()
         await wait_until_async(lambda: ready(cluster))
-        job = cluster.place("w", "n2")
+        job = cluster.place_work("w", "n2")
         await other.says(job.job, "up")
 
     run(lambda: two_nodes(tmp_path, go))
@@ -195,8 +195,8 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
 
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(code))
-        one.cluster.add("w", "t")
-        first = one.cluster.place("w", "n1")
+        one.cluster.add_work("w", "t")
+        first = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[first.job].actual is Actual.FAILED)
 
         def ready() -> bool:
@@ -204,7 +204,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
             return one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms
 
         await wait_until_async(ready)
-        one.cluster.place("w", "n1")
+        one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics == {"found": "half"}
         await wait_until_async(lambda: not one.agent.runners)
@@ -223,7 +223,7 @@ async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tm
             return await propose(commands)
 
         one.cluster.propose = late
-        job = one.granted(program("open('checkpoint/half', 'w').write('half'); raise SystemExit(1)"))
+        job = one.assign_job(program("open('checkpoint/half', 'w').write('half'); raise SystemExit(1)"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         (digest,) = one.cluster.state.artifacts
         assert not swept

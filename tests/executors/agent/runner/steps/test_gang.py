@@ -64,7 +64,7 @@ async def pair(folder: Path, template: Template) -> AsyncIterator[tuple[MemoryCl
     cluster.must(RaiseFeatureLevel(4))
     cluster.setting("timing", QUICK)
     cluster.setting("template/t", template)
-    cluster.add("w", "t", needs=Needs(nodes=2))
+    cluster.add_work("w", "t", needs=Needs(nodes=2))
     nodes = [AgentNode(cluster, folder / name, peer=name, options=MEMBER, blobs=blobs) for name in ("a", "b")]
     try:
         for member in nodes:

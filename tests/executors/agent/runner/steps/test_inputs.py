@@ -42,8 +42,10 @@ def test_inputs_come_from_another_node_and_are_listed_for_the_program(tmp_path: 
             template = program(COPY)
             template = Template(argv=(*template.argv, "{net}", "{inputs:old/}"))
             one.cluster.setting("template/t", template)
-            one.cluster.add("w", "t", inputs=[Input("net", digest), Input("old/1", digest), Input("old/2", digest)])
-            one.cluster.place("w", "n1")
+            one.cluster.add_work(
+                "w", "t", inputs=[Input("net", digest), Input("old/1", digest), Input("old/2", digest)]
+            )
+            one.cluster.place_work("w", "n1")
             await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
             assert one.cluster.work("w").metrics == {"read": "a model|a model|a model"}
             assert len(holder.ranges) == 1
@@ -62,7 +64,7 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
     async def go() -> None:
         async with node(tmp_path) as one:
             digest = known(one.cluster, data, holder.address)
-            job = one.granted(program(GAMES), inputs=[Input("net", digest)])
+            job = one.assign_job(program(GAMES), inputs=[Input("net", digest)])
             await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
             row = one.cluster.state.jobs[job.job]
             assert row.error_class == "infrastructure"
@@ -81,6 +83,6 @@ async def test_an_input_name_cannot_lead_out_of_its_folder(tmp_path: Path) -> No
     async with node(tmp_path) as one:
         digest = one.agent.resources.store.blobs.add(b"x")
         one.cluster.must(RegisterArtifact(digest, 1, "model", "hex8_2p", "n1"))
-        job = one.granted(program(GAMES), inputs=[Input("a/../../../x", digest)])
+        job = one.assign_job(program(GAMES), inputs=[Input("a/../../../x", digest)])
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert "a/../../../x" in one.cluster.state.jobs[job.job].error

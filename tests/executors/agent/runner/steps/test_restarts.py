@@ -90,8 +90,8 @@ async def test_deterministic_failure_is_reported_without_a_restart(
 ) -> None:
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(code, restart=restart, exit_codes=codes or {}))
-        one.cluster.add("w", "t")
-        job = one.cluster.place("w", "n1")
+        one.cluster.add_work("w", "t")
+        job = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == error_class
         assert not any(isinstance(command, RestartJob) for command in one.cluster.commands)
@@ -100,8 +100,8 @@ async def test_deterministic_failure_is_reported_without_a_restart(
 async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gone(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(WAIT, restart=Restart(attempts=1, delay_ms=0, cap_ms=0)))
-        one.cluster.add("w", "t")
-        job = one.cluster.place("w", "n1")
+        one.cluster.add_work("w", "t")
+        job = one.cluster.place_work("w", "n1")
         await one.says(job.job, "up")
         first = tmp_path / "jobs" / f"w.1-{job.fence}"
         process = process_control.find_shim(first, host.boot_id())
@@ -117,9 +117,9 @@ async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_pat
     async with node(tmp_path, gpus=gpus) as one:
         env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
         one.cluster.setting("template/t", program(FLAKY, env=env, restart=SOON))
-        one.cluster.add("w", "t", needs=Needs(gpus=1))
+        one.cluster.add_work("w", "t", needs=Needs(gpus=1))
         gpus.used = 70 << 30
-        one.cluster.place("w", "n1", gpus=("GPU-0",))
+        one.cluster.place_work("w", "n1", gpus=("GPU-0",))
         await wait_until_async(lambda: restarting(one))
         await wait_until_async(lambda: one.agent.node.unavailable_gpus)
         passes = one.agent.status().index
@@ -133,8 +133,8 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
     async with node(tmp_path, gpus=ScriptedGpus()) as one:
         env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
         one.cluster.setting("template/t", program(FLAKY, env=env, restart=LATER))
-        one.cluster.add("w", "t", needs=Needs(gpus=1))
-        one.cluster.place("w", "n1", gpus=("GPU-0",))
+        one.cluster.add_work("w", "t", needs=Needs(gpus=1))
+        one.cluster.place_work("w", "n1", gpus=("GPU-0",))
         await wait_until_async(lambda: restarting(one))
         one.cluster.must(DrainGpu("n1", "GPU-0", True, "xid 79"))
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
@@ -144,8 +144,8 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
 def fail_others(one: AgentNode, job: Job) -> None:
     """Fail enough jobs on the node that it is put on hold."""
     one.cluster.must(ChangeSetting("limits", '{"failures_before_hold":1}'))
-    one.cluster.add("other", "t")
-    other = one.cluster.place("other", "n1")
+    one.cluster.add_work("other", "t")
+    other = one.cluster.place_work("other", "n1")
     one.cluster.must(FailJob(other.job, other.fence, "oom", "a test"))
 
 
@@ -195,13 +195,13 @@ async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) 
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
         await wait_until_async(lambda: restarting(one))
-        one.cluster.cut = True
-        await wait_until_async(lambda: one.cluster.refused)
+        one.cluster.is_disconnected = True
+        await wait_until_async(lambda: one.cluster.refused_heartbeats)
         assert one.agent.status().waiting == 1
         one.agent.runtime.last_heartbeat_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
         await wait_until_async(lambda: one.agent.status().waiting == 0)
         assert one.agent.status().reporting == 1
-        one.cluster.cut = False
+        one.cluster.is_disconnected = False
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert one.cluster.state.jobs["w.1"].error_class == "cuda"
         assert len(starts(tmp_path)) == 1

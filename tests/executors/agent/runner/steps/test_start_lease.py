@@ -34,8 +34,8 @@ def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
         RaiseFeatureLevel(5),
         state_machine.setting("timing", Timing(start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})),
         state_machine.node("a"),
-        state_machine.item("w"),
-        state_machine.bound("w", "a"),
+        state_machine.add_work("w"),
+        state_machine.assign_work("w", "a"),
     )
     (assignment,) = node_job_assignments(cluster.state, "a")
     orders = JobStopRequests()
