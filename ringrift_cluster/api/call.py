@@ -45,7 +45,7 @@ class RequestContext:
             caller_authorization.set(self.header(b"authorization"))
         self.needs = needs
 
-    def admitted(self) -> bool:
+    def is_token_still_valid(self) -> bool:
         """Return whether the caller's token is still valid. Long-running responses check this periodically."""
         authorizer = self.services.authorizer
         if authorizer is not None and self.needs is not None:

@@ -115,7 +115,7 @@ class NodeProcessControl:
 
 
 @dataclass(slots=True)
-class Files:
+class NodeFileServices:
     """The files on this node's disk."""
 
     blobs: BlobStore
@@ -135,7 +135,7 @@ class Files:
     #: Returns the files of other clusters that this node stores, or None before the agent has started.
     orphans: Callable[[], NodeOrphanTracker | None] = lambda: None
     #: Starts fetching a file from an object store. Returns false if this node has no access to the store that has it.
-    bring: Callable[[str], bool] = lambda digest: False
+    start_fetch: Callable[[str], bool] = lambda digest: False
     #: Registers this node's copy of a staged file once the cluster lists the file.
     expect_listing: Callable[[str], None] = lambda digest: None
     #: The free disk space below which this node accepts no jobs.
@@ -189,7 +189,7 @@ class Services:
     heartbeats: HeartbeatDelivery
     agent: Callable[[], AgentStatus]
     process: NodeProcessControl
-    files: Files
+    files: NodeFileServices
     links: NodeLinks = field(default_factory=NodeLinks)
     load: RequestLoad = field(default_factory=RequestLoad, init=False)
     limits: ApiLimits = field(default_factory=ApiLimits)

@@ -283,7 +283,7 @@ async def _read_frame_payloads(response: httpx.Response) -> AsyncGenerator[bytes
     async for data in response.aiter_raw():
         for payload in frames.feed(data):
             yield payload
-    if frames.unfinished:
+    if frames.has_partial_frame:
         raise BrokenFrame("the response ended in the middle of a frame")
 
 

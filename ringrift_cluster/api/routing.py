@@ -251,6 +251,6 @@ async def stream_while_authorized(call: RequestContext, parts: AsyncGenerator[An
             now_s = call.services.monotonic_s()
             if now_s - checked_s >= TOKEN_CHECK_INTERVAL_S:
                 checked_s = now_s
-                if not call.admitted():
+                if not call.is_token_still_valid():
                     return  # The response headers have already been sent, so the stream can only be ended.
             yield part

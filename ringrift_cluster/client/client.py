@@ -12,8 +12,19 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from ringrift_cluster.client.operations import Operations
-from ringrift_cluster.client.operations.operation import Asynchronous, Blocking
-from ringrift_cluster.client.session import Answer, Emit, Flow, Next, Open, Send, Session, Step, StreamFlow, Wait
+from ringrift_cluster.client.operations.operation import AsyncClientMarker, BlockingClientMarker
+from ringrift_cluster.client.session import (
+    EmitValueStep,
+    Flow,
+    HttpReply,
+    OpenStreamStep,
+    ReadChunkStep,
+    SendRequestStep,
+    Session,
+    SleepStep,
+    Step,
+    StreamFlow,
+)
 from ringrift_cluster.client.sockets import BrokenSocket, HttpConnectionPool
 
 if TYPE_CHECKING:
@@ -73,7 +84,7 @@ def _wrap_streaming_flow(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., 
     return update_wrapper(call_streaming_operation, flow)
 
 
-class Client(Operations, Blocking):
+class Client(Operations, BlockingClientMarker):
     """A blocking client for the cluster API.
 
         with Client("a:8770,b:8770,c:8770") as cluster:
@@ -136,14 +147,14 @@ class Client(Operations, Blocking):
 
     def _perform_io_step(self, step: Step) -> object:
         match step:
-            case Send():
+            case SendRequestStep():
                 try:
                     response = self._http.open(step, step.timeout_s)
                     with closing(response):
-                        return Answer(response.status, response.headers, response.read())
+                        return HttpReply(response.status, response.headers, response.read())
                 except BrokenSocket as error:
                     return error.failed
-            case Wait():
+            case SleepStep():
                 time.sleep(step.seconds)  # This is the retry backoff, not a polling loop.
                 return None
         raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
@@ -161,19 +172,19 @@ class Client(Operations, Blocking):
                     return
                 reply = None
                 match step:
-                    case Emit():
+                    case EmitValueStep():
                         yield step.value
-                    case Open(request):
+                    case OpenStreamStep(request):
                         if response is not None:
                             response.close()
                         try:
                             response = self._http.open(request, QUIET_S)
                             body = b"" if response.status == 200 else response.read()
-                            reply = Answer(response.status, response.headers, body)
+                            reply = HttpReply(response.status, response.headers, body)
                             chunks = response.chunks()
                         except BrokenSocket as error:
                             reply = error.failed
-                    case Next():
+                    case ReadChunkStep():
                         try:
                             reply = next(chunks, None)
                         except BrokenSocket as error:
@@ -185,7 +196,7 @@ class Client(Operations, Blocking):
                 response.close()
 
 
-class AsyncClient(Operations, Asynchronous):
+class AsyncClient(Operations, AsyncClientMarker):
     """An asynchronous client with the same methods as Client. Await them, or iterate over streams with `async for`."""
 
     def __init__(
@@ -235,16 +246,16 @@ class AsyncClient(Operations, Asynchronous):
 
     async def _perform_io_step(self, step: Step) -> object:
         match step:
-            case Send():
+            case SendRequestStep():
                 try:
                     response = await self._http.open(step, step.timeout_s)
                     try:
-                        return Answer(response.status, response.headers, await response.read())
+                        return HttpReply(response.status, response.headers, await response.read())
                     finally:
                         await response.close()
                 except BrokenSocket as error:
                     return error.failed
-            case Wait():
+            case SleepStep():
                 import asyncio  # Imported lazily to speed up the CLI, which uses only the blocking client.
 
                 await asyncio.sleep(step.seconds)
@@ -264,19 +275,19 @@ class AsyncClient(Operations, Asynchronous):
                     return
                 reply = None
                 match step:
-                    case Emit():
+                    case EmitValueStep():
                         yield step.value
-                    case Open(request):
+                    case OpenStreamStep(request):
                         if response is not None:
                             await response.close()
                         try:
                             response = await self._http.open(request, QUIET_S)
                             body = b"" if response.status == 200 else await response.read()
-                            reply = Answer(response.status, response.headers, body)
+                            reply = HttpReply(response.status, response.headers, body)
                             chunks = response.chunks()
                         except BrokenSocket as error:
                             reply = error.failed
-                    case Next():
+                    case ReadChunkStep():
                         try:
                             reply = await anext(chunks, None) if chunks is not None else None
                         except BrokenSocket as error:

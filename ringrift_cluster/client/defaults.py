@@ -19,7 +19,7 @@ CONNECTION_VARIABLES = (
 )
 
 
-def why_elsewhere() -> str:
+def describe_cluster_override() -> str:
     """Return a warning if environment variables point commands at another cluster, or an empty string otherwise."""
     variables = [name for name in CONNECTION_VARIABLES if os.environ.get(name)]
     return (
@@ -36,7 +36,7 @@ class OwnCluster:
     folder: Path
 
     @classmethod
-    def here(cls) -> OwnCluster:
+    def for_current_user(cls) -> OwnCluster:
         """Return the current user's cluster directory. Raises RuntimeError if the user has no home directory."""
         return cls(Path(os.environ.get("RINGRIFT_HOME") or "~/.config/ringrift").expanduser())
 
@@ -78,14 +78,14 @@ class OwnCluster:
         """The file with a copy of the inventory, which `fleet` commands use while the cluster is down."""
         return self.folder / "machines.json"
 
-    def addresses(self) -> str:
+    def read_api_addresses(self) -> str:
         """Return the saved API addresses, or an empty string if no cluster has been created."""
         try:
             return self.api.read_text(encoding="utf-8").strip()
         except OSError:
             return ""
 
-    def keep_addresses(self, urls: Iterable[str]) -> None:
+    def save_api_addresses(self, urls: Iterable[str]) -> None:
         """Save the API addresses that commands connect to by default. Raises OSError."""
         # Imported lazily, because every command loads this module and few commands write the file.
         from executors.storage.durable_files import write_atomically
@@ -93,10 +93,10 @@ class OwnCluster:
         write_atomically(self.api, ",".join(urls).encode())
 
 
-def own_cluster() -> OwnCluster | None:
+def find_saved_cluster() -> OwnCluster | None:
     """Return the cluster that this user created with `fleet create`, or None if there is none."""
     try:
-        cluster = OwnCluster.here()
+        cluster = OwnCluster.for_current_user()
     except RuntimeError:
         return None
-    return cluster if cluster.addresses() else None
+    return cluster if cluster.read_api_addresses() else None

@@ -29,8 +29,8 @@ from statemachine.errors import UNDECODABLE
 T = TypeVar("T")
 
 
-class Send(Struct, frozen=True):
-    """A step that sends a request and reads the whole response. The reply is Answer or Failed."""
+class SendRequestStep(Struct, frozen=True):
+    """A step that sends a request and reads the whole response. The reply is HttpReply or RequestFailure."""
 
     method: str
     url: str
@@ -40,46 +40,46 @@ class Send(Struct, frozen=True):
     timeout_s: float = 10.0
 
 
-class Open(Struct, frozen=True):
-    """A step that opens a streaming response. The reply is Answer (with no body if the status is 200) or Failed."""
+class OpenStreamStep(Struct, frozen=True):
+    """A step that opens a streaming response. The reply is HttpReply (without a body for 200) or RequestFailure."""
 
-    request: Send
-
-
-class Next(Struct, frozen=True):
-    """A step that reads the next chunk of the open response. The reply is bytes, None at the end, or Failed."""
+    request: SendRequestStep
 
 
-class Wait(Struct, frozen=True):
+class ReadChunkStep(Struct, frozen=True):
+    """A step that reads the next chunk of the open response. The reply is bytes, None at the end, or RequestFailure."""
+
+
+class SleepStep(Struct, frozen=True):
     """A step that sleeps for `seconds`. The reply is None."""
 
     seconds: float
 
 
-class Emit(Struct, Generic[T], frozen=True):
+class EmitValueStep(Struct, Generic[T], frozen=True):
     """A step that yields one value to the caller of a streaming method. The reply is None."""
 
     value: T
 
 
-class Answer(Struct, frozen=True):
+class HttpReply(Struct, frozen=True):
     status: int
     headers: Mapping[str, str]
     body: bytes
 
 
-class Failed(Struct, frozen=True):
+class RequestFailure(Struct, frozen=True):
     """A request that received no response. `sent` is false if the request definitely did not reach the node."""
 
     reason: str
     sent: bool
 
 
-Step = Send | Open | Next | Wait | Emit[Any]
+Step = SendRequestStep | OpenStreamStep | ReadChunkStep | SleepStep | EmitValueStep[Any]
 #: An API request as a generator, which yields steps, receives their replies and returns the result.
 Flow = Generator[Step, Any, T]
 #: A streaming API request, which emits its results incrementally.
-StreamFlow = Generator[Send | Open | Next | Wait | Emit[T], Any, None]
+StreamFlow = Generator[SendRequestStep | OpenStreamStep | ReadChunkStep | SleepStep | EmitValueStep[T], Any, None]
 
 #: HTTP status codes after which a request is retried.
 _RETRYABLE_STATUSES = frozenset({429, 502, 503, 504})
@@ -198,7 +198,7 @@ class Session:
         retry: bool = True,
         opens: bool = False,
         timeout_s: float = 0.0,
-    ) -> Flow[Answer]:
+    ) -> Flow[HttpReply]:
         """Send a request and retry on transient errors. Set `opens` for a streaming response. Raises ClientError."""
         start_time = self._clock()
         self.waits_since = self.waits_since or start_time
@@ -206,7 +206,7 @@ class Session:
         ambiguous_problem: ProblemDocument | None = None
         while True:
             node_url = self._choose_node_url(at_leader or (write and self._is_direct))
-            send = Send(
+            send = SendRequestStep(
                 method,
                 node_url + path,
                 params or {},
@@ -214,20 +214,22 @@ class Session:
                 self._build_request_headers(headers),
                 self._timeout_s + timeout_s,
             )
-            response = yield Open(send) if opens else send
+            response = yield OpenStreamStep(send) if opens else send
             problem = self._record_response(node_url, response)
             if problem is None:
-                return response  # type: ignore[no-any-return]  # The reply to Send is an Answer.
-            is_transient = isinstance(response, Failed) or response.status in _RETRYABLE_STATUSES
-            if (isinstance(response, Failed) and response.sent) or problem.status == 504:
+                return response  # type: ignore[no-any-return]  # The reply to SendRequestStep is an HttpReply.
+            is_transient = isinstance(response, RequestFailure) or response.status in _RETRYABLE_STATUSES
+            if (isinstance(response, RequestFailure) and response.sent) or problem.status == 504:
                 ambiguous_problem = problem
-            should_retry = is_transient and (retry or (opens and isinstance(response, Failed) and not response.sent))
+            should_retry = is_transient and (
+                retry or (opens and isinstance(response, RequestFailure) and not response.sent)
+            )
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after_seconds(response))
             if not should_retry or self._clock() + wait_s > start_time + self._retry_budget_s():
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
-                raise Unreachable(problem) if isinstance(response, Failed) else build_client_error(problem)
-            yield Wait(wait_s)
+                raise Unreachable(problem) if isinstance(response, RequestFailure) else build_client_error(problem)
+            yield SleepStep(wait_s)
 
     def open(self, path: str, params: Mapping[str, str], body: bytes | None = None) -> Flow[None]:
         """Open a stream on any node. Raises ClientError.
@@ -263,11 +265,11 @@ class Session:
         if self.leader_url is not None or self._clock() < self._avoid_leader_until:
             return
         for _ in range(len(self._addresses)):
-            response = yield Send(
+            response = yield SendRequestStep(
                 "GET", f"{self._addresses[0]}/election/leader", headers=self._build_request_headers(None), timeout_s=3.0
             )
-            self._has_contact |= isinstance(response, Answer)
-            if isinstance(response, Answer) and response.status == 200:
+            self._has_contact |= isinstance(response, HttpReply)
+            if isinstance(response, HttpReply) and response.status == 200:
                 leader = _decode_response(response, Leader)
                 self.leader_url = (
                     self._addresses[0] if leader.is_leader else self._validate_leader_address(leader.address)
@@ -277,19 +279,19 @@ class Session:
                 return
             self._rotate_addresses()
 
-    def _record_response(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
+    def _record_response(self, node_url: str, response: HttpReply | RequestFailure) -> ProblemDocument | None:
         """Update the session's status from a response and return its problem document, or None on success."""
         problem = self._find_problem_and_reroute(node_url, response)
         self.trouble = problem.detail if problem else ""
-        if isinstance(response, Answer) and response.status not in _RETRYABLE_STATUSES:
+        if isinstance(response, HttpReply) and response.status not in _RETRYABLE_STATUSES:
             self.waits_since = None
         return problem
 
-    def _find_problem_and_reroute(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
-        self._has_contact |= isinstance(response, Answer) or response.sent
-        if isinstance(response, Answer) and response.status < 300:
+    def _find_problem_and_reroute(self, node_url: str, response: HttpReply | RequestFailure) -> ProblemDocument | None:
+        self._has_contact |= isinstance(response, HttpReply) or response.sent
+        if isinstance(response, HttpReply) and response.status < 300:
             return None
-        if isinstance(response, Failed):
+        if isinstance(response, RequestFailure):
             self._avoid_node(node_url)
             failure = "did not respond" if response.sent else "cannot be reached"
             return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
@@ -361,8 +363,8 @@ def _format_param(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _retry_after_seconds(response: Answer | Failed) -> float:
-    if isinstance(response, Failed):
+def _retry_after_seconds(response: HttpReply | RequestFailure) -> float:
+    if isinstance(response, RequestFailure):
         return 0.0
     text = response.headers.get("retry-after", "")
     return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
@@ -373,7 +375,7 @@ def _leader_address_from_body(body: bytes) -> str | None:
     return leader.address if leader else None
 
 
-def _decode_response(response: Answer, kind: type[T]) -> T:
+def _decode_response(response: HttpReply, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(response.body, type=kind)
     except UNDECODABLE as error:

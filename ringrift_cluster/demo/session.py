@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.live import Live
 
 from executors.machine.cgroups import usable_cores
-from ringrift_cluster.client.defaults import DEFAULT_API, own_cluster, why_elsewhere
+from ringrift_cluster.client.defaults import DEFAULT_API, describe_cluster_override, find_saved_cluster
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.demo import view
@@ -123,9 +123,9 @@ class _DemoSession:
                 await self._apply_demo_settings(http)
                 api = plan.node_url(plan.node_names[0])
                 self._print(f"open the dashboard at {api} or run: ringrift-node status")
-                if other_cluster_note := why_elsewhere():
+                if other_cluster_note := describe_cluster_override():
                     self._print(other_cluster_note)
-                if api != DEFAULT_API or own_cluster():
+                if api != DEFAULT_API or find_saved_cluster():
                     self._print(f"to use this cluster from another terminal, run: export RINGRIFT_API={api}")
                 reason = await self._monitor_run()
         except DemoError as error:

@@ -15,7 +15,7 @@ from urllib.parse import quote
 from msgspec import Struct
 
 from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.client.defaults import own_cluster
+from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.client.destinations import draft_for
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.security.certs import (
@@ -148,7 +148,7 @@ def write_browser_certificate(directory: Path, authority: KeyPair) -> BrowserCer
 
 def get_browser_certificate_path(directory: Path) -> Path:
     """Return the path of the certificate for browsers. Inside `directory`, browser.crt could belong to a node."""
-    cluster = own_cluster()
+    cluster = find_saved_cluster()
     if cluster and cluster.certs.resolve() == directory.resolve():
         return cluster.browser_ca
     return directory / "browser.pem"

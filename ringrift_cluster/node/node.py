@@ -23,7 +23,7 @@ import httpx
 from executors.agent.artifacts.object_store import StoreMisconfigured, check_config
 from executors.agent.concurrency import run_until_first_done
 from executors.jobs.logs import JobLogReader
-from ringrift_cluster.api.context import Files, NodeLinks, NodeProcessControl, Services
+from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services
 from ringrift_cluster.api.unjoined import serve_while_waiting
 from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.config.derived_config import NodeConfig
@@ -398,7 +398,7 @@ class Node:
             agent=agent.status,
             gpus=agent.gpus,
             doctor=Doctor(config, replica, agents, http).run_checks,
-            files=Files(
+            files=NodeFileServices(
                 agents.blobs,
                 JobLogReader(config.data_dir),
                 trials=config.data_dir / "trials",
@@ -407,7 +407,7 @@ class Node:
                 play=agent.play,
                 storage=agent.storage,
                 orphans=agent.orphans,
-                bring=agent.bring,
+                start_fetch=agent.bring,
                 expect_listing=agent.expect_listing,
                 disk_floor=agents.disk_floor,
             ),

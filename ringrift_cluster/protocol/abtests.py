@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ringrift_cluster.protocol.base import Scalar, View
-from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanReason
+from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
 from ringrift_cluster.protocol.sprt import SprtBounds, SprtStatus
 from statemachine.types import GauntletId, Short, Text
 
@@ -96,7 +96,7 @@ class AbTestList(Struct, frozen=True):
     next: str
 
 
-class AbTestGames(Games, frozen=True, kw_only=True):
+class AbTestGames(ExternalGameResults, frozen=True, kw_only=True):
     """Externally played games to record for an A/B test. `winner` is model_a, model_b or draw."""
 
     test_id: GauntletId

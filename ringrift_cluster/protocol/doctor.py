@@ -42,7 +42,7 @@ class DoctorReport(Struct, frozen=True):
     checks: list[DoctorCheck]
 
     @classmethod
-    def of(cls, node_id: str, checks: Iterable[DoctorCheck]) -> DoctorReport:
+    def from_checks(cls, node_id: str, checks: Iterable[DoctorCheck]) -> DoctorReport:
         """Build the report for these findings."""
         findings = list(checks)
         return cls(node_id, all(check.status is not CheckStatus.FAILED for check in findings), findings)

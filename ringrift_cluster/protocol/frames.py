@@ -27,7 +27,7 @@ class FrameDecoder:
         self._buffer = bytearray()
 
     @property
-    def unfinished(self) -> bool:
+    def has_partial_frame(self) -> bool:
         """Whether an incomplete frame is buffered."""
         return bool(self._buffer)
 

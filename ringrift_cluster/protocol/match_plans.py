@@ -27,7 +27,7 @@ class PlanFilter(Cursor, frozen=True, kw_only=True):
     ] = ""
 
 
-class Games(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ExternalGameResults(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The results of externally played games: either the win and draw counts, or the winner of a single game."""
 
     #: Reports with the same ID are recorded only once.

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import View
-from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanReason
+from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanReason
 from statemachine.types import GauntletId, Id, Text
 
 TournamentName = Annotated[
@@ -125,7 +125,7 @@ class TournamentList(Struct, frozen=True):
     next: str
 
 
-class MatchGames(Games, frozen=True, kw_only=True):
+class MatchGames(ExternalGameResults, frozen=True, kw_only=True):
     """Externally played games to record for an open tournament match. `winner` is one of the players, or `draw`."""
 
     tournament_id: GauntletId

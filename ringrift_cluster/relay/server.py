@@ -267,6 +267,6 @@ async def _read_payloads(
         for payload in decoder.feed(message.get("body", b"")):
             yield payload
         if not message.get("more_body", False):
-            if decoder.unfinished:
+            if decoder.has_partial_frame:
                 raise BrokenFrame("the response ended in the middle of a frame")
             return

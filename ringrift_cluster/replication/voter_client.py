@@ -120,11 +120,11 @@ class VoterClient(VoterConnection):
                 # each subsequent message, regardless of network delay.
                 elapsed_s = (source.clock_ms - first_clock_ms - 1) / 1000
                 yield ReceivedBatch(batch, min(now, requested_at + elapsed_s * (1 - MAX_CLOCK_DRIFT)))
-            if batches or not decoder.unfinished:
+            if batches or not decoder.has_partial_frame:
                 complete_at = now
             elif now - complete_at > MESSAGE_TIMEOUT_S:
                 raise VoterFailed(f"receiving a message from voter {voter} took more than {MESSAGE_TIMEOUT_S:g} s")
-        if decoder.unfinished:
+        if decoder.has_partial_frame:
             raise VoterFailed(f"the stream from voter {voter} ended in the middle of a message")
 
     async def download_snapshot(self, target: Path) -> None:

@@ -1,7 +1,7 @@
 """Commands of the Raft log, with one module per resource. This module has the code that is common to all commands.
 
 Commands are the wire format of the log. Each command is a frozen Struct that is tagged with an explicit kind. It
-declares its feature level and token scope (see `Base`), and its transition is decorated with `@handles`.
+declares its feature level and token scope (see `BaseCommand`), and its transition is decorated with `@handles`.
 
 - A kind is never removed and never changes its meaning. A new meaning needs a new, numbered kind (`work.add.2`).
 - A field with a default may be appended until the kind's feature level is released. After that, a new field (even in a
@@ -39,7 +39,7 @@ from statemachine.commands import (  # noqa: F401
     tokens,
     work,
 )
-from statemachine.commands.base import MAX_COMMAND_BYTES, Base, CommandStruct
+from statemachine.commands.base import MAX_COMMAND_BYTES, BaseCommand, CommandStruct
 from statemachine.commands.searches import StartSearch
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import GANGS
@@ -63,17 +63,17 @@ class Signed(CommandStruct, frozen=True, tag="signed"):
     command: Effect | Once
 
 
-def _walk_subclasses(parent: type[Base]) -> Iterator[type[Base]]:
+def _walk_subclasses(parent: type[BaseCommand]) -> Iterator[type[BaseCommand]]:
     for subclass in parent.__subclasses__():
         yield subclass
         yield from _walk_subclasses(subclass)
 
 
 #: All commands except the wrappers `Once` and `Signed`. `Effect` is their union.
-COMMAND_TYPES = tuple(_walk_subclasses(Base))
+COMMAND_TYPES = tuple(_walk_subclasses(BaseCommand))
 
 if TYPE_CHECKING:
-    Effect = Base
+    Effect = BaseCommand
 else:
     __getattr__ = old_names.module_getattr(__name__)
     Effect = reduce(or_, COMMAND_TYPES)

@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import ARTIFACT_REMOVAL, BASE_LEVEL, GAME_IMPORTS, MODEL_FILE_NAMES
 from statemachine.types import MAX_COUNT, Counts, Digest, Id, Natural, Scope, Short
 
 
-class AddHolder(Base, frozen=True, tag="artifact.hold"):
+class AddHolder(BaseCommand, frozen=True, tag="artifact.hold"):
     """Record that a node has verified its copy of a file."""
 
     required_level = BASE_LEVEL
@@ -22,7 +22,7 @@ class AddHolder(Base, frozen=True, tag="artifact.hold"):
     peer: Id
 
 
-class DropHolder(Base, frozen=True, tag="artifact.drop"):
+class DropHolder(BaseCommand, frozen=True, tag="artifact.drop"):
     """Record that a node no longer has a file."""
 
     required_level = BASE_LEVEL
@@ -33,7 +33,7 @@ class DropHolder(Base, frozen=True, tag="artifact.drop"):
     peer: Id
 
 
-class ReleaseHolder(Base, frozen=True, tag="artifact.release"):
+class ReleaseHolder(BaseCommand, frozen=True, tag="artifact.release"):
     """Request permission for a node to delete its copy of a file. Refused if too few other copies exist."""
 
     required_level = BASE_LEVEL
@@ -44,7 +44,7 @@ class ReleaseHolder(Base, frozen=True, tag="artifact.release"):
     peer: Id
 
 
-class DoubtHolder(Base, frozen=True, tag="artifact.doubt"):
+class DoubtHolder(BaseCommand, frozen=True, tag="artifact.doubt"):
     """Report that a holder served corrupt data. The holder then verifies its copy."""
 
     required_level = BASE_LEVEL
@@ -56,7 +56,7 @@ class DoubtHolder(Base, frozen=True, tag="artifact.doubt"):
     by: Id
 
 
-class RequestSync(Base, frozen=True, tag="artifact.sync"):
+class RequestSync(BaseCommand, frozen=True, tag="artifact.sync"):
     """Make every node check immediately whether it needs to copy files."""
 
     required_level = BASE_LEVEL
@@ -66,7 +66,7 @@ class RequestSync(Base, frozen=True, tag="artifact.sync"):
     reason: Short = ""
 
 
-class RegisterArtifact(Base, frozen=True, tag="artifact.register"):
+class RegisterArtifact(BaseCommand, frozen=True, tag="artifact.register"):
     """Register a file that was not produced by a job, such as an imported model or an uploaded data set."""
 
     required_level = BASE_LEVEL
@@ -81,7 +81,7 @@ class RegisterArtifact(Base, frozen=True, tag="artifact.register"):
     counts: Counts = {}
 
 
-class AddGames(Base, frozen=True, tag="games.add"):
+class AddGames(BaseCommand, frozen=True, tag="games.add"):
     """Add the games in an imported file to their config's total. A file is counted only once."""
 
     required_level = GAME_IMPORTS
@@ -97,7 +97,7 @@ class AddGames(Base, frozen=True, tag="games.add"):
     name: Short = ""
 
 
-class AddModel(Base, frozen=True, tag="model.add"):
+class AddModel(BaseCommand, frozen=True, tag="model.add"):
     """Register an uploaded model with its file name, from whose extension engines infer the format."""
 
     required_level = MODEL_FILE_NAMES
@@ -111,7 +111,7 @@ class AddModel(Base, frozen=True, tag="model.add"):
     name: Short
 
 
-class ForgetArtifact(Base, frozen=True, tag="artifact.forget"):
+class ForgetArtifact(BaseCommand, frozen=True, tag="artifact.forget"):
     """Unregister a file that is no longer needed. Its holders then delete their copies."""
 
     required_level = BASE_LEVEL
@@ -122,7 +122,7 @@ class ForgetArtifact(Base, frozen=True, tag="artifact.forget"):
     reason: Short = ""
 
 
-class RemoveArtifacts(Base, frozen=True, tag="artifact.remove"):
+class RemoveArtifacts(BaseCommand, frozen=True, tag="artifact.remove"):
     """Remove files at an operator's request, and cancel the pipeline's training items that read them."""
 
     required_level = ARTIFACT_REMOVAL

@@ -17,7 +17,7 @@ class CommandStruct(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     """The wire format of commands and of their wrappers, `Once` and `Signed`."""
 
 
-class Base(CommandStruct, frozen=True):
+class BaseCommand(CommandStruct, frozen=True):
     """The base class of all commands except the wrappers.
 
     Every subclass assigns all three class variables. They are not inherited, because a new version of a command would
@@ -35,7 +35,7 @@ class Base(CommandStruct, frozen=True):
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        for name in Base.__annotations__:
+        for name in BaseCommand.__annotations__:
             if name not in vars(cls):
                 raise TypeError(f"the command {cls.__name__} does not declare {name}; assign it in the class body")
             if isinstance(vars(cls)[name], MemberDescriptorType):

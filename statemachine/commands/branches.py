@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import EXPERIMENT_BRANCHES
 from statemachine.types import HEX_OR_NOTHING, NamePart, Natural, Ref, Scope, Short, Text, Value
 
@@ -34,7 +34,7 @@ class BranchSpec(Value, frozen=True):
     shares_games: bool = False
 
 
-class StartBranches(Base, frozen=True, tag="branch.start"):
+class StartBranches(BaseCommand, frozen=True, tag="branch.start"):
     """Atomically start experiment branches, which run in parallel with their parent config."""
 
     required_level = EXPERIMENT_BRANCHES
@@ -44,7 +44,7 @@ class StartBranches(Base, frozen=True, tag="branch.start"):
     branches: Annotated[tuple[BranchSpec, ...], Meta(min_length=1, max_length=64)]
 
 
-class EndBranch(Base, frozen=True, tag="branch.end"):
+class EndBranch(BaseCommand, frozen=True, tag="branch.end"):
     """Mark a branch as completed, cancelled or failed, and cancel its unfinished work. Its models and games remain."""
 
     required_level = EXPERIMENT_BRANCHES
@@ -56,7 +56,7 @@ class EndBranch(Base, frozen=True, tag="branch.end"):
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
 
 
-class TakeOverBranch(Base, frozen=True, tag="branch.take-over"):
+class TakeOverBranch(BaseCommand, frozen=True, tag="branch.take-over"):
     """Make a branch's parent config adopt the branch's settings, code version, champion and games."""
 
     required_level = EXPERIMENT_BRANCHES
@@ -68,7 +68,7 @@ class TakeOverBranch(Base, frozen=True, tag="branch.take-over"):
     by: Short = ""
 
 
-class TakeBackBranch(Base, frozen=True, tag="branch.take-back"):
+class TakeBackBranch(BaseCommand, frozen=True, tag="branch.take-back"):
     """Undo `TakeOverBranch`."""
 
     required_level = EXPERIMENT_BRANCHES

@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL
 from statemachine.types import Id, Scope, Short, VoterInfo
 
 
-class ChangeSetting(Base, frozen=True, tag="setting.change"):
+class ChangeSetting(BaseCommand, frozen=True, tag="setting.change"):
     """Set a cluster setting to a JSON value, if the setting still has the expected version.
 
     An empty value removes the setting. It is refused unless the setting's group is removable, as machines are.
@@ -28,7 +28,7 @@ class ChangeSetting(Base, frozen=True, tag="setting.change"):
     by: Short = ""
 
 
-class PauseCluster(Base, frozen=True, tag="cluster.pause"):
+class PauseCluster(BaseCommand, frozen=True, tag="cluster.pause"):
     """Pause or resume scheduling and the controllers. Reports and reads are still served during a pause."""
 
     required_level = BASE_LEVEL
@@ -39,7 +39,7 @@ class PauseCluster(Base, frozen=True, tag="cluster.pause"):
     reason: Short = ""
 
 
-class ConfigureVoters(Base, frozen=True, tag="cluster.voters"):
+class ConfigureVoters(BaseCommand, frozen=True, tag="cluster.voters"):
     """Set the voters from this entry on. Only the Raft layer appends this command, and it is never refused."""
 
     required_level = BASE_LEVEL
@@ -51,7 +51,7 @@ class ConfigureVoters(Base, frozen=True, tag="cluster.voters"):
     request: Short = ""
 
 
-class RaiseFeatureLevel(Base, frozen=True, tag="cluster.feature"):
+class RaiseFeatureLevel(BaseCommand, frozen=True, tag="cluster.feature"):
     """Raise the feature level to allow newer commands. Replicas that do not support the level become read-only."""
 
     required_level = BASE_LEVEL
@@ -61,7 +61,7 @@ class RaiseFeatureLevel(Base, frozen=True, tag="cluster.feature"):
     level: Annotated[int, Meta(ge=1, le=1000)]
 
 
-class RecordAct(Base, frozen=True, tag="audit.record"):
+class RecordAct(BaseCommand, frozen=True, tag="audit.record"):
     """Record an operator action that is not a command, such as a shutdown or a leadership transfer."""
 
     required_level = BASE_LEVEL

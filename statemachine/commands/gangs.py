@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import GANGS
 from statemachine.types import HEX_OR_NOTHING, MAX_GANG_NODES, Id, Natural, Ref, Scope, Short, Value
 
@@ -19,7 +19,7 @@ class MemberPlacement(Value, frozen=True):
     gpus: Annotated[tuple[Id, ...], Meta(max_length=16)] = ()
 
 
-class PlaceGang(Base, frozen=True, tag="gang.place"):
+class PlaceGang(BaseCommand, frozen=True, tag="gang.place"):
     """Assign a pending item to all of its nodes, or to none if any placement is invalid."""
 
     required_level = GANGS
@@ -32,7 +32,7 @@ class PlaceGang(Base, frozen=True, tag="gang.place"):
     reason: Short = ""
 
 
-class ReportMemberReady(Base, frozen=True, tag="gang.ready"):
+class ReportMemberReady(BaseCommand, frozen=True, tag="gang.ready"):
     """Report that a gang member has its inputs and waits at the start barrier. Only the first report has an effect."""
 
     required_level = GANGS

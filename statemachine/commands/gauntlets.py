@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL, REPEATABLE_GATING
 from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, Scope, Short
 
 
-class StartGauntlet(Base, frozen=True, tag="gauntlet.start"):
+class StartGauntlet(BaseCommand, frozen=True, tag="gauntlet.start"):
     """Start a gating match of a candidate model against the champion, with games against baselines for its rating."""
 
     required_level = BASE_LEVEL
@@ -33,7 +33,7 @@ class StartGauntlet(Base, frozen=True, tag="gauntlet.start"):
     baseline_games: Annotated[int, Meta(ge=0, le=10**6)] = 40
 
 
-class ConcludeGauntlet(Base, frozen=True, tag="gauntlet.conclude"):
+class ConcludeGauntlet(BaseCommand, frozen=True, tag="gauntlet.conclude"):
     """Finish a gating match with its decision: accepted, rejected, inconclusive or abandoned."""
 
     required_level = BASE_LEVEL
@@ -45,7 +45,7 @@ class ConcludeGauntlet(Base, frozen=True, tag="gauntlet.conclude"):
     evidence: Evidence
 
 
-class ResumeGauntlet(Base, frozen=True, tag="gauntlet.resume"):
+class ResumeGauntlet(BaseCommand, frozen=True, tag="gauntlet.resume"):
     """Resume a gating match that finished without a decision. The games already played still count."""
 
     required_level = REPEATABLE_GATING

@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL, CHECKPOINT_REPLICATION
 from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Natural, Output, Params, Ref, Scope, Short
 
 
-class ReportJob(Base, frozen=True, tag="job.report"):
+class ReportJob(BaseCommand, frozen=True, tag="job.report"):
     """Report that a job is `starting` or `running`. A running job counts against the item's `max_attempts`."""
 
     required_level = BASE_LEVEL
@@ -24,7 +24,7 @@ class ReportJob(Base, frozen=True, tag="job.report"):
     at_ms: Natural = 0
 
 
-class RenewJobs(Base, frozen=True, tag="job.renew"):
+class RenewJobs(BaseCommand, frozen=True, tag="job.renew"):
     """Renew the job leases of an external worker, which sends no heartbeats. The result lists the stale fences."""
 
     required_level = BASE_LEVEL
@@ -34,7 +34,7 @@ class RenewJobs(Base, frozen=True, tag="job.renew"):
     jobs: Annotated[tuple[JobProgress, ...], Meta(min_length=1, max_length=256)]
 
 
-class CompleteJob(Base, frozen=True, tag="job.complete"):
+class CompleteJob(BaseCommand, frozen=True, tag="job.complete"):
     """Report that a job succeeded. Its counts, output files and match results are recorded atomically and only once."""
 
     required_level = BASE_LEVEL
@@ -53,7 +53,7 @@ class CompleteJob(Base, frozen=True, tag="job.complete"):
     at_ms: Natural = 0
 
 
-class FailJob(Base, frozen=True, tag="job.fail"):
+class FailJob(BaseCommand, frozen=True, tag="job.fail"):
     """Report that a job failed. The error class determines how the item is retried, and the message is required."""
 
     required_level = BASE_LEVEL
@@ -69,7 +69,7 @@ class FailJob(Base, frozen=True, tag="job.fail"):
     at_ms: Natural = 0
 
 
-class RestartJob(Base, frozen=True, tag="job.restart"):
+class RestartJob(BaseCommand, frozen=True, tag="job.restart"):
     """Record that a job's program failed and is restarted on the same node, with the same fence.
 
     A restart does not count against `max_attempts`.
@@ -89,7 +89,7 @@ class RestartJob(Base, frozen=True, tag="job.restart"):
     at_ms: Natural = 0
 
 
-class SaveCheckpoint(Base, frozen=True, tag="job.checkpoint"):
+class SaveCheckpoint(BaseCommand, frozen=True, tag="job.checkpoint"):
     """Register a running job's checkpoint, stored on its node. See `statemachine.work.checkpoints` for retention."""
 
     required_level = BASE_LEVEL
@@ -102,7 +102,7 @@ class SaveCheckpoint(Base, frozen=True, tag="job.checkpoint"):
     size_bytes: Natural
 
 
-class ReportCheckpointProblem(Base, frozen=True, tag="job.checkpoint_problem"):
+class ReportCheckpointProblem(BaseCommand, frozen=True, tag="job.checkpoint_problem"):
     """A job could not restore or save a checkpoint. The job continues."""
 
     required_level = CHECKPOINT_REPLICATION
@@ -116,7 +116,7 @@ class ReportCheckpointProblem(Base, frozen=True, tag="job.checkpoint_problem"):
     error: Annotated[str, Meta(min_length=1, max_length=512)]
 
 
-class ReleaseJob(Base, frozen=True, tag="job.release"):
+class ReleaseJob(BaseCommand, frozen=True, tag="job.release"):
     """Requeue the item of a job that its node has not started. This does not count against `max_attempts`."""
 
     required_level = BASE_LEVEL
@@ -128,7 +128,7 @@ class ReleaseJob(Base, frozen=True, tag="job.release"):
     reason: Short
 
 
-class StopJob(Base, frozen=True, tag="job.stop"):
+class StopJob(BaseCommand, frozen=True, tag="job.stop"):
     """Request a graceful stop of a job. Its work item returns to the queue."""
 
     required_level = BASE_LEVEL

@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL, MATCH_CORRECTIONS
 from statemachine.types import Id, MatchResult, Natural, Ref, Scope, Short
 
 
-class RecordMatch(Base, frozen=True, tag="match.record"):
+class RecordMatch(BaseCommand, frozen=True, tag="match.record"):
     """Record the games between two players. Each match ID is counted only once."""
 
     required_level = BASE_LEVEL
@@ -24,7 +24,7 @@ class RecordMatch(Base, frozen=True, tag="match.record"):
     peer: Annotated[str, Meta(max_length=128)] = ""
 
 
-class VoidMatch(Base, frozen=True, tag="match.void"):
+class VoidMatch(BaseCommand, frozen=True, tag="match.void"):
     """Void a match, subtracting its results from the standings."""
 
     required_level = BASE_LEVEL
@@ -35,7 +35,7 @@ class VoidMatch(Base, frozen=True, tag="match.void"):
     reason: Short
 
 
-class VoidNodeMatches(Base, frozen=True, tag="match.void.node"):
+class VoidNodeMatches(BaseCommand, frozen=True, tag="match.void.node"):
     """Void all matches that a node reported since a given time, subtracting their results from the standings."""
 
     required_level = MATCH_CORRECTIONS

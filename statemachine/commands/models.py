@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL, BASELINE_CHECKS, MODEL_REPRODUCTION, RECORDED_RATINGS
 from statemachine.types import Digest, Evidence, Id, Natural, Scope, Short, Text, WorkId
 
 
-class RefuseModel(Base, frozen=True, tag="model.refuse"):
+class RefuseModel(BaseCommand, frozen=True, tag="model.refuse"):
     """Reject a candidate model before its gating match, because it cannot play or loses to a baseline."""
 
     required_level = BASELINE_CHECKS
@@ -23,7 +23,7 @@ class RefuseModel(Base, frozen=True, tag="model.refuse"):
     reason: Text
 
 
-class PromoteModel(Base, frozen=True, tag="model.promote"):
+class PromoteModel(BaseCommand, frozen=True, tag="model.promote"):
     """Promote a model to champion of its config, if the champion that it was tested against is still current."""
 
     required_level = BASE_LEVEL
@@ -36,7 +36,7 @@ class PromoteModel(Base, frozen=True, tag="model.promote"):
     evidence: Evidence
 
 
-class RollbackModel(Base, frozen=True, tag="model.rollback"):
+class RollbackModel(BaseCommand, frozen=True, tag="model.rollback"):
     """Restore a former champion."""
 
     required_level = BASE_LEVEL
@@ -49,7 +49,7 @@ class RollbackModel(Base, frozen=True, tag="model.rollback"):
     reason: Short
 
 
-class RecordRating(Base, frozen=True, tag="model.rating"):
+class RecordRating(BaseCommand, frozen=True, tag="model.rating"):
     """Record the rating of a config's champion; null if no games connect the champion to a baseline."""
 
     required_level = RECORDED_RATINGS
@@ -61,7 +61,7 @@ class RecordRating(Base, frozen=True, tag="model.rating"):
     elo: Annotated[int, Meta(ge=-(10**9), le=10**9)] | None
 
 
-class KeepModel(Base, frozen=True, tag="model.keep"):
+class KeepModel(BaseCommand, frozen=True, tag="model.keep"):
     """Set whether a model and the files needed to reproduce it are exempt from the retention settings."""
 
     required_level = MODEL_REPRODUCTION
@@ -73,7 +73,7 @@ class KeepModel(Base, frozen=True, tag="model.keep"):
     reason: Short = ""
 
 
-class ReproduceModel(Base, frozen=True, tag="model.reproduce"):
+class ReproduceModel(BaseCommand, frozen=True, tag="model.reproduce"):
     """Queue a repeat of a model's training run as the work item `work`."""
 
     required_level = MODEL_REPRODUCTION

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import ORPHAN_ORIGINS, ORPHAN_REGISTRATION
 from statemachine.schema.models import Derivation, ModelStatus
 from statemachine.types import Counts, Digest, Id, Natural, Scope, Short, Text
@@ -14,7 +14,7 @@ from statemachine.types import Counts, Digest, Id, Natural, Scope, Short, Text
 MAX_REPORTED_CONFIGS = 1024
 
 
-class ReportOrphans(Base, frozen=True, tag="orphans.report"):
+class ReportOrphans(BaseCommand, frozen=True, tag="orphans.report"):
     """Record how many orphans a node keeps, by holder: the node itself, and the bucket that it audits."""
 
     required_level = ORPHAN_REGISTRATION
@@ -25,7 +25,7 @@ class ReportOrphans(Base, frozen=True, tag="orphans.report"):
     files: Annotated[dict[Id, Natural], Meta(max_length=2)]
 
 
-class RegisterOrphan(Base, frozen=True, tag="orphans.register"):
+class RegisterOrphan(BaseCommand, frozen=True, tag="orphans.register"):
     """Register a file from another cluster, with the metadata that was stored next to it."""
 
     required_level = ORPHAN_REGISTRATION
@@ -73,7 +73,7 @@ class RegisterOrphan2(RegisterOrphan, frozen=True, tag="orphans.register.2"):
     origin: Origin = Origin()
 
 
-class ReportOrphanedStates(Base, frozen=True, tag="orphans.report.states"):
+class ReportOrphanedStates(BaseCommand, frozen=True, tag="orphans.report.states"):
     """Record the configs that have training states among the orphans of a node and of the bucket that it audits."""
 
     required_level = ORPHAN_ORIGINS

@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES
 from statemachine.types import Beat, Id, Natural, PeerFacts, Scope, Short
 
 
-class JoinPeer(Base, frozen=True, tag="peer.join"):
+class JoinPeer(BaseCommand, frozen=True, tag="peer.join"):
     """Register a node process. A new boot ID means that the machine rebooted, so none of its processes survived."""
 
     required_level = BASE_LEVEL
@@ -35,7 +35,7 @@ class JoinEphemeralPeer(JoinPeer, frozen=True, tag="peer.join.ephemeral"):
     feature = None
 
 
-class RecordHeartbeats(Base, frozen=True, tag="peer.heartbeats"):
+class RecordHeartbeats(BaseCommand, frozen=True, tag="peer.heartbeats"):
     """Record the heartbeats that one voter collected. The result lists the nodes whose heartbeat was rejected."""
 
     required_level = BASE_LEVEL
@@ -45,7 +45,7 @@ class RecordHeartbeats(Base, frozen=True, tag="peer.heartbeats"):
     beats: Annotated[tuple[Beat, ...], Meta(max_length=4096)]
 
 
-class VouchForPeer(Base, frozen=True, tag="peer.vouch"):
+class VouchForPeer(BaseCommand, frozen=True, tag="peer.vouch"):
     """Record that another node reached a suspect node, so that it is not declared dead for missing heartbeats."""
 
     required_level = BASE_LEVEL
@@ -57,7 +57,7 @@ class VouchForPeer(Base, frozen=True, tag="peer.vouch"):
     by: Id
 
 
-class LeavePeer(Base, frozen=True, tag="peer.leave"):
+class LeavePeer(BaseCommand, frozen=True, tag="peer.leave"):
     """Record that a node has shut down. Its active jobs are marked as lost immediately."""
 
     required_level = BASE_LEVEL
@@ -69,7 +69,7 @@ class LeavePeer(Base, frozen=True, tag="peer.leave"):
     reason: Short = ""
 
 
-class DrainPeer(Base, frozen=True, tag="peer.drain"):
+class DrainPeer(BaseCommand, frozen=True, tag="peer.drain"):
     """Exclude a node from scheduling, or include it again. If a deadline is set, its jobs are stopped at that time."""
 
     required_level = BASE_LEVEL
@@ -82,7 +82,7 @@ class DrainPeer(Base, frozen=True, tag="peer.drain"):
     deadline_ms: Natural = 0
 
 
-class DrainGpu(Base, frozen=True, tag="gpu.drain"):
+class DrainGpu(BaseCommand, frozen=True, tag="gpu.drain"):
     """Exclude one GPU from scheduling for `for_ms` (0 means indefinitely), or include it again."""
 
     required_level = BASE_LEVEL
@@ -96,7 +96,7 @@ class DrainGpu(Base, frozen=True, tag="gpu.drain"):
     for_ms: Annotated[int, Meta(ge=0, le=10**12)] = 0
 
 
-class RemovePeer(Base, frozen=True, tag="peer.remove"):
+class RemovePeer(BaseCommand, frozen=True, tag="peer.remove"):
     """Remove a dead or drained node. Its active jobs are marked as lost immediately."""
 
     required_level = BASE_LEVEL

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import MATCH_PLANS, PLAN_OPTIONS
 from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Params, Priority, Scope, Short, Text, Value
 
@@ -25,7 +25,7 @@ class OneSidedSprt(Value, frozen=True):
     beta_milli: Annotated[int, Meta(ge=1, le=499)] = 50
 
 
-class StartPlan(Base, frozen=True, tag="plan.start"):
+class StartPlan(BaseCommand, frozen=True, tag="plan.start"):
     """Start a tournament or an A/B test among players of a config. List the strongest players first."""
 
     required_level = MATCH_PLANS
@@ -61,7 +61,7 @@ class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
     options: Annotated[dict[Id, Params], Meta(max_length=256)] = {}
 
 
-class RecordMeeting(Base, frozen=True, tag="plan.match"):
+class RecordMeeting(BaseCommand, frozen=True, tag="plan.match"):
     """Record externally played games for a plan's match and for the ratings. Each match ID is counted only once."""
 
     required_level = MATCH_PLANS
@@ -75,7 +75,7 @@ class RecordMeeting(Base, frozen=True, tag="plan.match"):
     peer: Annotated[str, Meta(max_length=128)] = ""
 
 
-class ForfeitMatch(Base, frozen=True, tag="plan.forfeit"):
+class ForfeitMatch(BaseCommand, frozen=True, tag="plan.forfeit"):
     """Record that a match of a plan cannot be played.
 
     The player at fault forfeits this match and all of its remaining matches. If no player is at fault, neither player
@@ -92,7 +92,7 @@ class ForfeitMatch(Base, frozen=True, tag="plan.forfeit"):
     player: Annotated[str, Meta(max_length=128)] = ""
 
 
-class EndPlan(Base, frozen=True, tag="plan.end"):
+class EndPlan(BaseCommand, frozen=True, tag="plan.end"):
     """Finish a plan: either completed with its result, or cancelled or abandoned with a reason."""
 
     required_level = MATCH_PLANS

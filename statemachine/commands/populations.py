@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.commands.branches import BranchSpec
 from statemachine.feature_levels import POPULATION_TRAINING
 from statemachine.types import Natural, Ref, Scope, Short, Text, Value
@@ -28,7 +28,7 @@ class Round(Value, frozen=True):
     changes: Annotated[dict[Short, Text], Meta(max_length=64)] = {}
 
 
-class StartPopulation(Base, frozen=True, tag="population.start"):
+class StartPopulation(BaseCommand, frozen=True, tag="population.start"):
     """Atomically start the branches of one group as a population."""
 
     required_level = POPULATION_TRAINING
@@ -58,7 +58,7 @@ class StartPopulation(Base, frozen=True, tag="population.start"):
         return self.members[0].group
 
 
-class EndRound(Base, frozen=True, tag="population.end-round"):
+class EndRound(BaseCommand, frozen=True, tag="population.end-round"):
     """Record the results of a round. If the round specifies a weakest member, restart it from the strongest."""
 
     required_level = POPULATION_TRAINING

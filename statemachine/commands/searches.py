@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from statemachine.commands.base import MAX_COMMAND_BYTES, Base
+from statemachine.commands.base import MAX_COMMAND_BYTES, BaseCommand
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import PARAMETER_SEARCHES, SEARCH_CONFIRMATIONS
 from statemachine.types import Dimension, Natural, Number, Ref, Scope, SearchId, Short
@@ -16,7 +16,7 @@ ParameterName = Annotated[str, Meta(max_length=64, pattern=r"^[A-Za-z0-9]( ?[A-Z
 MAX_CONFIRMATIONS = 256
 
 
-class StartSearch(Base, frozen=True, tag="search.start"):
+class StartSearch(BaseCommand, frozen=True, tag="search.start"):
     """Start a search for the parameters that minimize or maximize an objective value."""
 
     required_level = PARAMETER_SEARCHES
@@ -62,7 +62,7 @@ class StartSearch2(StartSearch, frozen=True, tag="search.start.2"):
     confirmations: Annotated[int, Meta(ge=0, le=MAX_CONFIRMATIONS)] = 0
 
 
-class ConfirmSearch(Base, frozen=True, tag="search.confirm"):
+class ConfirmSearch(BaseCommand, frozen=True, tag="search.confirm"):
     """Record the values of the new evaluations of a search's best candidate, without those that failed."""
 
     required_level = SEARCH_CONFIRMATIONS
@@ -73,7 +73,7 @@ class ConfirmSearch(Base, frozen=True, tag="search.confirm"):
     values: Annotated[tuple[Number, ...], Meta(max_length=MAX_CONFIRMATIONS)]
 
 
-class BeginGeneration(Base, frozen=True, tag="search.generation"):
+class BeginGeneration(BaseCommand, frozen=True, tag="search.generation"):
     """Record the next generation of candidates and the optimizer state needed to generate later ones."""
 
     required_level = PARAMETER_SEARCHES
@@ -87,7 +87,7 @@ class BeginGeneration(Base, frozen=True, tag="search.generation"):
     optimizer: Annotated[str, Meta(max_length=MAX_COMMAND_BYTES)]
 
 
-class TellCandidate(Base, frozen=True, tag="search.tell"):
+class TellCandidate(BaseCommand, frozen=True, tag="search.tell"):
     """Report a candidate's objective value, or the reason that its evaluation failed."""
 
     required_level = PARAMETER_SEARCHES
@@ -103,7 +103,7 @@ class TellCandidate(Base, frozen=True, tag="search.tell"):
     source: Short = ""
 
 
-class EndSearch(Base, frozen=True, tag="search.end"):
+class EndSearch(BaseCommand, frozen=True, tag="search.end"):
     """Mark a search as completed, cancelled or failed. Its unfinished evaluations are cancelled."""
 
     required_level = PARAMETER_SEARCHES

@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL, EPHEMERAL_NODES, JOIN_TOKEN_REVOCATION
 from statemachine.types import Count, Digest, Id, Natural, Scope, Short, TokenName
 
 
-class CreateToken(Base, frozen=True, tag="token.create"):
+class CreateToken(BaseCommand, frozen=True, tag="token.create"):
     """Create a token. The log contains only the SHA-256 digest of the secret."""
 
     required_level = BASE_LEVEL
@@ -30,7 +30,7 @@ class CreateToken(Base, frozen=True, tag="token.create"):
     uses: Count = 0
 
 
-class RevokeToken(Base, frozen=True, tag="token.revoke"):
+class RevokeToken(BaseCommand, frozen=True, tag="token.revoke"):
     """Revoke a token immediately."""
 
     required_level = BASE_LEVEL
@@ -41,7 +41,7 @@ class RevokeToken(Base, frozen=True, tag="token.revoke"):
     reason: Short = ""
 
 
-class RedeemToken(Base, frozen=True, tag="token.redeem"):
+class RedeemToken(BaseCommand, frozen=True, tag="token.redeem"):
     """Exchange one use of a join token for a node token."""
 
     required_level = BASE_LEVEL
@@ -53,7 +53,7 @@ class RedeemToken(Base, frozen=True, tag="token.redeem"):
     sha256: Digest
 
 
-class CreateEphemeralJoinToken(Base, frozen=True, tag="token.create.ephemeral"):
+class CreateEphemeralJoinToken(BaseCommand, frozen=True, tag="token.create.ephemeral"):
     """Create a join token that admits only ephemeral nodes, and that cannot take the ID of any other node."""
 
     required_level = EPHEMERAL_NODES
@@ -66,7 +66,7 @@ class CreateEphemeralJoinToken(Base, frozen=True, tag="token.create.ephemeral"):
     uses: Count = 0
 
 
-class RevokeJoinToken(Base, frozen=True, tag="token.revoke.nodes"):
+class RevokeJoinToken(BaseCommand, frozen=True, tag="token.revoke.nodes"):
     """Revoke a join token and the tokens of all nodes that joined with it."""
 
     required_level = JOIN_TOKEN_REVOCATION

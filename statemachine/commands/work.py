@@ -6,12 +6,12 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.feature_levels import BASE_LEVEL, CHAINED_WORK, LARGE_TRAINING_WINDOWS
 from statemachine.types import Id, Input, Natural, Needs, Params, Priority, Ref, Scope, Short, Take, WorkId
 
 
-class AddWork(Base, frozen=True, tag="work.add"):
+class AddWork(BaseCommand, frozen=True, tag="work.add"):
     """Queue a work item under a client-chosen ID. Submitting the same item again does not queue a duplicate."""
 
     required_level = BASE_LEVEL
@@ -70,7 +70,7 @@ class AddWork3(AddWork, frozen=True, tag="work.add.3"):
     window_games: Annotated[int, Meta(ge=1)] = 1
 
 
-class ClaimWork(Base, frozen=True, tag="work.claim"):
+class ClaimWork(BaseCommand, frozen=True, tag="work.claim"):
     """Assign up to `limit` of the highest-ranked pending items to an external worker."""
 
     required_level = BASE_LEVEL
@@ -84,7 +84,7 @@ class ClaimWork(Base, frozen=True, tag="work.claim"):
     limit: Annotated[int, Meta(ge=1, le=256)] = 1
 
 
-class PlaceWork(Base, frozen=True, tag="work.place"):
+class PlaceWork(BaseCommand, frozen=True, tag="work.place"):
     """Assign a pending item to a node, whose agent will run it."""
 
     required_level = BASE_LEVEL
@@ -98,7 +98,7 @@ class PlaceWork(Base, frozen=True, tag="work.place"):
     reason: Short = ""
 
 
-class CancelWork(Base, frozen=True, tag="work.cancel"):
+class CancelWork(BaseCommand, frozen=True, tag="work.cancel"):
     """Cancel a work item. Its running job is asked to stop, and further reports from that job are rejected."""
 
     required_level = BASE_LEVEL
@@ -109,7 +109,7 @@ class CancelWork(Base, frozen=True, tag="work.cancel"):
     reason: Short = ""
 
 
-class RetryWork(Base, frozen=True, tag="work.retry"):
+class RetryWork(BaseCommand, frozen=True, tag="work.retry"):
     """Requeue a failed, cancelled or expired item, and reset its attempt count."""
 
     required_level = BASE_LEVEL

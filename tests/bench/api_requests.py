@@ -24,7 +24,7 @@ import uvicorn
 from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, NodeProcessControl, Services
+from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
@@ -47,7 +47,7 @@ def serve(port_of: socket.socket, folder: str) -> None:
         replica=replica,
         heartbeats=NoHeartbeats(),
         agent=lambda: AgentStatus(True),
-        files=Files(BlobStore(Path(folder)), JobLogReader(Path(folder))),
+        files=NodeFileServices(BlobStore(Path(folder)), JobLogReader(Path(folder))),
         process=NodeProcessControl(lambda order: None),
     )
     config = uvicorn.Config(

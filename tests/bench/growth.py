@@ -25,7 +25,7 @@ import httpx
 from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, NodeProcessControl, Services
+from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.protocol.status import AgentStatus
@@ -103,7 +103,7 @@ class Bench:
             replica=self.replica,
             heartbeats=NoHeartbeats(),
             agent=lambda: AgentStatus(True),
-            files=Files(BlobStore(folder), JobLogReader(folder)),
+            files=NodeFileServices(BlobStore(folder), JobLogReader(folder)),
             process=NodeProcessControl(lambda order: None),
         )
         transport = httpx.ASGITransport(create_app(self.services))

@@ -30,7 +30,7 @@ import httpx
 from executors.jobs.logs import JobLogReader
 from executors.storage.fetch import ArtifactDownloader
 from executors.storage.store import BlobStore
-from ringrift_cluster.api.context import Files, NodeProcessControl, Services
+from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker
 from ringrift_cluster.node import interpreter_tuning
@@ -51,7 +51,7 @@ def serve(root: Path, listener: socket.socket) -> None:
         replica=replica,
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
-        files=Files(BlobStore(root), JobLogReader(root)),
+        files=NodeFileServices(BlobStore(root), JobLogReader(root)),
         process=NodeProcessControl(lambda order: None),
     )
     # Raise the limit so that every round downloads from this server; earlier recipients do not serve the file here.

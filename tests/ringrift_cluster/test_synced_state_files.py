@@ -25,7 +25,7 @@ def write_bind_address(directory: Path) -> None:
 
 
 def write_api_addresses(directory: Path) -> None:
-    OwnCluster(directory).keep_addresses(["https://a:1", "https://b:2"])
+    OwnCluster(directory).save_api_addresses(["https://a:1", "https://b:2"])
 
 
 @pytest.mark.parametrize("umask", [0o002, 0o022, 0o077])

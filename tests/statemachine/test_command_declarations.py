@@ -13,7 +13,7 @@ import pytest
 
 from statemachine import commands, feature_levels, transitions
 from statemachine.commands import COMMAND_TYPES, Command
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
 from statemachine.machine import HANDLERS
 from statemachine.transitions import check_transitions_match_commands, handles
@@ -49,7 +49,7 @@ def do_nothing(txn: Any, command: Any) -> None:
     """A transition without an effect."""
 
 
-@pytest.mark.parametrize("parent", [Base, AddWork])
+@pytest.mark.parametrize("parent", [BaseCommand, AddWork])
 @pytest.mark.parametrize("omitted", DECLARATIONS)
 def test_a_command_must_declare_each_class_variable_itself(parent: type, omitted: str) -> None:
     namespace = {name: value for name, value in DECLARATIONS.items() if name != omitted}
@@ -61,7 +61,7 @@ def test_a_command_must_declare_each_class_variable_itself(parent: type, omitted
 def test_a_declaration_cannot_become_a_field_of_the_wire_format(annotated: str) -> None:
     namespace = {**DECLARATIONS, "__annotations__": {annotated: Any}}
     with pytest.raises(TypeError, match=f"Annotated.*{annotated}"):
-        type(Base)("Annotated", (Base,), namespace, frozen=True, tag="test.annotated")
+        type(BaseCommand)("Annotated", (BaseCommand,), namespace, frozen=True, tag="test.annotated")
 
 
 def test_a_second_transition_is_rejected_and_the_first_remains() -> None:
@@ -86,7 +86,7 @@ def test_a_transition_of_a_command_that_cannot_be_decoded_is_rejected() -> None:
 
 def test_every_module_of_commands_is_imported() -> None:
     modules = {module.name for module in pkgutil.iter_modules(commands.__path__, f"{commands.__name__}.")}
-    assert {kind.__module__ for kind in COMMAND_TYPES} == modules - {Base.__module__}
+    assert {kind.__module__ for kind in COMMAND_TYPES} == modules - {BaseCommand.__module__}
 
 
 def test_the_level_of_every_command_is_a_named_rule() -> None:

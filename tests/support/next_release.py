@@ -11,7 +11,7 @@ import msgspec
 
 from statemachine import commands, settings
 from statemachine.cluster import control as cluster_control
-from statemachine.commands.base import Base
+from statemachine.commands.base import BaseCommand
 from statemachine.settings import codec as settings_codec
 from statemachine.transitions import handles
 from statemachine.types import Scope, Short
@@ -20,7 +20,7 @@ from statemachine.versioned_structs import SinceLevel
 LEVEL = cluster_control.SUPPORTED_FEATURE_LEVEL + 1
 
 
-class Salute(Base, frozen=True, tag="test.salute"):
+class Salute(BaseCommand, frozen=True, tag="test.salute"):
     """A test command that records an event."""
 
     required_level = LEVEL

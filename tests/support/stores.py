@@ -25,7 +25,7 @@ from executors.storage.download import Download
 from executors.storage.fetch import ArtifactDownloader, FetchTimeouts, NotInObjectStore, ObjectStore
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, NodeProcessControl, Services
+from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
@@ -121,11 +121,11 @@ class StorageNode:
             replica=replica,
             heartbeats=DirectHeartbeats(replica),
             agent=lambda: AgentStatus(healthy=True),
-            files=Files(
+            files=NodeFileServices(
                 self.blobs,
                 JobLogReader(site.root / name),
                 storage=self.storage.status,
-                bring=self.bring,
+                start_fetch=self.bring,
                 orphans=lambda: self.storage.orphans,
             ),
             process=NodeProcessControl(lambda order: None),

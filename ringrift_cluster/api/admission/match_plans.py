@@ -16,7 +16,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.writes import choose_resource_id, commit_command, commit_with_audit_event
 from ringrift_cluster.protocol.base import Outcome, View
-from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanFilter
+from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
 from statemachine.errors import Code
@@ -144,7 +144,7 @@ def snapshot_plans(state: State, rows: Iterable[Plan]) -> list[PlanDisplayData]:
 
 
 async def record_external_games(
-    call: RequestContext, body: Games, name: str, words: tuple[str, str], *, tests: bool, match: str = ""
+    call: RequestContext, body: ExternalGameResults, name: str, words: tuple[str, str], *, tests: bool, match: str = ""
 ) -> Outcome:
     """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
@@ -197,7 +197,7 @@ def _describe_open_matches(meetings: list[MatchState], names: dict[str, str]) ->
     return f"; open matches: {summary}" if summary else ""
 
 
-def _build_game_tally(body: Games, words: tuple[str, str], players: tuple[str, str]) -> Tally:
+def _build_game_tally(body: ExternalGameResults, words: tuple[str, str], players: tuple[str, str]) -> Tally:
     wins, losses, draws = body.wins_a, body.wins_b, body.draws
     if body.winner:
         if wins or losses or draws:

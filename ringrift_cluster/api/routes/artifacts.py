@@ -137,7 +137,7 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[FetchQu
         locations = await read_state(call, lambda state: queries.resolve_input(state, "", digest))
         own_node_id = services.replica.status().node_id
         can_fetch = any(name == own_node_id for name, _ in locations.store_nodes) or (query.bring and locations.holders)
-        if can_fetch and services.files.bring(digest):
+        if can_fetch and services.files.start_fetch(digest):
             raise Problem("saturated", f"this node is still fetching artifact {digest}; retry shortly")
         addresses = ", ".join(address for _, address in locations.holders or locations.store_nodes) or "no live node"
         hint = "; add `?bring=true` to fetch it through this node" if locations.holders and not query.bring else ""

@@ -33,10 +33,10 @@ MSGPACK = "application/msgpack"
 class DelegatedResponse(Response):
     """A response that delegates to another ASGI application and lets it recheck the caller's token."""
 
-    def __init__(self, app: AsgiApp, admitted: Callable[[], bool]) -> None:
+    def __init__(self, app: AsgiApp, is_token_still_valid: Callable[[], bool]) -> None:
         super().__init__()
         self._app = app
-        self._is_token_still_valid = admitted
+        self._is_token_still_valid = is_token_still_valid
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         scope["extensions"] = {**scope.get("extensions", {}), TOKEN_VALID: self._is_token_still_valid}
@@ -78,7 +78,7 @@ async def serve_replication_feed(call: CurrentCall) -> DelegatedResponse:
     """Uses a binary format for nodes of the same release line. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
         raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
-    return DelegatedResponse(call.services.links.feed, call.admitted)
+    return DelegatedResponse(call.services.links.feed, call.is_token_still_valid)
 
 
 router = APIRouter(tags=["raft"], route_class=ApiRoute)

@@ -100,7 +100,7 @@ async def receive_relayed_response(call: CurrentCall, answer_id: str) -> Answere
     tunnel = _require_tunnel_server(call)
     call.scope[HANDLES_BODY_TIMEOUT] = call.close_connection = True
     try:
-        if await tunnel.receive_response(answer_id, call.caller.peer, call.receive, call.admitted):
+        if await tunnel.receive_response(answer_id, call.caller.peer, call.receive, call.is_token_still_valid):
             return Answered(True)
     except (NoResponse, BrokenFrame) as error:
         raise Problem(Code.INVALID, str(error)) from None

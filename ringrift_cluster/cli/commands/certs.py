@@ -16,7 +16,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, Json, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.cli.render.table import Printable, Table
-from ringrift_cluster.client.defaults import own_cluster
+from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.fleet.certificate_files import (
     AUTHORITY_FILE_STEM,
     DEFAULT_AUTHORITY_DAYS,
@@ -52,7 +52,7 @@ app = Group(help="Manage the cluster's certificate authority (CA).")
 def _prefer_own_cluster(context: click.Context, param: click.Parameter, value: Path) -> Path:
     """Use the CA from `fleet create` if --dir is omitted and the default directory does not exist."""
     source = context.get_parameter_source("directory")
-    cluster = own_cluster() if source is not None and source.name == "DEFAULT" and not value.exists() else None
+    cluster = find_saved_cluster() if source is not None and source.name == "DEFAULT" and not value.exists() else None
     return cluster.certs if cluster else value
 
 

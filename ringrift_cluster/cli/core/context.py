@@ -24,7 +24,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound, OutcomeUnknown, Unavailable, Unreachable
-from ringrift_cluster.client.defaults import DEFAULT_API, TOKEN_VARIABLES, OwnCluster, own_cluster
+from ringrift_cluster.client.defaults import DEFAULT_API, TOKEN_VARIABLES, OwnCluster, find_saved_cluster
 from ringrift_cluster.client.session import Session
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError, VotersUnreachableError
 from ringrift_cluster.protocol.elo import RankingQuery
@@ -47,8 +47,8 @@ EXIT_INTERRUPTED = 130
 def _prefer_own_cluster(context: click.Context, param: click.Parameter, value: str) -> str:
     """Default `--api` to the cluster that `fleet create` deployed from this machine, if there is one."""
     source = context.get_parameter_source("api")
-    saved_cluster = own_cluster() if source is not None and source.name == "DEFAULT" else None
-    return saved_cluster.addresses() if saved_cluster else value
+    saved_cluster = find_saved_cluster() if source is not None and source.name == "DEFAULT" else None
+    return saved_cluster.read_api_addresses() if saved_cluster else value
 
 
 Api = Annotated[
@@ -253,10 +253,11 @@ class CliContext:
     @property
     def saved_cluster(self) -> OwnCluster | None:
         """The cluster that `fleet create` deployed from this machine, if `--api` refers to it."""
-        saved_cluster = own_cluster()
+        saved_cluster = find_saved_cluster()
         return (
             saved_cluster
-            if saved_cluster and {*default_to_https(self.api).split(",")} <= {*saved_cluster.addresses().split(",")}
+            if saved_cluster
+            and {*default_to_https(self.api).split(",")} <= {*saved_cluster.read_api_addresses().split(",")}
             else None
         )
 
@@ -289,7 +290,7 @@ class CliContext:
     def save_voter_addresses(self, client: Client) -> None:
         """Save the current voter addresses after a membership change, so that later commands connect to them."""
         if saved_cluster := self.saved_cluster:
-            saved_cluster.keep_addresses(row.address for row in client.voters().voters if row.address)
+            saved_cluster.save_api_addresses(row.address for row in client.voters().voters if row.address)
 
     @contextmanager
     def connect(self, *, timeout_s: float = 10.0, retry_s: float | None = None) -> Iterator[Client]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.branches import (
     BranchChange,
@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.branches import (
 )
 
 
-class BranchOperations(Resource):
+class BranchOperations(OperationGroup):
     @filter_operation(BranchFilter)
     def branches(self, query: BranchFilter = BranchFilter()) -> Flow[BranchList]:
         """List experiment branches and their results, newest first."""

@@ -10,9 +10,15 @@ from msgspec import Raw, Struct
 
 from ringrift_cluster.client.errors import Unreachable
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import PAUSE_S, Lines, Resource, operation, stream_operation
+from ringrift_cluster.client.operations.operation import (
+    PAUSE_S,
+    JsonLinesDecoder,
+    OperationGroup,
+    operation,
+    stream_operation,
+)
 from ringrift_cluster.client.paths import build_resource_path
-from ringrift_cluster.client.session import Emit, Failed, Flow, Next, StreamFlow, Wait
+from ringrift_cluster.client.session import EmitValueStep, Flow, ReadChunkStep, RequestFailure, SleepStep, StreamFlow
 from ringrift_cluster.protocol.admin import Pause
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
@@ -39,7 +45,7 @@ class Dump(Struct, frozen=True):
     exposure: str = ""
 
 
-class ClusterOperations(Resource):
+class ClusterOperations(OperationGroup):
     @operation
     def status(self, view: View = View()) -> Flow[Status]:
         """Return the cluster's health, alerts and totals, as the responding node sees them."""
@@ -139,14 +145,14 @@ class ClusterOperations(Resource):
         params = {**filters, **start_params, "follow": "true" if follow else ""}
         while True:
             yield from self.session.open("/events", {k: v for k, v in {**params, "since": str(seq)}.items() if v})
-            lines = Lines(msgspec.json.Decoder(Event), "an event")
-            while isinstance(chunk := (yield Next()), bytes):
-                for event in lines.take(chunk):
+            lines = JsonLinesDecoder(msgspec.json.Decoder(Event), "an event")
+            while isinstance(chunk := (yield ReadChunkStep()), bytes):
+                for event in lines.decode_chunk(chunk):
                     seq = event.seq
-                    yield Emit(event)
+                    yield EmitValueStep(event)
             if not follow and chunk is None:
                 return
-            yield Wait(PAUSE_S)
+            yield SleepStep(PAUSE_S)
 
     @operation
     def dump(self, table: str = "") -> Flow[Dump]:
@@ -157,9 +163,9 @@ class ClusterOperations(Resource):
     def backup(self) -> StreamFlow[bytes]:
         """Stream the bytes of a snapshot that includes every write acknowledged so far. Raises ClientError."""
         yield from self.session.open("/feed/backup", {})
-        while isinstance(chunk := (yield Next()), bytes):
-            yield Emit(chunk)
-        if isinstance(chunk, Failed):
+        while isinstance(chunk := (yield ReadChunkStep()), bytes):
+            yield EmitValueStep(chunk)
+        if isinstance(chunk, RequestFailure):
             raise Unreachable(
                 ProblemDocument(
                     "unreachable", f"the backup was interrupted: {chunk.reason}; run the backup again", 0, "No response"

@@ -10,7 +10,7 @@ import msgspec
 
 from ringrift_cluster.client.destinations import draft_for
 from ringrift_cluster.client.errors import Refused
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.artifacts import (
@@ -61,7 +61,7 @@ def download_file(session: Session, digest: str, path: Path) -> Flow[int]:
         return (yield from stream_artifact(session, digest, file))
 
 
-class FileOperations(Resource):
+class FileOperations(OperationGroup):
     @operation
     def artifacts(
         self, *, kind: str = "", config: str = "", node_id: str = "", limit: int = 100, after: str = ""

@@ -10,7 +10,11 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, get_type_hints, o
 
 from msgspec import Struct, structs
 
-from ringrift_cluster.client.operations.operation import Asynchronous, Blocking, wrap_with_public_signature
+from ringrift_cluster.client.operations.operation import (
+    AsyncClientMarker,
+    BlockingClientMarker,
+    wrap_with_public_signature,
+)
 from ringrift_cluster.client.session import Flow
 
 Fields = ParamSpec("Fields")
@@ -69,9 +73,9 @@ class FilterOperation(Generic[Fields, F, T]):
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
-    def __get__(self, client: Blocking, owner: type) -> FilterMethod[Fields, F, T]: ...
+    def __get__(self, client: BlockingClientMarker, owner: type) -> FilterMethod[Fields, F, T]: ...
     @overload
-    def __get__(self, client: Asynchronous, owner: type) -> FilterMethod[Fields, F, Coroutine[Any, Any, T]]: ...
+    def __get__(self, client: AsyncClientMarker, owner: type) -> FilterMethod[Fields, F, Coroutine[Any, Any, T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         method = owner.method(self._flow)
         return method if client is None else MethodType(method, client)

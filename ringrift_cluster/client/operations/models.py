@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import Resource, fill_in_missing_id, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, fill_in_missing_id, operation
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, View
@@ -23,7 +23,7 @@ from ringrift_cluster.protocol.models import (
 from ringrift_cluster.protocol.sprt import SprtHistory
 
 
-class ModelOperations(Resource):
+class ModelOperations(OperationGroup):
     @filter_operation(ModelFilter)
     def models(self, query: ModelFilter = ModelFilter()) -> Flow[ModelList]:
         """List the models that match a filter."""

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Struct
 
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.paths import build_resource_path
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.admin import RestartOrder, Shutdown, ShuttingDown
@@ -37,7 +37,7 @@ RELAYED_S = 20.0
 MACHINES_IN_A_CALL = 500
 
 
-class NodeOperations(Resource):
+class NodeOperations(OperationGroup):
     @filter_operation(PeerFilter)
     def peers(self, query: PeerFilter = PeerFilter(limit=1000)) -> Flow[PeerList]:
         """List the nodes."""

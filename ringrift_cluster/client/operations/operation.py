@@ -27,11 +27,11 @@ MAX_LINE_BYTES = 1 << 20
 PAUSE_S = 0.2
 
 
-class Blocking:
+class BlockingClientMarker:
     """Marks a client whose operations return their results, for the overloads below."""
 
 
-class Asynchronous:
+class AsyncClientMarker:
     """Marks a client whose operations must be awaited, for the overloads below."""
 
 
@@ -61,9 +61,9 @@ class operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
-    def __get__(self, client: Blocking, owner: type) -> Callable[P, T]: ...
+    def __get__(self, client: BlockingClientMarker, owner: type) -> Callable[P, T]: ...
     @overload
-    def __get__(self, client: Asynchronous, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    def __get__(self, client: AsyncClientMarker, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         method = owner.method(self._flow)
         return method if client is None else MethodType(method, client)
@@ -82,20 +82,20 @@ class stream_operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is 
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
-    def __get__(self, client: Blocking, owner: type) -> Callable[P, Iterator[T]]: ...
+    def __get__(self, client: BlockingClientMarker, owner: type) -> Callable[P, Iterator[T]]: ...
     @overload
-    def __get__(self, client: Asynchronous, owner: type) -> Callable[P, AsyncIterator[T]]: ...
+    def __get__(self, client: AsyncClientMarker, owner: type) -> Callable[P, AsyncIterator[T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         flow = (
             wrap_with_public_signature(self._declared, "AsyncIterator")
-            if issubclass(owner, Asynchronous)
+            if issubclass(owner, AsyncClientMarker)
             else self._flow
         )
         method = owner.stream_method(flow)
         return method if client is None else MethodType(method, client)
 
 
-class Resource:
+class OperationGroup:
     """Base class for the operations on one resource type, with one flow method (see `session`) per route."""
 
     session: Session
@@ -108,7 +108,7 @@ class Resource:
     stream_method = method
 
 
-class Lines(Generic[T]):
+class JsonLinesDecoder(Generic[T]):
     """An incremental decoder for a stream of JSON lines."""
 
     def __init__(self, decoder: msgspec.json.Decoder[T], what: str) -> None:
@@ -116,7 +116,7 @@ class Lines(Generic[T]):
         self._description = what
         self._partial_line = b""
 
-    def take(self, chunk: bytes) -> Iterator[T]:
+    def decode_chunk(self, chunk: bytes) -> Iterator[T]:
         """Decode and yield each line that `chunk` completes. Raises Invalid."""
         *lines, self._partial_line = (self._partial_line + chunk).split(b"\n")
         if len(self._partial_line) > MAX_LINE_BYTES:

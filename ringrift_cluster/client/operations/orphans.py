@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcomes
 from ringrift_cluster.protocol.orphans import (
@@ -24,7 +24,7 @@ from statemachine.commands.orphans import RegisterOrphan
 T = TypeVar("T")
 
 
-class OrphanOperations(Resource):
+class OrphanOperations(OperationGroup):
     @operation
     def orphans(self, node_id: str, *, holder: str = "", after: str = "") -> Flow[OrphanPage]:
         """List one page of orphaned files on a node, or in the bucket `holder` that the node audits."""

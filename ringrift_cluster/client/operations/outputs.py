@@ -9,7 +9,7 @@ from typing import BinaryIO, Literal
 from ringrift_cluster.client.destinations import draft_for, follow_links, is_stream
 from ringrift_cluster.client.errors import Invalid, NotFound
 from ringrift_cluster.client.operations.files import stream_artifact
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.games import GamesFiles, GamesFilter
 from ringrift_cluster.protocol.outputs import Downloaded, OutputFile, OutputFilter, OutputList
@@ -22,7 +22,7 @@ _SEPARATORS = {".pgn": b"\n\n", **dict.fromkeys((".jsonl", ".ndjson", ".sgf", ".
 _WRAPPER_SUFFIXES = (".gz", ".bz2", ".xz", ".zst", ".tar")
 
 
-class OutputOperations(Resource):
+class OutputOperations(OperationGroup):
     @operation
     def outputs(self, work_id: str = "", *, test_id: str = "", limit: int = 100, after: str = "") -> Flow[OutputList]:
         """List the output files of a work item, or of an A/B test, tournament or gating match."""

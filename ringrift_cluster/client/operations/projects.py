@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected, Selection
 
 
-class ProjectOperations(Resource):
+class ProjectOperations(OperationGroup):
     @operation
     def projects(self) -> Flow[ProjectList]:
         """List the projects, their code versions, and where each version is in use."""

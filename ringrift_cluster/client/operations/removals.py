@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.removals import FileRemoval
 
 
-class RemovalOperations(Resource):
+class RemovalOperations(OperationGroup):
     @operation
     def remove_artifacts(self, *files: str, reason: str = "") -> Flow[Outcome]:
         """Remove files, each given by at least 8 digits of its digest. Either all are removed, or none."""

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import msgspec
 
-from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome, Page
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, Revocation, TokenList
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 
 
-class TokenOperations(Resource):
+class TokenOperations(OperationGroup):
     @operation
     def tokens(self) -> Flow[TokenList]:
         """List the API tokens, without their secrets."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.client.operations.filters import filter_operation
-from ringrift_cluster.client.operations.operation import Resource, fill_in_missing_id, operation
+from ringrift_cluster.client.operations.operation import OperationGroup, fill_in_missing_id, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
 from ringrift_cluster.protocol.base import Outcome, View
@@ -37,7 +37,7 @@ from ringrift_cluster.protocol.tournaments import (
 )
 
 
-class TournamentOperations(Resource):
+class TournamentOperations(OperationGroup):
     @operation
     def tournament_start(self, new: NewTournament) -> Flow[TournamentStarted]:
         """Start a tournament. An ID is generated if none is given."""

@@ -10,14 +10,14 @@ from ringrift_cluster.client.errors import OutcomeUnknown
 from ringrift_cluster.client.operations.filters import filter_operation
 from ringrift_cluster.client.operations.operation import (
     PAUSE_S,
-    Lines,
-    Resource,
+    JsonLinesDecoder,
+    OperationGroup,
     fill_in_missing_id,
     operation,
     stream_operation,
 )
 from ringrift_cluster.client.paths import build_resource_path
-from ringrift_cluster.client.session import Emit, Flow, Next, StreamFlow, Wait
+from ringrift_cluster.client.session import EmitValueStep, Flow, ReadChunkStep, SleepStep, StreamFlow
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
 from ringrift_cluster.protocol.pipeline import PipelineStatus
@@ -44,7 +44,7 @@ from statemachine.query_results import Why
 from statemachine.types import Counts, JobProgress, MatchResult, Output, Params
 
 
-class WorkOperations(Resource):
+class WorkOperations(OperationGroup):
     @operation
     def work_add(self, item: NewWork) -> Flow[Added]:
         """Queue a work item. An ID is generated if none is given, so that retries do not create duplicates."""
@@ -174,12 +174,12 @@ class WorkOperations(Resource):
             yield from self.session.open(
                 f"{build_resource_path('jobs', job_id)}/log", {**params, "offset": str(offset)} if offset else params
             )
-            while isinstance(chunk := (yield Next()), bytes):
+            while isinstance(chunk := (yield ReadChunkStep()), bytes):
                 offset += len(chunk)
-                yield Emit(chunk)
+                yield EmitValueStep(chunk)
             if chunk is None or not follow:
                 return
-            yield Wait(PAUSE_S)
+            yield SleepStep(PAUSE_S)
 
     @operation
     def schedule(self, view: View = View()) -> Flow[Schedule]:
@@ -200,10 +200,10 @@ class WorkOperations(Resource):
     def try_template(self, wanted: Try) -> StreamFlow[Seen]:
         """Start a trial run of a job template and stream the node's reports. An interrupted run is not retried."""
         yield from self.session.open("/workload/try", {}, body=msgspec.json.encode(wanted))
-        lines = Lines(msgspec.json.Decoder(Seen), "a line of the trial run's output")
-        while isinstance(chunk := (yield Next()), bytes):
-            for report in lines.take(chunk):
-                yield Emit(report)
+        lines = JsonLinesDecoder(msgspec.json.Decoder(Seen), "a line of the trial run's output")
+        while isinstance(chunk := (yield ReadChunkStep()), bytes):
+            for report in lines.decode_chunk(chunk):
+                yield EmitValueStep(report)
                 if isinstance(report, Ended | NotTried):
                     return
         raise OutcomeUnknown(

@@ -107,7 +107,7 @@ def deploy_new_cluster(
     cluster_files = plan.cluster_files
     names = [target.name for target in plan.targets]
     inventory: dict[str, MachineView] = {}
-    if cluster_files.addresses():
+    if cluster_files.read_api_addresses():
         with connect() as client:
             inventory = {view.name: view for view in client.fleet().machines}
     existing_names = [name for name in names if name in inventory]
@@ -119,7 +119,7 @@ def deploy_new_cluster(
         pending = runner.trust_host_keys(pending)
         installed = _install_voters(runner, plan, pending)
         _require_ready_majority(plan, len(existing_names) + len(installed))
-        cluster_files.keep_addresses(f"https://{member.address}" for member in parse_voter_list(plan.voter_entries))
+        cluster_files.save_api_addresses(f"https://{member.address}" for member in parse_voter_list(plan.voter_entries))
     with connect() as client:
         record_in_inventory(runner, client, pending, installed)
         if not cluster_files.token.exists():
@@ -130,7 +130,7 @@ def deploy_new_cluster(
     users = [result.user for result in installed.values()]
     users += [inventory[name].machine.user for name in existing_names]
     return CreatedCluster(
-        page=cluster_files.addresses().partition(",")[0],
+        page=cluster_files.read_api_addresses().partition(",")[0],
         browser_ca=str(cluster_files.browser_ca),
         token_file=str(cluster_files.token),
         next=_suggest_install_command(runner, plan, users[0], inventory),

@@ -182,7 +182,7 @@ def _require_old_cluster_down(
     reports = {target.name: installations[target.name] for target in installed}
     voters = [*parse_configured_voters(reports.values()), *old_voters]
     names_by_address = {(voter.host, voter.port): voter.id for voter in voters}
-    for url in map(urlsplit, filter(None, cluster_files.addresses().split(","))):
+    for url in map(urlsplit, filter(None, cluster_files.read_api_addresses().split(","))):
         names_by_address.setdefault((url.hostname or "", url.port or DEFAULT_PORT), "a voter")
     running = [name for name, report in reports.items() if report["running"] and report["has_raft_log"]]
     if not running:

@@ -45,7 +45,7 @@ def save_voter_list(cluster_files: OwnCluster, voters: Sequence[str]) -> None:
     """Save the voter list and the addresses that commands connect to."""
     members = parse_voter_list(tuple(voters))
     write_files((cluster_files.voters, "\n".join(map(format_member_entry, members)).encode(), 0o600))
-    cluster_files.keep_addresses(f"https://{member.address}" for member in members)
+    cluster_files.save_api_addresses(f"https://{member.address}" for member in members)
 
 
 def distribute_voter_list(runner: MachineRunner, targets: Sequence[NamedMachine], voters: Sequence[str]) -> None:

@@ -56,7 +56,7 @@ class Doctor:
                 checks = await self._examine_node()
             else:
                 checks = await self._examine_ssh_host(node_id)
-        return DoctorReport.of(node_id, checks)
+        return DoctorReport.from_checks(node_id, checks)
 
     async def _examine_node(self) -> list[DoctorCheck]:
         local, is_voter = self._agents.local, self._replica.status().votes
@@ -151,7 +151,7 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
             *_check_storage(config, directory, is_voter),
             *await check_network(http, voters),
         ]
-    return DoctorReport.of(node_id, checks)
+    return DoctorReport.from_checks(node_id, checks)
 
 
 async def _check_local_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:

@@ -31,7 +31,7 @@ from executors.machine.gpu.nvml import GpuReading
 from executors.storage.store import BlobStore
 from ringrift_cluster import client
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import AgentStatus, Files, NodeProcessControl, Services
+from ringrift_cluster.api.context import AgentStatus, NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.operations import Operations
@@ -70,7 +70,7 @@ async def answers(directory: Path, *paths: str) -> list[str]:
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
         gpus=lambda: [GpuTelemetry(Gpu("GPU-0"), GpuReading(9, 80, 93, 71), 0, False)],
-        files=Files(BlobStore(directory / "blobs"), JobLogReader(directory)),
+        files=NodeFileServices(BlobStore(directory / "blobs"), JobLogReader(directory)),
         process=NodeProcessControl(lambda order: None, counters=lambda: own),
     )
     transport = httpx.ASGITransport(app=create_app(services))

@@ -15,7 +15,7 @@ from starlette.responses import Response
 from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import Files, NodeLinks, NodeProcessControl, Services, ShutdownRequest
+from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services, ShutdownRequest
 from ringrift_cluster.api.examples import BEAT, DIGEST, PEER, RESULT
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
@@ -139,7 +139,7 @@ def services(replica: MemoryReplica, orders: list[ShutdownRequest], tmp_path: Pa
         agent=lambda: AgentStatus(healthy=True, jobs_active=2, last_pass_at_ms=1_700_000_000_000),
         voters={"a": "http://10.0.0.1:8770", "b": "http://10.0.0.2:8770"},
         history=HistoryStore(tmp_path / "history.sqlite"),
-        files=Files(BlobStore(tmp_path / "blobs"), JobLogReader(tmp_path)),
+        files=NodeFileServices(BlobStore(tmp_path / "blobs"), JobLogReader(tmp_path)),
         process=NodeProcessControl(
             orders.append,
             loop_ages=lambda: {"consensus": 0.01},

@@ -137,7 +137,7 @@ async def test_a_node_with_access_to_the_bucket_gets_a_file_for_whoever_asks(
         asked.append(digest)
         return True
 
-    services.files.bring = restore
+    services.files.start_fetch = restore
     elsewhere = await client.get(f"/artifacts/{Y}")
     assert (elsewhere.status_code, asked) == (404, [])
     facts = PeerFacts(labels=(S3,))

@@ -17,8 +17,8 @@ def test_renewal_covers_new_hosts_and_drops_revoked_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], is_own_cluster: bool
 ) -> None:
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path))
-    own = OwnCluster.here()
-    own.keep_addresses(["https://10.0.0.1:8770"])
+    own = OwnCluster.for_current_user()
+    own.save_api_addresses(["https://10.0.0.1:8770"])
     directory = own.certs if is_own_cluster else tmp_path / "other"
     browser_file = own.browser_ca if is_own_cluster else directory / "browser.pem"
 

@@ -22,7 +22,16 @@ from ringrift_cluster.client import (
 )
 from ringrift_cluster.client.errors import Refused
 from ringrift_cluster.client.operations import Operations
-from ringrift_cluster.client.session import Answer, Emit, Failed, Next, Open, Send, Session, Wait
+from ringrift_cluster.client.session import (
+    EmitValueStep,
+    HttpReply,
+    OpenStreamStep,
+    ReadChunkStep,
+    RequestFailure,
+    SendRequestStep,
+    Session,
+    SleepStep,
+)
 from ringrift_cluster.protocol.work import NewWork
 
 LEADER = {"leader_id": "b", "address": "http://b:8770", "term": 3, "node_id": "a", "is_leader": False}
@@ -46,12 +55,12 @@ class Play:
         self.session = Session(
             addresses, clock=self.clock, rng=random.Random(1), new_id=lambda: f"id{next(numbers)}", **options
         )
-        self.answers: dict[str, list[Answer | Failed]] = {}
-        self.sent: list[Send] = []
+        self.answers: dict[str, list[HttpReply | RequestFailure]] = {}
+        self.sent: list[SendRequestStep] = []
         self.emitted: list[Any] = []
-        self.chunks: list[bytes | Failed | None] = []
+        self.chunks: list[bytes | RequestFailure | None] = []
 
-    def given(self, host: str, *answers: Answer | Failed) -> Play:
+    def given(self, host: str, *answers: HttpReply | RequestFailure) -> Play:
         self.answers.setdefault(host, []).extend(answers)
         return self
 
@@ -63,19 +72,19 @@ class Play:
             except StopIteration as done:
                 return done.value
             match step:
-                case Send() | Open():
-                    request = step.request if isinstance(step, Open) else step
+                case SendRequestStep() | OpenStreamStep():
+                    request = step.request if isinstance(step, OpenStreamStep) else step
                     reply = self._answer(request)
-                case Wait(seconds):
+                case SleepStep(seconds):
                     self.clock.now += seconds
                     reply = None
-                case Emit(value):
+                case EmitValueStep(value):
                     self.emitted.append(value)
                     reply = None
-                case Next():
+                case ReadChunkStep():
                     reply = self.chunks.pop(0)
 
-    def _answer(self, request: Send) -> Answer | Failed:
+    def _answer(self, request: SendRequestStep) -> HttpReply | RequestFailure:
         self.sent.append(request)
         host = request.url.split("/")[2]
         script = self.answers.get(host, [])
@@ -88,19 +97,19 @@ class Play:
         return [f"{s.method} {s.url.removeprefix('http://')}" for s in self.sent]
 
 
-def ok(value: object) -> Answer:
-    return Answer(200, {}, json.dumps(value).encode())
+def ok(value: object) -> HttpReply:
+    return HttpReply(200, {}, json.dumps(value).encode())
 
 
-def problem(status: int, code: str, leader: str = "", retry_after: str = "") -> Answer:
+def problem(status: int, code: str, leader: str = "", retry_after: str = "") -> HttpReply:
     document: dict[str, Any] = {"type": "x", "title": "t", "status": status, "code": code, "detail": f"because {code}"}
     if leader:
         document["leader"] = {"node_id": "l", "address": leader}
-    return Answer(status, {"retry-after": retry_after} if retry_after else {}, json.dumps(document).encode())
+    return HttpReply(status, {"retry-after": retry_after} if retry_after else {}, json.dumps(document).encode())
 
 
-def refused() -> Failed:
-    return Failed("refused", sent=False)
+def refused() -> RequestFailure:
+    return RequestFailure("refused", sent=False)
 
 
 def test_a_read_goes_to_the_first_address_and_stays_there() -> None:
@@ -189,7 +198,7 @@ def test_a_leader_that_moved_is_found_among_the_addresses() -> None:
 
 
 def test_an_unknown_outcome_is_repeated_under_the_same_ids() -> None:
-    play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), Failed("cut", sent=True))
+    play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), RequestFailure("cut", sent=True))
     play.given("a:8770", problem(504, "outcome_unknown"), ok({"result": True, "index": 7}))
     assert play.run(Operations.drain(play, "gpu-1")).index == 7
     writes = [s for s in play.sent if s.method == "POST"]
@@ -198,8 +207,8 @@ def test_an_unknown_outcome_is_repeated_under_the_same_ids() -> None:
     assert len({s.body for s in writes}) == 1
 
 
-@pytest.mark.parametrize("last", [Failed("cut", sent=True), problem(504, "outcome_unknown")])
-def test_an_outcome_that_stays_unknown_is_said_to_be_so(last: Answer | Failed) -> None:
+@pytest.mark.parametrize("last", [RequestFailure("cut", sent=True), problem(504, "outcome_unknown")])
+def test_an_outcome_that_stays_unknown_is_said_to_be_so(last: HttpReply | RequestFailure) -> None:
     play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), last)
     with pytest.raises(OutcomeUnknown):
         play.run(Operations.work_cancel(play, "w"))
@@ -207,7 +216,7 @@ def test_an_outcome_that_stays_unknown_is_said_to_be_so(last: Answer | Failed) -
 
 
 def test_once_a_write_may_have_arrived_a_later_refused_connection_does_not_make_it_certain() -> None:
-    play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), Failed("cut", sent=True), refused())
+    play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), RequestFailure("cut", sent=True), refused())
     with pytest.raises(OutcomeUnknown):
         play.run(Operations.work_cancel(play, "w"))
 
@@ -255,7 +264,9 @@ def test_pauses_grow_and_stay_bounded() -> None:
 
 def test_a_read_after_a_write_is_not_older_than_the_write() -> None:
     play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}))
-    play.given("a:8770", Answer(200, {"ringrift-index": "41"}, json.dumps(ADDED).encode()), problem(404, "not_found"))
+    play.given(
+        "a:8770", HttpReply(200, {"ringrift-index": "41"}, json.dumps(ADDED).encode()), problem(404, "not_found")
+    )
     play.run(Operations.work_add(play, NewWork(work_type="x", work_id="w")))
     with pytest.raises(NotFound):
         play.run(Operations.work(play, "w"))
@@ -263,7 +274,7 @@ def test_a_read_after_a_write_is_not_older_than_the_write() -> None:
 
 
 def test_an_item_without_an_id_gets_one_before_it_is_sent() -> None:
-    play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), Failed("cut", sent=True), ok(ADDED))
+    play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), RequestFailure("cut", sent=True), ok(ADDED))
     play.run(Operations.work_add(play, NewWork(work_type="x")))
     bodies = [json.loads(s.body or b"")["work_id"] for s in play.sent if s.method == "POST"]
     assert bodies[0].startswith("x-id")
@@ -272,7 +283,7 @@ def test_an_item_without_an_id_gets_one_before_it_is_sent() -> None:
 
 def test_a_transfer_and_a_shutdown_are_never_repeated() -> None:
     for flow in (Operations.transfer_leadership, Operations.shutdown):
-        play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), Failed("cut", sent=True))
+        play = Play("a:8770").given("a:8770", ok({**LEADER, "address": None}), RequestFailure("cut", sent=True))
         if flow is Operations.shutdown:
             play.answers["a:8770"].pop(0)
         with pytest.raises((OutcomeUnknown, Unreachable)):
@@ -290,9 +301,9 @@ def test_an_event_stream_that_breaks_is_resumed_after_the_last_event() -> None:
     def event(seq: int) -> bytes:
         return json.dumps({"seq": seq, "index": seq, "at_ms": 0, "kind": "K", "key": "k"}).encode() + b"\n"
 
-    play = Play("a:8770,c:8770").given("a:8770", Answer(200, {}, b"")).given("c:8770", Answer(200, {}, b""))
+    play = Play("a:8770,c:8770").given("a:8770", HttpReply(200, {}, b"")).given("c:8770", HttpReply(200, {}, b""))
     first, second = event(5), event(6)
-    play.chunks = [first + second[:7], second[7:] + b"\n" + event(7)[:9], Failed("cut", sent=True), event(7)]
+    play.chunks = [first + second[:7], second[7:] + b"\n" + event(7)[:9], RequestFailure("cut", sent=True), event(7)]
     flow = Operations.events(play, since=4, follow=True)
     with pytest.raises(IndexError):
         play.run(flow)
@@ -301,8 +312,8 @@ def test_an_event_stream_that_breaks_is_resumed_after_the_last_event() -> None:
 
 
 def test_a_followed_log_that_breaks_goes_on_where_it_was() -> None:
-    play = Play("a:8770").given("a:8770", Answer(200, {}, b""))
-    play.chunks = [b"one\ntw", Failed("cut", sent=True), b"o\n", None]
+    play = Play("a:8770").given("a:8770", HttpReply(200, {}, b""))
+    play.chunks = [b"one\ntw", RequestFailure("cut", sent=True), b"o\n", None]
     play.run(Operations.job_log(play, "j", follow=True))
     assert b"".join(play.emitted) == b"one\ntwo\n"
     assert [s.params.get("offset") for s in play.sent] == [None, "6"]

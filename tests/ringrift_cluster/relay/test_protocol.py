@@ -36,7 +36,7 @@ def test_frames_round_trip_regardless_of_chunking(payloads: list[bytes], cuts: l
         found += frames.feed(stream[at:cut])
         at = cut
     assert found == payloads
-    assert not frames.unfinished
+    assert not frames.has_partial_frame
 
 
 @given(some.binary(max_size=300))

@@ -60,7 +60,7 @@ async def test_stream_is_a_chunked_response_on_a_reusable_connection(tmp_path: P
                     found += [frame.index for batch in messages.decode_batches(chunk) for frame in batch.frames]
                     if found == list(range(1, life + 2)):
                         voter.commit([item(f"x{life}")])
-            assert not messages.unfinished
+            assert not messages.has_partial_frame
             assert found == list(range(1, life + 3))
         (pool,) = http._transport._pool.connections  # type: ignore[attr-defined]
         assert pool.is_idle()

@@ -103,7 +103,9 @@ class Operator:
         self.run("fleet", "install", self.place("gpu-1", "a"), *words, "--accept-new")
 
     def client(self) -> Client:
-        return Client(self.own.addresses().split(","), token=self.own.token.read_text().strip(), ca=self.own.ca)
+        return Client(
+            self.own.read_api_addresses().split(","), token=self.own.token.read_text().strip(), ca=self.own.ca
+        )
 
     def processes(self) -> dict[str, str]:
         return {name: (self.node(name) / "node.pid").read_text() for name in self.machines if self.runs(name)}

@@ -21,7 +21,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.client import Client, Unreachable
-from ringrift_cluster.client.defaults import OwnCluster, why_elsewhere
+from ringrift_cluster.client.defaults import OwnCluster, describe_cluster_override
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
@@ -42,7 +42,7 @@ def run_create_command(
     as_json: bool,
 ) -> None:
     """Create a cluster, or finish creating one. Exit with code 1 if a voter is still not installed."""
-    cluster_files = OwnCluster.here()
+    cluster_files = OwnCluster.for_current_user()
     try:
         targets = _resolve_voter_machines(hosts, hosts_path)
         overrides = parse_node_settings(settings, validate=True)
@@ -77,7 +77,7 @@ def _resolve_voter_machines(hosts: list[str], hosts_path: Path | None) -> list[N
 def _connect_to_cluster(cluster_files: OwnCluster) -> Iterator[Client]:
     """Connect to the running cluster, using the root token until the operator has a personal token."""
     token_file = None if cluster_files.token.exists() else cluster_files.root_token
-    with CliContext(cluster_files.addresses(), token_file=token_file).connect() as client:
+    with CliContext(cluster_files.read_api_addresses(), token_file=token_file).connect() as client:
         try:
             yield client
         except Unreachable as error:
@@ -99,7 +99,7 @@ def format_created_cluster(cluster: CreatedCluster) -> Iterator[str]:
     yield f"Trust:     import {browser_ca} into your browser as a certificate authority"
     yield "           (it is valid only for these voters)"
     yield f"Next:      {cluster.next}"
-    if warning := why_elsewhere():
+    if warning := describe_cluster_override():
         yield f"! {warning}"
     if cluster.missing:
         yield ""

@@ -9,7 +9,7 @@ from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.fleet.node_options import parse_node_settings, read_setting_files
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, CliContext
-from ringrift_cluster.client.defaults import DEFAULT_API, own_cluster
+from ringrift_cluster.client.defaults import DEFAULT_API, find_saved_cluster
 from ringrift_cluster.config.members import SettingsError, is_loopback, parse_member
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.fleet.install import InstallSpec
@@ -72,8 +72,8 @@ def _is_default_api(api: str) -> bool:
     """Check whether `--api` has a value that it would also have if it were omitted."""
     if api in (DEFAULT_API, os.environ.get("RINGRIFT_API")):
         return True
-    cluster_files = own_cluster()
-    return cluster_files is not None and api == cluster_files.addresses()
+    cluster_files = find_saved_cluster()
+    return cluster_files is not None and api == cluster_files.read_api_addresses()
 
 
 def _reject_loopback_voters(voters: tuple[str, ...], targets: list[NamedMachine]) -> None:

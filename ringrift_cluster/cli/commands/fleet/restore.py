@@ -10,7 +10,7 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.commands.backup_input import VerifiedBackup
 from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_REFUSED, CliContext, exit_on_fleet_error
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.client.defaults import OwnCluster, why_elsewhere
+from ringrift_cluster.client.defaults import OwnCluster, describe_cluster_override
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.workflows.restore import RestoredClusterSummary, begin_restore
@@ -28,7 +28,7 @@ def run_restore_command(
     spec: InstallSpec,
 ) -> None:
     """Restore a backup and reconnect the nodes. Exit with code 1 if the restore is refused or a node fails."""
-    cluster_files = OwnCluster.here()
+    cluster_files = OwnCluster.for_current_user()
     _warn_about_missing_artifacts(backup)
     state = backup.contents.machine.state
     plan = plan_restore(runner, cluster_files, state, hosts, voter_addresses, spec.settings, replace_logs=replace_logs)
@@ -38,7 +38,7 @@ def run_restore_command(
     try:
         # An error is printed here, so that it precedes the remaining commands.
         with exit_on_fleet_error():
-            summary = restore.finish(CliContext(cluster_files.addresses(), token=restore.root_token))
+            summary = restore.finish(CliContext(cluster_files.read_api_addresses(), token=restore.root_token))
     except KeyboardInterrupt:
         raise Exit(EXIT_INTERRUPTED) from None
     finally:
@@ -72,6 +72,6 @@ def _format_restore_summary(summary: RestoredClusterSummary) -> Iterator[str]:
             "the old voters would form the old cluster again; if one returns, run `ringrift-node fleet add-voter NAME` "
             "or `ringrift-node fleet uninstall NAME` at once"
         )
-    if warning := why_elsewhere():
+    if warning := describe_cluster_override():
         yield f"! {warning}"
     yield "run `ringrift-node artifacts orphans` to find models and games that are newer than the backup"

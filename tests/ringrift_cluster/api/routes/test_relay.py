@@ -28,7 +28,7 @@ from executors.tracking.recorder import LossRecorder, run_folder
 from ringrift_cluster.api import trials
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer
-from ringrift_cluster.api.context import Files, NodeProcessControl, Services, ShutdownRequest
+from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services, ShutdownRequest
 from ringrift_cluster.api.examples import PEER
 from ringrift_cluster.api.forward import response_with_deadline
 from ringrift_cluster.cli.app import app as commands
@@ -87,7 +87,7 @@ def face(replica: MemoryReplica, folder: Path, orders: list[ShutdownRequest]) ->
         heartbeats=DirectHeartbeats(replica),
         agent=lambda: AgentStatus(healthy=True),
         token=ROOT,
-        files=Files(BlobStore(folder / "blobs"), JobLogReader(folder), trials=folder / "trials"),
+        files=NodeFileServices(BlobStore(folder / "blobs"), JobLogReader(folder), trials=folder / "trials"),
         process=NodeProcessControl(orders.append),
     )
 

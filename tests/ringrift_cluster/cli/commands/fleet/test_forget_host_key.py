@@ -85,10 +85,10 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
     monkeypatch.setattr("ringrift_cluster.fleet.runner.new_host_key", fetch_unknown_key)
     monkeypatch.setattr("ringrift_cluster.fleet.workflows.install.find_or_build_wheel", lambda source: WHEEL)
     with served(create_app(services_of(voter, {}, token="root-token-of-this-cluster"))) as url:
-        cluster_files = OwnCluster.here()
+        cluster_files = OwnCluster.for_current_user()
         make_authority_files(cluster_files.certs)
         cluster_files.token.write_text("root-token-of-this-cluster")
-        cluster_files.keep_addresses([url])
+        cluster_files.save_api_addresses([url])
         yield fleet
 
 
@@ -125,7 +125,7 @@ def test_create_logs_in_to_a_reinstalled_machine_that_has_no_voter_yet(
     fleet: ReinstalledFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The simulated voter has no HTTPS address, so the command must keep using the served application.
-    monkeypatch.setattr(OwnCluster, "keep_addresses", lambda cluster_files, urls: None)
+    monkeypatch.setattr(OwnCluster, "save_api_addresses", lambda cluster_files, urls: None)
     fleet.run_command("create", "b=me@127.0.0.1", "--accept-new", "--forget-host-key", "b")
     assert fleet.logins == {"b"}
     assert fleet.read_recorded_keys()["b"] == NEW_KEY

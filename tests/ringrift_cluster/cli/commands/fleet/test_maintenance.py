@@ -69,7 +69,7 @@ class Site:
         self.cluster = [f"{name}=127.0.0.1:{port}/{index}" for index, (name, port) in enumerate(self.ports.items(), 1)]
         make_authority_files(self.own.certs, "test", 3650)
         self.own.token.write_text(ROOT_TOKEN)
-        self.own.keep_addresses([url])
+        self.own.save_api_addresses([url])
         voters = [
             VoterInfo(name, f"127.0.0.1:{index}", f"http://127.0.0.1:{port}")
             for index, (name, port) in enumerate(self.ports.items(), 1)
@@ -113,7 +113,7 @@ class Site:
     def back_up(self) -> str:
         """Take a backup, after which the operator can no longer reach the cluster."""
         self.run("backup", str(self.folder / "backup"))
-        self.own.keep_addresses([f"http://127.0.0.1:{self.ports['a']}"])
+        self.own.save_api_addresses([f"http://127.0.0.1:{self.ports['a']}"])
         return str(self.folder / "backup")
 
 

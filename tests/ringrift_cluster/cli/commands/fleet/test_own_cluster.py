@@ -59,13 +59,13 @@ def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
 ) -> None:
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path))
     own = OwnCluster(tmp_path)
-    own.keep_addresses(OWN.split(","))
+    own.save_api_addresses(OWN.split(","))
     rows = [VoterRow(name, "", f"https://{name}:1", "", "voter", "voter", 0, 0, 0) for name in "de"]
     client: Any = SimpleNamespace(voters=lambda: VoterList(rows, 1, "d"))
     CliContext("https://10.0.0.9:8770").save_voter_addresses(client)
-    assert own.addresses() == OWN, "it was another cluster"
+    assert own.read_api_addresses() == OWN, "it was another cluster"
     CliContext("https://10.0.0.1:8770").save_voter_addresses(client)
-    assert own.addresses() == "https://d:1,https://e:1"
+    assert own.read_api_addresses() == "https://d:1,https://e:1"
 
 
 def test_required_manual_steps_are_printed_after_cluster_creation(monkeypatch: pytest.MonkeyPatch) -> None:
