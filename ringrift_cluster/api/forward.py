@@ -45,7 +45,7 @@ from ringrift_cluster.relay.protocol import (
     encode_message,
     find_allowed_route,
 )
-from ringrift_cluster.relay.server import NoChannel, NoResponse, TunnelBusy
+from ringrift_cluster.relay.server import NoTunnelChannel, NoTunnelResponse, TunnelBusy
 from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.types import Id, Scope
@@ -177,11 +177,11 @@ async def send_directly(call: RequestContext, node: str, request: ForwardedReque
     assert tunnel is not None
     try:
         answer = await tunnel.relay_request(node, tunnel_request)
-    except NoChannel:
+    except NoTunnelChannel:
         return None
     except TunnelBusy as error:
         raise Problem("busy", str(error)) from None
-    except NoResponse as error:
+    except NoTunnelResponse as error:
         raise _build_no_response_error(request, str(error)) from None
 
     async def close_tunnel_response() -> None:
@@ -293,7 +293,7 @@ async def _translate_stream_errors(pieces: AsyncGenerator[bytes, None]) -> Async
         async with aclosing(pieces):
             async for chunk in pieces:
                 yield chunk
-    except (IncompleteResponse, NoResponse, BrokenFrame, httpx.HTTPError) as error:
+    except (IncompleteResponse, NoTunnelResponse, BrokenFrame, httpx.HTTPError) as error:
         raise StreamInterrupted(str(error) or type(error).__name__) from error
 
 

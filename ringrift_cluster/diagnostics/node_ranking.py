@@ -55,7 +55,7 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
             free_slots=-sort_key[1],
             failures=sort_key[2],
             waits_for=len(offer.jobs),
-            obstacle="" if current_offer else reasons.explain_capacity(peer, work_type, needs, lacked).detail,
+            obstacle="" if current_offer else reasons.explain_lack_of_capacity(peer, work_type, needs, lacked).detail,
         )
         ranking.append((current_offer is None, sort_key, ranked_node))
     return [ranked_node for _, _, ranked_node in sorted(ranking, key=lambda entry: entry[:2])]

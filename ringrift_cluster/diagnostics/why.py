@@ -268,7 +268,7 @@ class SchedulingExplainer:
         text = f"{peer.peer} is avoided for another {wait_s} s because jobs fail to start on it ({failures.reason})"
         return Obstacle("not_starting", f"{text}; check the node's log and restart the node")
 
-    def explain_capacity(self, peer: Peer, work_type: str, needs: Needs, lacked: tuple[str, ...]) -> Obstacle:
+    def explain_lack_of_capacity(self, peer: Peer, work_type: str, needs: Needs, lacked: tuple[str, ...]) -> Obstacle:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
         name, limits = peer.peer, self._state.limits
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
@@ -291,7 +291,7 @@ class SchedulingExplainer:
         allocator = node_cache_for(state).for_work
         demand = build_node_requirements(state, spec.work_type, spec.config, needs, spec.template)
         if allocator.look(state, demand, peer, self._live_node_jobs(name)) is None:
-            return self.explain_capacity(peer, spec.work_type, needs, demand.lacked)
+            return self.explain_lack_of_capacity(peer, spec.work_type, needs, demand.lacked)
         if suspension := self._find_start_failure_obstacle(peer, item):
             return suspension
         assignment = self._next_assignments.get(name)

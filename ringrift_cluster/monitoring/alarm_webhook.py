@@ -43,7 +43,7 @@ def alert_name(alarm: Alarm) -> str:
 
 
 class AlertNotifier:
-    """Tracks alerts and sends changes to the webhook on each call to `poll`."""
+    """Tracks alerts and sends changes to the webhook on each call to `send_due_notifications`."""
 
     def __init__(
         self,
@@ -68,9 +68,9 @@ class AlertNotifier:
         async with httpx.AsyncClient(timeout=10.0, trust_env=False) as http:
             while True:
                 await asyncio.sleep(POLL_INTERVAL_S)
-                await self.poll(http)
+                await self.send_due_notifications(http)
 
-    async def poll(self, http: httpx.AsyncClient) -> None:
+    async def send_due_notifications(self, http: httpx.AsyncClient) -> None:
         now_s = self._monotonic_s()
         self._update_tracked_alerts(await self._collect_active_alerts(), now_s)
         if now_s < self._next_attempt_s:

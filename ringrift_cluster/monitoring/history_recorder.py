@@ -62,7 +62,7 @@ class HistoryRecorder:
         minute = self._wall_ms() // (1000 * MINUTE_S)
         try:
             values = await self._collect_metrics(minute)
-            await asyncio.to_thread(self._store.add, minute, values)
+            await asyncio.to_thread(self._store.add_samples, minute, values)
             if minute - self._last_trend_check_min >= TREND_CHECK_INTERVAL_MIN:
                 self._last_trend_check_min = minute
                 self.alarms = await asyncio.to_thread(self._compute_trend_alerts, minute)
@@ -82,7 +82,7 @@ class HistoryRecorder:
         if self._totals and minute > self._totals_min:
             metrics |= hourly_rates(self._totals, current_totals, minute - self._totals_min)
             new_counters = {counter_series_name(name): 0.0 for name in current_totals.keys() - self._totals.keys()}
-            await asyncio.to_thread(self._store.add, self._totals_min, new_counters)
+            await asyncio.to_thread(self._store.add_samples, self._totals_min, new_counters)
         self._totals, self._totals_min = current_totals, minute
         champion_rankings = {table.config: find_champion_ranking(await self._ratings.of(table)) for table in tables}
         champions = {
@@ -97,6 +97,6 @@ class HistoryRecorder:
         return {**metrics, **counters, **champion_rating_metrics(champions), **local_metrics}
 
     def _compute_trend_alerts(self, minute: int) -> tuple[Alarm, ...]:
-        recent = self._store.read(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)
-        day = self._store.read(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute, 60)
+        recent = self._store.read_series(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)
+        day = self._store.read_series(trends.DAILY_PATTERNS, minute - trends.DAY_MIN, minute, 60)
         return trends.find_trend_alerts(recent, day)

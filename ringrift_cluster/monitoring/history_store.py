@@ -50,7 +50,7 @@ class HistoryStore:
         self._written: dict[str, tuple[float, int]] = {}
         self._pruned_min = 0
 
-    def add(self, minute: int, values: Mapping[str, float]) -> None:
+    def add_samples(self, minute: int, values: Mapping[str, float]) -> None:
         """Write the metric values for one minute. Raises DiskError."""
         with self._open_transaction() as db:
             due_values = {
@@ -69,7 +69,7 @@ class HistoryStore:
         last_value, last_minute = self._written.get(name, (None, 0))
         return value != last_value or not 0 <= minute - last_minute < REWRITE_INTERVAL_MIN
 
-    def read(
+    def read_series(
         self, names_or_patterns: Iterable[str], begin_min: int, end_min: int, step_min: int, max_values: int = 10**9
     ) -> dict[str, Values]:
         """Return the mean of each series for each step from `begin_min` to `end_min`, with None for missing data.

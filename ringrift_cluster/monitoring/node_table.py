@@ -29,7 +29,7 @@ class NodeTableCache:
         # An idle reason needs a scheduling pass, which costs ten times as much as the table.
         self._reasons = TtlCache[dict[str, str]](times=4)
 
-    def table(self, state: State, voters: Sequence[str]) -> tuple[list[NodeRow], NodeSummary]:
+    def get_table(self, state: State, voters: Sequence[str]) -> tuple[list[NodeRow], NodeSummary]:
         return self._table.get(state, "", lambda: build_node_table(state, voters))
 
     def idle_reasons(self, state: State, nodes: Sequence[str]) -> dict[str, str]:

@@ -38,9 +38,9 @@ class RatingCache:
 
     async def of(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
         """Return the ratings of all players in one game config or match plan."""
-        return (await self.fit(table, pinned)).all
+        return (await self.get_or_fit_ratings(table, pinned)).all
 
-    async def fit(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> RatingFit:
+    async def get_or_fit_ratings(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> RatingFit:
         """Fit the ratings in a worker thread, unless they are cached. Concurrent callers share one computation."""
         async with self._locks[table.config]:
             cached = self._fits.get(table.config)
@@ -50,7 +50,7 @@ class RatingCache:
             self._fits[table.config] = (table, fitted)
             return fitted
 
-    def pool(self, table: ConfigResults) -> RatingPool:
+    def get_branch_rating_pool(self, table: ConfigResults) -> RatingPool:
         """Return the combined ratings of a game config and its experiment branches, which are fitted on demand."""
         cached = self._pools.get(table.config)
         if cached is None or cached.table is not table:

@@ -71,7 +71,7 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
     sys.stderr.write(f"ringrift-node: {message}\n")
     attempts = 0
     with handle_sighup(lambda: None):
-        while not shutdown.begun():
+        while not shutdown.has_begun():
             if attempts % LOG_EVERY == 0:
                 log.error("event=address_missing detail=%s", message)
             attempts += 1
@@ -80,7 +80,7 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
             if await asyncio.to_thread(_is_address_available, config.bind, all_addresses):
                 break
     parent.cancel()
-    return not shutdown.begun()
+    return not shutdown.has_begun()
 
 
 def _is_address_available(bind: str, all_addresses: bool) -> bool:

@@ -46,7 +46,7 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
     retry_s = DESCRIPTOR_RETRY_S if disk_error.number == errno.EMFILE else POLL_INTERVAL_S
     with handle_sighup(lambda: None):
         async with serve_while_waiting(listener, tls, config.node_id, lambda: message):
-            while not shutdown.begun():
+            while not shutdown.has_begun():
                 try:
                     async with asyncio.timeout(retry_s):
                         await shutdown.wait()
@@ -55,7 +55,7 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
                         log.warning("event=disk_waits detail=%s", "the disk is usable again")
                         shutdown.begin(ShutdownRequest("disk_usable", stop_jobs=False, restart=True))
     parent.cancel()
-    return shutdown.restarts
+    return shutdown.will_restart
 
 
 def _is_disk_usable(disk_error: DiskError) -> bool:

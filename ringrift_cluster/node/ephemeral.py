@@ -36,7 +36,7 @@ async def shut_down_when_expired_or_idle(
     `job_activity` returns the number of unfinished jobs, and a count that changes whenever a job starts.
     """
     handover_s, busy_s, last_started = handover_start_s(config), time.monotonic(), 0
-    while not shutdown.begun():
+    while not shutdown.has_begun():
         unfinished, started = job_activity()
         if unfinished or started != last_started:
             busy_s, last_started = time.monotonic(), started

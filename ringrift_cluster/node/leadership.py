@@ -31,7 +31,7 @@ class LeadershipComponent(SupervisedTask):
         self._shutdown = shutdown
         self._within_s = within_s
 
-    async def stop(self, order: ShutdownRequest) -> None:
+    async def stop(self, request: ShutdownRequest) -> None:
         status = self._replica.status()
         if status.role != "leader" or len(status.voters) <= 1 or self._shutdown.exit_code:
             return

@@ -60,7 +60,7 @@ class NodeShutdown:
         self._signalled = False
         #: Whether SIGUSR1 has announced that the machine is being preempted.
         self.has_notice = False
-        self.order = ShutdownRequest(reason="", stop_jobs=stop_jobs)
+        self.request = ShutdownRequest(reason="", stop_jobs=stop_jobs)
         self.exit_code = 0
         #: True if a thread is blocked on the disk, in which case Python would wait for it indefinitely at exit.
         self.is_stuck = False
@@ -70,18 +70,18 @@ class NodeShutdown:
         self.next_role: NodeRole | None = None
         self._disk_error: DiskError | None = None
 
-    def begun(self) -> bool:
+    def has_begun(self) -> bool:
         return self._begun.is_set()
 
     async def wait(self) -> ShutdownRequest:
         """Wait until the shutdown starts, and return the shutdown request."""
         await self._begun.wait()
-        return self.order
+        return self.request
 
     @property
-    def restarts(self) -> bool:
+    def will_restart(self) -> bool:
         """Whether the node's process restarts itself."""
-        return self.order.restart and not self.exit_code and not self._signalled
+        return self.request.restart and not self.exit_code and not self._signalled
 
     @property
     def disk_error(self) -> DiskError | None:
@@ -94,14 +94,14 @@ class NodeShutdown:
 
         The service manager must then restart the process, which it would not do after exit code 0.
         """
-        needs_restart = self.restarts or self.next_role is not None or self.disk_error is not None
+        needs_restart = self.will_restart or self.next_role is not None or self.disk_error is not None
         return self.exit_code or (EXIT_RESTART if needs_restart else 0)
 
-    def begin(self, order: ShutdownRequest) -> None:
-        if not self.begun():
-            self.order = order
+    def begin(self, request: ShutdownRequest) -> None:
+        if not self.has_begun():
+            self.request = request
             self._begun.set()
-            if not order.restart and not self.exit_code and self.next_role is None and self._disk_error is None:
+            if not request.restart and not self.exit_code and self.next_role is None and self._disk_error is None:
                 self._start_handover()
 
     def _start_handover(self) -> None:
@@ -138,7 +138,7 @@ class NodeShutdown:
 
     def change_role(self, role: NodeRole, reason: str) -> None:
         """Stop the node so that it starts again in another role."""
-        if not self.begun():
+        if not self.has_begun():
             self.next_role = role
             self.begin(ShutdownRequest(reason, stop_jobs=False))
 
@@ -146,7 +146,7 @@ class NodeShutdown:
         """Shut down because the replica has halted. After a transient disk error, restart when the error clears."""
         if disk_error is None or not disk_error.is_transient:
             self.begin_with_error("replica_halted", message, EXIT_HALTED)
-        elif not self.begun():
+        elif not self.has_begun():
             self._disk_error = disk_error
             self.begin(ShutdownRequest(message, stop_jobs=False))
 
@@ -188,16 +188,16 @@ async def check_follower_periodically(
     replica: FollowerReplica,
     agents_cluster: Callable[[], str],
 ) -> None:
-    """Run `check_follower` periodically on a follower or learner, until cancelled.
+    """Run `shut_down_follower_if_needed` periodically on a follower or learner, until cancelled.
 
     A voter does not need this check, because it reports a halt through a callback and never changes cluster.
     """
     while True:
-        check_follower(config, shutdown, learner_log, replica, agents_cluster())
+        shut_down_follower_if_needed(config, shutdown, learner_log, replica, agents_cluster())
         await asyncio.sleep(CHECK_INTERVAL_S)
 
 
-def check_follower(
+def shut_down_follower_if_needed(
     config: NodeConfig,
     shutdown: NodeShutdown,
     learner_log: LearnerReplica,
@@ -206,7 +206,7 @@ def check_follower(
 ) -> None:
     """Shut down if the replica has halted, the node has become a voter, or the cluster is not `agents_cluster`."""
     status, node = replica.status(), config.node_id
-    if shutdown.begun():
+    if shutdown.has_begun():
         return
     if status.halted and NODE_EXPIRED in status.halted and config.join_token is not None:
         # The node was removed during a network partition. It obtains a new token when it starts.
@@ -238,7 +238,7 @@ def check_follower(
         )
 
 
-async def detect_self_follow(
+async def shut_down_if_following_itself(
     config: NodeConfig, shutdown: NodeShutdown, replica: FollowerReplica, http: httpx.AsyncClient
 ) -> None:
     """Shut down a follower if a voter address points to the follower itself. Return once the follower is ready.

@@ -19,7 +19,7 @@ def check_data_dir_mount(data_dir: Path, *, is_voter: bool) -> None:
     """Raise SettingsError for a new voter on NFS or Lustre. An existing voter starts, so that the quorum is kept."""
     try:
         fs_type, _ = find_mount(data_dir)
-        is_new_voter = is_voter and not DataDir(data_dir).journal.exists()
+        is_new_voter = is_voter and not DataDir(data_dir).journal_file.exists()
     except (OSError, RuntimeError):
         return  # Opening the data directory reports the cause.
     if fs_type not in NETWORK_TYPES:

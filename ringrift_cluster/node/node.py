@@ -34,15 +34,15 @@ from ringrift_cluster.fleet.inventory import format_voter_entries
 from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning, rejoin
 from ringrift_cluster.node.divergence_check import DivergenceCheck
-from ringrift_cluster.node.doctor.reports import Doctor
+from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner
 from ringrift_cluster.node.ephemeral import shut_down_when_expired_or_idle
 from ringrift_cluster.node.leadership import LeadershipComponent
 from ringrift_cluster.node.lifecycle import (
     EXIT_SETUP,
     NodeShutdown,
     check_follower_periodically,
-    detect_self_follow,
     handle_sighup,
+    shut_down_if_following_itself,
     stop_on_parent_exit,
 )
 from ringrift_cluster.node.local_agent import NodeAgents, make_agents
@@ -193,7 +193,7 @@ class Node:
             if await self._join_cluster(http):
                 async with self._open_replica(http) as replica:
                     await self._run_components(replica, http)
-        log.info("event=node_left reason=%s exit=%d", self.shutdown.order.reason or "-", self.shutdown.exit_code)
+        log.info("event=node_left reason=%s exit=%d", self.shutdown.request.reason or "-", self.shutdown.exit_code)
         if self.shutdown.is_stuck:
             os._exit(self.shutdown.stuck_exit_code)
         return self.shutdown.exit_code
@@ -215,7 +215,7 @@ class Node:
 
         async def join() -> None:
             if node_token := await credentials.join_cluster(
-                http, voters, config.node_id, join_token, config.data_dir, self.shutdown.begun, reasons.append
+                http, voters, config.node_id, join_token, config.data_dir, self.shutdown.has_begun, reasons.append
             ):
                 self._auth.set_own_token(node_token)
 
@@ -224,7 +224,7 @@ class Node:
                 await run_until_first_done(join(), self.shutdown.wait())
         except credentials.JoinRefused as error:
             raise SetupError(str(error)) from error
-        return not self.shutdown.begun()
+        return not self.shutdown.has_begun()
 
     @contextlib.asynccontextmanager
     async def _open_replica(self, http: httpx.AsyncClient) -> AsyncIterator[RaftReplica | FollowerReplica]:
@@ -314,10 +314,10 @@ class Node:
         async with self._tasks.group:
             for part in self._parts:
                 part.start(self._tasks)
-            order = await self.shutdown.wait()
-            log.info("event=node_leaving reason=%s stop_jobs=%s", order.reason, order.stop_jobs)
+            request = await self.shutdown.wait()
+            log.info("event=node_leaving reason=%s stop_jobs=%s", request.reason, request.stop_jobs)
             for part in reversed(self._parts):
-                await part.stop(order)
+                await part.stop(request)
 
     def _create_voter_components(self, replica: RaftReplica, http: httpx.AsyncClient) -> Iterator[NodeComponent]:
         """Yield the components of a voter. They start in this order and stop in reverse order."""
@@ -366,7 +366,9 @@ class Node:
                 "rejoin", partial(rejoin.rejoin_when_token_is_unknown, config, self._auth, replica, http)
             )
         if self.role is NodeRole.FOLLOWER:
-            yield EssentialTask("follows itself", partial(detect_self_follow, config, shutdown, replica, http))
+            yield EssentialTask(
+                "follows itself", partial(shut_down_if_following_itself, config, shutdown, replica, http)
+            )
         yield AgentComponent(agents.local, shutdown, config.data_dir, may_leave=self.role is NodeRole.FOLLOWER)
         yield SshAgentsComponent(agents.gateway)
 
@@ -397,7 +399,7 @@ class Node:
             heartbeats=heartbeats,
             agent=agent.status,
             gpus=agent.gpus,
-            doctor=Doctor(config, replica, agents, http).run_checks,
+            doctor=NodeDiagnosticsRunner(config, replica, agents, http).run_checks,
             files=NodeFileServices(
                 agents.blobs,
                 JobLogReader(config.data_dir),
@@ -413,7 +415,7 @@ class Node:
             ),
             process=NodeProcessControl(
                 self.shutdown.begin,
-                closing=self.shutdown.begun,
+                closing=self.shutdown.has_begun,
                 loops=self._background_task_statuses,
                 counters=self._collect_metrics,
                 exposure=config.exposure,

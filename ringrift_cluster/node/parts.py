@@ -59,7 +59,7 @@ class NodeComponent:
     def start(self, tasks: BackgroundTasks) -> None:
         """Start the component's background tasks."""
 
-    async def stop(self, order: ShutdownRequest) -> None:
+    async def stop(self, request: ShutdownRequest) -> None:
         """Stop the component gracefully. All background tasks are still running at this point."""
 
 
@@ -75,7 +75,7 @@ class BackgroundTasks(NodeComponent):
         """Run a component's background task. If the task fails, the node fails."""
         self._running.append(self.group.create_task(coroutine, name=name))
 
-    async def stop(self, order: ShutdownRequest) -> None:
+    async def stop(self, request: ShutdownRequest) -> None:
         for task in self._running:
             task.cancel()
 
@@ -145,7 +145,7 @@ class HttpServer(NodeComponent):
         # This task is not cancelled with the background tasks, so that requests in progress can complete.
         self._serving = tasks.group.create_task(self._server.serve(sockets=[self._listener]), name="http")
 
-    async def stop(self, order: ShutdownRequest) -> None:
+    async def stop(self, request: ShutdownRequest) -> None:
         self._server.should_exit = True
         self._feed.close()
         await self._serving
@@ -167,7 +167,7 @@ class VoterTunnel(NodeComponent):
         self._server = services.links.tunnel_server = TunnelServer(lambda: uuid.uuid4().hex)
         super().__init__(self._server.metrics)
 
-    async def stop(self, order: ShutdownRequest) -> None:
+    async def stop(self, request: ShutdownRequest) -> None:
         self._server.close()
 
 
@@ -183,10 +183,10 @@ class FollowerTunnel(SupervisedTask):
     def _channel_status(self) -> OwnChannel:
         client = self._client
         return OwnChannel(
-            client.voter, round(client.open_for_s, 1), client.active_response_count, client.opened, client.last_error
+            client.voter, round(client.channel_age_s, 1), client.active_response_count, client.opened, client.last_error
         )
 
-    async def stop(self, order: ShutdownRequest) -> None:
+    async def stop(self, request: ShutdownRequest) -> None:
         await self._client.finish_responses()
 
 
@@ -241,7 +241,7 @@ class AgentComponent(SupervisedTask):
                 "agent_cannot_start", f"the agent in {self._data_dir} cannot start: {error}", EXIT_SETUP
             )
 
-    async def stop(self, order: ShutdownRequest) -> None:
+    async def stop(self, request: ShutdownRequest) -> None:
         shutdown = self._shutdown
         if shutdown.deadline_s is not None:
             if not await self._agent.hand_over(shutdown.deadline_s - time.monotonic()):
@@ -249,11 +249,11 @@ class AgentComponent(SupervisedTask):
             return
         if shutdown.has_notice:
             self._agent.give_notice("SIGUSR1")
-        stop_jobs = await self._agent.is_taken_away() or order.stop_jobs
+        stop_jobs = await self._agent.is_taken_away() or request.stop_jobs
         self._shutdown.jobs_left = 0 if stop_jobs else self._agent.programs()
         try:
             async with asyncio.timeout(None if stop_jobs else AGENT_STOP_TIMEOUT_S):
-                await self._agent.stop(stop_jobs=stop_jobs, leave=self._may_leave and not order.restart)
+                await self._agent.stop(stop_jobs=stop_jobs, leave=self._may_leave and not request.restart)
         except TimeoutError:
             self._shutdown.is_stuck = True
             log.error(
@@ -268,6 +268,6 @@ class SshAgentsComponent(SupervisedTask):
         super().__init__("hosts", gateway.run, gateway.metrics)
         self._gateway = gateway
 
-    async def stop(self, order: ShutdownRequest) -> None:
-        if order.stop_jobs:
+    async def stop(self, request: ShutdownRequest) -> None:
+        if request.stop_jobs:
             await self._gateway.stop()

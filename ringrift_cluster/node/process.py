@@ -195,15 +195,17 @@ async def _run_across_role_changes(config: NodeConfig, listener: socket.socket) 
             server_socket.close()  # Needed if the node failed before its server started.
         shutdown = node.shutdown
         if shutdown.disk_error is not None:
-            raise SetupError(shutdown.order.reason) from shutdown.disk_error
+            raise SetupError(shutdown.request.reason) from shutdown.disk_error
         if shutdown.next_role is None:
-            if shutdown.jobs_left and not shutdown.restarts and sys.stderr.isatty():
+            if shutdown.jobs_left and not shutdown.will_restart and sys.stderr.isatty():
                 sys.stderr.write(
                     f"ringrift-node: jobs still running: {shutdown.jobs_left}. The node reattaches to them at its next "
                     "start. To stop them, start the node with --stop-jobs and press Ctrl-C\n"
                 )
-            return NodeExitResult(code, shutdown.restarts, is_handed_over=shutdown.deadline_s is not None and not code)
-        log.warning("event=role_changed from=%s to=%s reason=%s", role, shutdown.next_role, shutdown.order.reason)
+            return NodeExitResult(
+                code, shutdown.will_restart, is_handed_over=shutdown.deadline_s is not None and not code
+            )
+        log.warning("event=role_changed from=%s to=%s reason=%s", role, shutdown.next_role, shutdown.request.reason)
         role, learner_log = shutdown.next_role, node.learner_log.log
         if role is NodeRole.FOLLOWER:
             try:

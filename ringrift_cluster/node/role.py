@@ -45,7 +45,7 @@ def determine_initial_role(config: NodeConfig) -> NodeRole:
     """Return the role in which the node starts. Raises RaftError if an existing Raft log cannot be read."""
     paths = DataDir(config.data_dir)
     with contextlib.suppress(JournalNeverWritten):
-        if paths.journal.exists():
+        if paths.journal_file.exists():
             return NodeRole.LEARNER if _read_log_metadata(paths).get("joining") else NodeRole.VOTER
     if any(config.data_dir.glob(f"{_REMOVED}*")) or not config.is_voter:
         return NodeRole.FOLLOWER
@@ -56,13 +56,13 @@ def archive_raft_directory(data_dir: Path) -> Path:
     """Rename the Raft directory of a removed voter and return its new path. Raises OSError."""
     paths = DataDir(data_dir)
     archive = data_dir / f"{_REMOVED}{_read_log_metadata(paths).get('log_id', '')[:12]}"
-    paths.raft.rename(archive)
+    paths.raft_dir.rename(archive)
     sync_directory(data_dir)
     return archive
 
 
 def _read_log_metadata(paths: DataDir) -> dict[str, str]:
-    store = SqliteJournalStore(paths.journal, read_only=True)
+    store = SqliteJournalStore(paths.journal_file, read_only=True)
     try:
         return store.read_metadata()
     finally:

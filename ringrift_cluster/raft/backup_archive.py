@@ -91,7 +91,7 @@ class ArchiveWriter:
         self._tar.addfile(member, source)
 
 
-def read(path: Path) -> BackupContents:
+def read_backup(path: Path) -> BackupContents:
     """Load and fully verify a backup of either format. Raises SnapshotDamaged or OSError."""
     with path.open("rb") as source:
         is_archive = source.read(len(snapshot_format.MAGIC)) != snapshot_format.MAGIC

@@ -20,26 +20,26 @@ class DataDir:
     root: Path
 
     @property
-    def raft(self) -> Path:
+    def raft_dir(self) -> Path:
         return self.root / "raft"
 
     @property
-    def journal(self) -> Path:
-        return self.raft / "journal.db"
+    def journal_file(self) -> Path:
+        return self.raft_dir / "journal.db"
 
     @property
-    def snapshots(self) -> Path:
-        return self.raft / "snapshots"
+    def snapshots_dir(self) -> Path:
+        return self.raft_dir / "snapshots"
 
     @property
     def lock_file(self) -> Path:
-        return self.raft / "lock"
+        return self.raft_dir / "lock"
 
     def create(self) -> None:
         """Create the directories, accessible only to their owner."""
         # Create each level separately, because `parents=True` gives parent directories the default mode.
         self.root.mkdir(parents=True, exist_ok=True, mode=0o700)
-        for folder in (self.raft, self.snapshots):
+        for folder in (self.raft_dir, self.snapshots_dir):
             folder.mkdir(exist_ok=True, mode=0o700)
 
     @contextlib.contextmanager

@@ -153,10 +153,10 @@ class ConsensusThread:
         data_dir = DataDir(config.data_dir)
         with ExitStack() as cleanup:
             self._lock_file = cleanup.enter_context(data_dir.lock())
-            self._store = SqliteJournalStore(data_dir.journal)
+            self._store = SqliteJournalStore(data_dir.journal_file)
             cleanup.callback(self._store.close)
             links = _DeferredTransport()
-            snapshots = SnapshotDir(data_dir.snapshots)
+            snapshots = SnapshotDir(data_dir.snapshots_dir)
             self.voter = Voter(config, self._store, snapshots, links, clock=time.monotonic, rng=random.Random())
             self._transport = VoterTransport(
                 config.node_id,
@@ -241,7 +241,7 @@ class ConsensusThread:
         busy_s = time.perf_counter() - started - (counters.fsync_s - waited_s)
         counters.turn_max_s = max(counters.turn_max_s, busy_s)
         self._log_role_change(previous_status, voter.status)
-        self._quorum_log.poll(voter.status, time.monotonic())
+        self._quorum_log.log_lasting_changes(voter.status, time.monotonic())
 
     def _deliver_results(self) -> None:
         if not self._pending_results:

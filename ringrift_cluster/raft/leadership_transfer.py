@@ -27,7 +27,7 @@ TIMEOUT_NOW_RETRY_HEARTBEATS = 2
 
 
 @dataclass(slots=True)
-class _WaitingCaller:
+class _PendingTransferRequest:
     """A caller that is waiting for a leader other than `leader_before`."""
 
     deadline: float
@@ -42,7 +42,7 @@ class LeadershipTransfer:
     A transfer is in progress while `voter.proposals.is_paused` is set.
     """
 
-    callers: list[_WaitingCaller] = field(default_factory=list)
+    callers: list[_PendingTransferRequest] = field(default_factory=list)
     #: The voter that should become leader. None means any voter that has caught up.
     target: str | None = None
     #: The time until which proposals are paused.
@@ -69,7 +69,7 @@ def start_transfer(voter: Voter, target: str | None, timeout_s: float, done: Don
         transfer.timeout_now_recipients.clear()
         transfer.next_timeout_now_at = now
         transfer.hold_until = now + voter.timing.election_min_s
-    transfer.callers.append(_WaitingCaller(now + timeout_s, done, leader))
+    transfer.callers.append(_PendingTransferRequest(now + timeout_s, done, leader))
 
 
 def poll_transfer(voter: Voter, now: float) -> None:

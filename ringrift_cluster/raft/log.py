@@ -190,7 +190,7 @@ class Journal:
         """Return the term of the entry at `index`, or None if that entry is not in the log."""
         return self._entries[index - self._entries[0][1]][2] if self.contains_index(index) else None
 
-    def entry(self, index: int) -> LogEntry:
+    def entry_at(self, index: int) -> LogEntry:
         """Return the entry at `index`. Raises KeyError if that entry is not in the log."""
         if not self.contains_index(index):
             raise KeyError(index)

@@ -352,7 +352,7 @@ class Membership:
     def find_cluster_id(self, commit: int) -> None:
         """Set the cluster ID from the first committed no-op entry that has one. All voters get the same ID."""
         for index in range(max(2, self._journal.first_index), commit + 1):
-            data = self._journal.entry(index)[0]
+            data = self._journal.entry_at(index)[0]
             if data[0] == NO_OP and len(data) > 1:
                 self.learn_cluster_id(data[1:].decode("ascii"))
                 return

@@ -343,7 +343,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         first, last = state.applied + 1, min(state.commit, state.applied + ENTRIES_PER_TICK)
         deadline = environment.clock() + APPLY_S
         for index in range(first, last + 1):
-            data, _, term = self._journal.entry(index)
+            data, _, term = self._journal.entry_at(index)
             if data[0] != NO_OP:
                 self._apply(index, term, data[1:])
             state.applied = index

@@ -61,8 +61,8 @@ def read_surviving_state(data_dir: Path, node: str) -> RecoveredState:
     Raises RecoveryRefused if the directory does not contain the voter `node`, and DataDirLocked if the node is running.
     """
     paths = DataDir(data_dir)
-    if not paths.raft.is_dir():
-        raise RecoveryRefused(f"{data_dir} does not contain a voter's files ({paths.raft} is missing)")
+    if not paths.raft_dir.is_dir():
+        raise RecoveryRefused(f"{data_dir} does not contain a voter's files ({paths.raft_dir} is missing)")
     report = verify_data_dir(data_dir)
     if report.node_id not in ("", node):
         raise RecoveryRefused(f"{data_dir} belongs to voter {report.node_id}, not {node}; pass that name to --keep")
@@ -85,10 +85,10 @@ def _strip_repair_instructions(damage: str) -> str:
 
 
 def _load_newest_intact_snapshot(paths: DataDir) -> StateMachine:
-    positions = SnapshotDir(paths.snapshots).list_indexes_and_terms() if paths.snapshots.is_dir() else []
+    positions = SnapshotDir(paths.snapshots_dir).list_indexes_and_terms() if paths.snapshots_dir.is_dir() else []
     for index, term in reversed(positions):
         try:
-            return load_voter_snapshot(paths.snapshots / f"{index}-{term}.snap")[1]
+            return load_voter_snapshot(paths.snapshots_dir / f"{index}-{term}.snap")[1]
         except JournalDamaged:
             continue
     return StateMachine()
@@ -98,7 +98,7 @@ def _replay_journal(paths: DataDir, recovered: RecoveredState) -> None:
     """Apply the journal entries after the snapshot, stopping at the first corrupt entry."""
     machine = recovered.machine
     expected_index = machine.index + 1
-    store = SqliteJournalStore(paths.journal, read_only=True, allow_lost_writes=True)
+    store = SqliteJournalStore(paths.journal_file, read_only=True, allow_lost_writes=True)
     try:
         for entry, problem in store.scan_entries_and_problems():
             if problem or entry is None:
@@ -113,7 +113,7 @@ def _replay_journal(paths: DataDir, recovered: RecoveredState) -> None:
             if data[0] != NO_OP:
                 machine.apply(index, term, data[1:])
     except Halt as halt:
-        recovered.lost.append(f"an entry in {paths.journal} cannot be applied: {halt}")
+        recovered.lost.append(f"an entry in {paths.journal_file} cannot be applied: {halt}")
     finally:
         store.close()
 
@@ -144,9 +144,9 @@ def restore_from_backup(
     Raises RecoveryRefused, DataDirLocked, OSError or DiskFailed.
     """
     paths = DataDir(data_dir)
-    if paths.raft.exists() and any(paths.raft.iterdir()):
+    if paths.raft_dir.exists() and any(paths.raft_dir.iterdir()):
         raise RecoveryRefused(
-            f"{paths.raft} already contains a voter's files; use a different --data-dir, "
+            f"{paths.raft_dir} already contains a voter's files; use a different --data-dir, "
             "or move the files elsewhere if they are no longer needed"
         )
     if machine.index == 0:
@@ -169,16 +169,16 @@ def _completed_staging_dir(paths: DataDir) -> DataDir:
     return DataDir(paths.root / "raft.complete")
 
 
-def _install_new_files(paths: DataDir, kept: Path | None = None) -> None:
-    """Replace the voter's files with the new ones. Move the old files to `kept`, or delete them if it is None."""
+def _install_new_files(paths: DataDir, old_files_dir: Path | None = None) -> None:
+    """Install the staged files. Move the old files to `old_files_dir`, or delete them if it is None."""
     new_paths = _completed_staging_dir(paths)
     shutil.rmtree(new_paths.root, ignore_errors=True)
     _staging_dir(paths).root.rename(new_paths.root)
     sync_directory(paths.root)
-    if kept is not None:
-        paths.raft.rename(kept)
+    if old_files_dir is not None:
+        paths.raft_dir.rename(old_files_dir)
     else:
-        shutil.rmtree(paths.raft, ignore_errors=True)
+        shutil.rmtree(paths.raft_dir, ignore_errors=True)
     finish_interrupted_recovery(paths.root)
 
 
@@ -189,8 +189,8 @@ def finish_interrupted_recovery(data_dir: Path) -> None:
     """
     paths = DataDir(data_dir)
     new_paths = _completed_staging_dir(paths)
-    if new_paths.raft.exists() and not paths.raft.exists():
-        new_paths.raft.rename(paths.raft)
+    if new_paths.raft_dir.exists() and not paths.raft_dir.exists():
+        new_paths.raft_dir.rename(paths.raft_dir)
         new_paths.root.rmdir()
         sync_directory(paths.root)
 
@@ -216,9 +216,9 @@ def _write_new_cluster_files(
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
     machine.begin_new_cluster(cluster_id, voter, reason, old_cluster_id)
     frozen = freeze_state(machine)
-    snapshots = SnapshotDir(staging.snapshots)
+    snapshots = SnapshotDir(staging.snapshots_dir)
     snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, cluster_id, (voter.node,))))
-    store = SqliteJournalStore(staging.journal)
+    store = SqliteJournalStore(staging.journal_file)
     try:
         journal = Journal(store.load())
         journal.reset(machine.index, machine.term)
@@ -231,7 +231,7 @@ def _write_new_cluster_files(
             store.write(batch)
     finally:
         store.close()
-    sync_directory(staging.raft)
+    sync_directory(staging.raft_dir)
     rows = sum(len(rows) for rows in frozen.tables.values())
     return RecoveredClusterInfo(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
 
@@ -263,12 +263,12 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
         raise LookupError(
             f"entry {target_index} is not known to be committed; the commit index in {data_dir} is {commit}"
         )
-    positions = SnapshotDir(paths.snapshots).list_indexes_and_terms() if paths.snapshots.is_dir() else []
+    positions = SnapshotDir(paths.snapshots_dir).list_indexes_and_terms() if paths.snapshots_dir.is_dir() else []
     usable_snapshots = [p for p in positions if p[0] <= target_index]
     machine = StateMachine()
     if usable_snapshots:
         snapshot_index, snapshot_term = usable_snapshots[-1]
-        _, machine = load_voter_snapshot(paths.snapshots / f"{snapshot_index}-{snapshot_term}.snap")
+        _, machine = load_voter_snapshot(paths.snapshots_dir / f"{snapshot_index}-{snapshot_term}.snap")
     first = stored.entries[0][1] if stored.entries else 1
     if first > machine.index + 1:
         oldest = positions[0][0] if positions else first
@@ -280,11 +280,11 @@ def read_state_offline(data_dir: Path, index: int | None = None) -> StateMachine
             try:
                 machine.apply(entry_index, term, data[1:])
             except Halt as halt:
-                raise JournalDamaged(f"entry {entry_index} in {paths.journal} cannot be applied: {halt}") from halt
+                raise JournalDamaged(f"entry {entry_index} in {paths.journal_file} cannot be applied: {halt}") from halt
     return machine
 
 
 def _open_read_only_store(paths: DataDir) -> SqliteJournalStore:
-    if not paths.journal.is_file():
-        raise JournalDamaged(f"{paths.root} does not contain a voter's journal ({paths.journal} is missing)")
-    return SqliteJournalStore(paths.journal, read_only=True)
+    if not paths.journal_file.is_file():
+        raise JournalDamaged(f"{paths.root} does not contain a voter's journal ({paths.journal_file} is missing)")
+    return SqliteJournalStore(paths.journal_file, read_only=True)

@@ -313,7 +313,7 @@ def _drop_compacted_entries(voter: Voter, snapshot_index: int) -> None:
     keep_from = max(journal.first_index, snapshot_index - limits.tail_entries)
     size = 0
     for index in range(snapshot_index, keep_from, -1):
-        size += len(journal.entry(index)[0])
+        size += len(journal.entry_at(index)[0])
         if size > limits.tail_bytes:
             keep_from = index
             break

@@ -100,7 +100,7 @@ def _last_leader_contact_time(voter: Voter, now: float) -> float:
     return newest_first[required_peers - 1]
 
 
-def voters_heard(voter: Voter, now: float) -> tuple[str, ...]:
+def find_reachable_voters(voter: Voter, now: float) -> tuple[str, ...]:
     """Return the reachable voters: on the leader, those that responded recently, and otherwise the connected ones."""
     reachable = voter.connected_peers
     if voter.raft.role == LEADER:
@@ -137,7 +137,7 @@ def current_status(voter: Voter) -> PublishedStatus:
         chain=voter.machine.chain.hex(),
         ready=halted is None and is_ready(voter),
         voters=membership.voters,
-        voters_heard=voters_heard(voter, now),
+        voters_heard=find_reachable_voters(voter, now),
         contact_age_ms=min(int(contact_age_s(voter, now) * 1000), NEVER_MS),
         clock_ms=voter.machine.state.now_ms,
         halted=halted,
@@ -172,7 +172,7 @@ class QuorumOutageLogger:
         #: On the leader: since when each unreachable voter has been unreachable, and whether that has been logged.
         self._unreachable: dict[str, tuple[float, bool]] = {}
 
-    def poll(self, status: ReplicaStatus, now: float) -> None:
+    def log_lasting_changes(self, status: ReplicaStatus, now: float) -> None:
         """Compare the current status with the previous observations, and log lasting changes."""
         if status.leader_id is None and status.halted is None and status.role != "learner":
             self._log_missing_leader(status, now)

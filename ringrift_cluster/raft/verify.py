@@ -47,13 +47,13 @@ def verify_data_dir(data_dir: Path) -> VerifyReport:
     """
     paths = DataDir(data_dir)
     follower = data_dir / "feed" / "follower.snap"
-    if not paths.raft.is_dir() and not follower.exists():
+    if not paths.raft_dir.is_dir() and not follower.exists():
         raise LookupError(
-            f"{data_dir} contains neither voter files ({paths.raft}) nor a follower snapshot ({follower})"
+            f"{data_dir} contains neither voter files ({paths.raft_dir}) nor a follower snapshot ({follower})"
         )
     with paths.shared_lock():
         report = VerifyReport()
-        if paths.raft.is_dir():
+        if paths.raft_dir.is_dir():
             _verify_voter(paths, report)
         if follower.exists():
             _verify_follower(follower, report)
@@ -77,9 +77,9 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
     cluster_id = report.cluster_id
     is_log_uncompacted = not log or 1 in log
     machine: StateMachine | None = StateMachine() if is_log_uncompacted else None
-    positions = SnapshotDir(paths.snapshots).list_indexes_and_terms() if paths.snapshots.is_dir() else []
+    positions = SnapshotDir(paths.snapshots_dir).list_indexes_and_terms() if paths.snapshots_dir.is_dir() else []
     for index, term in positions:
-        path = paths.snapshots / f"{index}-{term}.snap"
+        path = paths.snapshots_dir / f"{index}-{term}.snap"
         report.snapshots.append(f"{index}-{term}")
         try:
             head, loaded = load_voter_snapshot(path)
@@ -99,7 +99,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
     newest_snapshot_index = positions[-1][0] if positions else 0
     if log and min(log) > max(newest_snapshot_index, 1):
         report.damages.append(
-            f"the journal {paths.journal} starts at entry {min(log)}, but no snapshot covers the earlier entries; "
+            f"the journal {paths.journal_file} starts at entry {min(log)}, but no snapshot covers the earlier entries; "
             f"{REPAIR_INSTRUCTIONS}"
         )
     if machine is not None:
@@ -108,12 +108,12 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
 
 def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry] | None:
     """Verify the journal and return its entries by index, or None if it cannot be read."""
-    if not paths.journal.exists():
-        report.damages.append(f"the journal {paths.journal} is missing; {REPAIR_INSTRUCTIONS}")
+    if not paths.journal_file.exists():
+        report.damages.append(f"the journal {paths.journal_file} is missing; {REPAIR_INSTRUCTIONS}")
         return None
     log: dict[int, LogEntry] = {}
     try:
-        store = SqliteJournalStore(paths.journal, read_only=True, allow_lost_writes=True)
+        store = SqliteJournalStore(paths.journal_file, read_only=True, allow_lost_writes=True)
     except JournalDamaged as damage:
         report.damages.append(str(damage))
         return None
@@ -122,7 +122,7 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
             report.notes.append(store.mark_problem)
         elif store.mark is None:
             report.notes.append(
-                f"the high-water mark file {high_water_mark_path(paths.journal)} is missing; this does not "
+                f"the high-water mark file {high_water_mark_path(paths.journal_file)} is missing; this does not "
                 "affect the journal, "
                 "but truncation of the journal cannot be detected without the file"
             )
@@ -138,7 +138,7 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
         report.damages += problems[:MAX_ENTRY_PROBLEMS]
         if len(problems) > MAX_ENTRY_PROBLEMS:
             report.damages.append(
-                f"additional corrupt entries in {paths.journal}: {len(problems) - MAX_ENTRY_PROBLEMS}"
+                f"additional corrupt entries in {paths.journal_file}: {len(problems) - MAX_ENTRY_PROBLEMS}"
             )
     except JournalDamaged as damage:
         report.damages.append(str(damage))
@@ -152,7 +152,8 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
         report.first_index, report.last_index = min(log), max(log)
         report.last_term = log[report.last_index][2]
     report.damages += [
-        f"in the journal {paths.journal}, {problem}; {REPAIR_INSTRUCTIONS}" for problem in _check_terms(report, log)
+        f"in the journal {paths.journal_file}, {problem}; {REPAIR_INSTRUCTIONS}"
+        for problem in _check_terms(report, log)
     ]
     return log
 
@@ -203,5 +204,5 @@ def _replay_journal(
         try:
             machine.apply(index, entry[2], entry[0][1:])
         except Halt as halt:
-            yield f"entry {index} in the journal {paths.journal} cannot be applied: {halt}; {REPAIR_INSTRUCTIONS}"
+            yield f"entry {index} in the journal {paths.journal_file} cannot be applied: {halt}; {REPAIR_INSTRUCTIONS}"
             return

@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.raft import leadership_transfer, membership_change, snapshots
-from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
+from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.raft.event_loop import ConsensusThread
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.snapshots import SnapshotFile
@@ -247,11 +247,6 @@ class RaftReplica:
     def counters(self) -> RaftCounters:
         """The live counters, which callers must not modify."""
         return self._voter.counters
-
-    @property
-    def window(self) -> EntryBuffer:
-        """The buffer of applied entries for followers."""
-        return self._voter.buffer
 
     def applied_entries_after(self, index: int, limit: int = 1000) -> list[AppliedEntry] | None:
         """Return the applied entries after `index`, oldest first, or None if some have been evicted. Thread-safe."""

@@ -81,7 +81,7 @@ class TunnelClient:
         self.last_error = ""
 
     @property
-    def open_for_s(self) -> float:
+    def channel_age_s(self) -> float:
         return self._clock() - self.since_s if self.voter else 0.0
 
     @property

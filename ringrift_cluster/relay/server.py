@@ -30,7 +30,7 @@ MAX_CHANNELS = 4096
 RESPONSE_HEADER_TIMEOUT_S = 10.0
 
 
-class NoChannel(Exception):  # noqa: N818 - an expected outcome
+class NoTunnelChannel(Exception):  # noqa: N818 - an expected outcome
     """The request was not sent, because the follower has no open channel to this voter."""
 
 
@@ -38,7 +38,7 @@ class TunnelBusy(Exception):  # noqa: N818 - an expected outcome
     """The request was not sent, because too many requests or channels are open."""
 
 
-class NoResponse(Exception):  # noqa: N818 - an expected outcome
+class NoTunnelResponse(Exception):  # noqa: N818 - an expected outcome
     """The request was sent, but no complete response was received."""
 
 
@@ -76,8 +76,9 @@ class TunnelChannel:
 class RelayedResponse:
     """A streaming response from a follower, consisting of a header and body chunks.
 
-    An empty chunk means that the follower is still processing the request. Iterating over `pieces` raises NoResponse or
-    BrokenFrame if the response is interrupted. The caller must call `release`, whether or not it reads the whole body.
+    An empty chunk means that the follower is still processing the request. Iterating over `pieces` raises
+    NoTunnelResponse or BrokenFrame if the response is interrupted. The caller must call `release`, whether or not it
+    reads the whole body.
     """
 
     def __init__(self, head: ResponseHead, pieces: AsyncGenerator[bytes, None], done: asyncio.Event) -> None:
@@ -155,7 +156,7 @@ class TunnelServer:
         if self.channels.get(channel.node) is channel:
             del self.channels[channel.node]
 
-    def open_for_s(self, channel: TunnelChannel) -> float:
+    def channel_age_s(self, channel: TunnelChannel) -> float:
         return self._clock() - channel.since_s
 
     # Requests
@@ -163,11 +164,12 @@ class TunnelServer:
     async def relay_request(self, node: str, request: TunnelRequest) -> RelayedResponse:
         """Send a request to a node and wait for the response header.
 
-        Raises NoChannel or TunnelBusy if the request was not sent, or NoResponse if the node did not respond.
+        Raises NoTunnelChannel or TunnelBusy if the request was not sent, or NoTunnelResponse if the node did not
+        respond.
         """
         channel = self.channels.get(node)
         if channel is None or channel.closed:
-            raise NoChannel(f"{node} has no open tunnel channel to this voter")
+            raise NoTunnelChannel(f"{node} has no open tunnel channel to this voter")
         if self.open_requests[node] >= MAX_OPEN_REQUESTS:
             raise TunnelBusy(f"{node} is already handling {MAX_OPEN_REQUESTS} relayed requests; retry later")
         request = structs.replace(request, id=self._new_id())
@@ -185,7 +187,7 @@ class TunnelServer:
             if not pending.alive:
                 # The connection may be broken. If the node is still running, it opens a new channel.
                 channel.close()
-            raise NoResponse(f"{node} did not respond within {RESPONSE_HEADER_TIMEOUT_S:g} s") from None
+            raise NoTunnelResponse(f"{node} did not respond within {RESPONSE_HEADER_TIMEOUT_S:g} s") from None
         finally:
             del self._pending[request.id]
             if response is None:
@@ -211,7 +213,7 @@ class TunnelServer:
 
         Returns False if no caller is waiting for the response. `node` is the node that the sender's token belongs to,
         or empty if the token is valid for all nodes. `receive` returns the ASGI messages of the POST request that
-        carries the response. Raises NoResponse or BrokenFrame.
+        carries the response. Raises NoTunnelResponse or BrokenFrame.
         """
         pending = self._pending.get(id)
         if pending is None or pending.response_future.done() or (node and node != pending.node):
@@ -220,9 +222,9 @@ class TunnelServer:
         chunks = _read_payloads(receive, token_valid)
         try:
             head = await _read_header(chunks, pending)
-        except (NoResponse, BrokenFrame) as error:
+        except (NoTunnelResponse, BrokenFrame) as error:
             if not response_future.done():
-                response_future.set_exception(NoResponse(f"{pending.node} did not respond: {error}"))
+                response_future.set_exception(NoTunnelResponse(f"{pending.node} did not respond: {error}"))
             raise
         if head is None or response_future.done():
             return False
@@ -238,7 +240,7 @@ class TunnelServer:
 async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> ResponseHead | None:
     """Return the response header, skipping keepalives, or None if the caller has stopped waiting.
 
-    Raises NoResponse or BrokenFrame.
+    Raises NoTunnelResponse or BrokenFrame.
     """
     async for payload in chunks:
         if payload:
@@ -252,18 +254,18 @@ async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResp
 async def _read_payloads(
     receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
 ) -> AsyncGenerator[bytes, None]:
-    """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoResponse or BrokenFrame."""
+    """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoTunnelResponse or BrokenFrame."""
     decoder = ChannelDecoder()
     while True:
         try:
             async with asyncio.timeout(IDLE_TIMEOUT_S):
                 message = await receive()
         except TimeoutError:
-            raise NoResponse(f"no data was received from the node for {IDLE_TIMEOUT_S:g} s") from None
+            raise NoTunnelResponse(f"no data was received from the node for {IDLE_TIMEOUT_S:g} s") from None
         if message["type"] == "http.disconnect":
-            raise NoResponse("the connection to the node was lost")
+            raise NoTunnelResponse("the connection to the node was lost")
         if not token_valid():
-            raise NoResponse("the node's token has expired or was revoked")
+            raise NoTunnelResponse("the node's token has expired or was revoked")
         for payload in decoder.feed(message.get("body", b"")):
             yield payload
         if not message.get("more_body", False):

@@ -143,7 +143,7 @@ class LogBroadcaster:
 
     # Catch-up mode: serving one follower individually
 
-    def next_message(self, stream: FollowerStream) -> tuple[bytes, bool]:
+    def build_catch_up_message(self, stream: FollowerStream) -> tuple[bytes, bool]:
         """Return the next message for a follower in catch-up mode and whether it contains entries. Raises Problem."""
         status = self._source.status()
         if status.halted:
@@ -160,7 +160,7 @@ class LogBroadcaster:
         stream.index, stream.chain = index, chain
         return self._encode_stream_message(status, entries, index, chain), bool(entries)
 
-    async def serve(self, stream: FollowerStream, first: bytes, send: Send) -> None:
+    async def serve_stream(self, stream: FollowerStream, first: bytes, send: Send) -> None:
         """Send the message `first` and all later messages until the stream ends. The caller completes the response."""
         try:
             message, should_send = first, True
@@ -171,7 +171,7 @@ class LogBroadcaster:
                 await send(_build_asgi_body_event(b""))
                 if self._should_close(stream):
                     return
-                message, should_send = self.next_message(stream)
+                message, should_send = self.build_catch_up_message(stream)
                 if should_send:
                     continue
                 if self._may_join_broadcast(stream):
@@ -181,7 +181,7 @@ class LogBroadcaster:
                 # keepalive.
                 should_send = not await self._wait_for_change(stream)
                 if should_send:
-                    message, _ = self.next_message(stream)
+                    message, _ = self.build_catch_up_message(stream)
         except Problem as problem:
             log.info("event=stream_ended code=%s reason=%s", problem.code, problem)
         finally:

@@ -135,7 +135,7 @@ class ReplicationApp:
         stream = FollowerStream(
             extensions.get(BODY_WRITER), token_valid, ends_at_s, query.get("cluster", ""), after, chain
         )
-        first_message, _ = self._broadcast.next_message(stream)
+        first_message, _ = self._broadcast.build_catch_up_message(stream)
         if not seconds:
             return Response(first_message, media_type=protocol.MSGPACK)
         self._broadcast.subscribe_to_entries()
@@ -144,7 +144,7 @@ class ReplicationApp:
     async def serve_follower_stream(self, stream: FollowerStream, first: bytes, send: Any) -> None:
         self.streams += 1
         try:
-            await self._broadcast.serve(stream, first, send)
+            await self._broadcast.serve_stream(stream, first, send)
         finally:
             self.streams -= 1
 

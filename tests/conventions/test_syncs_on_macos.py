@@ -54,7 +54,7 @@ def test_the_job_database_flushes_the_drive(tmp_path: Path) -> None:
 
 def test_the_raft_log_flushes_the_drive(tmp_path: Path) -> None:
     DataDir(tmp_path).create()
-    with closing(SqliteJournalStore(DataDir(tmp_path).journal)) as store:
+    with closing(SqliteJournalStore(DataDir(tmp_path).journal_file)) as store:
         assert store._db.execute("PRAGMA fullfsync").fetchone() == (1,)
 
 

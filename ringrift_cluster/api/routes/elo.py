@@ -46,7 +46,7 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
     for results in await read_state_per_key(
         call, lambda state: resolve_config_filter(state, query.config), config_results, query
     ):
-        fit = await call.services.ratings.fit(results)
+        fit = await call.services.ratings.get_or_fit_ratings(results)
         rankings = fit.champions if query.champions else fit.models
         if query.model:
             rankings = [ranking for ranking in rankings if ranking.model == query.model]

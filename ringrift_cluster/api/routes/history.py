@@ -47,7 +47,7 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
     step = max(query.step // MINUTE_S, 1) if query.step else max(-(-(end - begin) // DEFAULT_VALUES_PER_SERIES), 1)
     first = begin - begin % step
     try:
-        series = await asyncio.to_thread(store.read, split_commas(query.series), first, end, step, MAX_VALUES)
+        series = await asyncio.to_thread(store.read_series, split_commas(query.series), first, end, step, MAX_VALUES)
         counters = {counter_series_name(name): name for name in series if counter_series_name(name) != name}
         before, after = [await asyncio.to_thread(store.read_counters_at, counters, minute) for minute in (begin, end)]
     except OverflowError as error:

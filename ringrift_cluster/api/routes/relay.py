@@ -31,7 +31,7 @@ from ringrift_cluster.connections.limits import HANDLES_BODY_TIMEOUT
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.relay import Answered, ChannelRow, RelayStatus
-from ringrift_cluster.relay.server import NoResponse, TunnelBusy, TunnelServer
+from ringrift_cluster.relay.server import NoTunnelResponse, TunnelBusy, TunnelServer
 from statemachine.errors import Code
 from statemachine.types import Id
 
@@ -102,7 +102,7 @@ async def receive_relayed_response(call: CurrentCall, answer_id: str) -> Answere
     try:
         if await tunnel.receive_response(answer_id, call.caller.peer, call.receive, call.is_token_still_valid):
             return Answered(True)
-    except (NoResponse, BrokenFrame) as error:
+    except (NoTunnelResponse, BrokenFrame) as error:
         raise Problem(Code.INVALID, str(error)) from None
     raise Problem(Code.NOT_FOUND, f"no pending request is waiting for response {answer_id!r}")
 
@@ -170,7 +170,11 @@ def _build_channel_rows(tunnel: TunnelServer | None, voter: str) -> list[Channel
         return []
     return [
         ChannelRow(
-            opened.node, voter, round(tunnel.open_for_s(opened), 1), opened.requests, tunnel.open_requests[opened.node]
+            opened.node,
+            voter,
+            round(tunnel.channel_age_s(opened), 1),
+            opened.requests,
+            tunnel.open_requests[opened.node],
         )
         for opened in tunnel.channels.values()
     ]

@@ -189,7 +189,7 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
     cache, voters = call.services.node_table, call.services.replica.status().voters
 
     def read_rows(state: State) -> tuple[list[NodeRow], NodeSummary]:
-        rows, summary = cache.table(state, voters)
+        rows, summary = cache.get_table(state, voters)
         if query.node:
             rows = [build_node_row(state, state.peers[query.node])] if query.node in state.peers else []
         return rows, summary

@@ -61,7 +61,7 @@ def open_backup(name: str) -> Iterator[VerifiedBackup]:
                     f"`{compression.command}`, and restore the result.",
                     EXIT_USAGE,
                 )
-            contents = backup_archive.read(path)
+            contents = backup_archive.read_backup(path)
         except OSError as error:
             raise fail(f"the backup {name} cannot be read ({diagnose_error(path, error)}).", EXIT_USAGE) from error
         except (SnapshotDamaged, DecompressionError) as error:

@@ -38,7 +38,7 @@ from statemachine.replica import Replica
 from statemachine.types import PeerFacts
 
 
-class Doctor:
+class NodeDiagnosticsRunner:
     """Runs diagnostic checks on a running node, or on an SSH host for which the node is the gateway."""
 
     def __init__(self, config: NodeConfig, replica: Replica, agents: NodeAgents, http: httpx.AsyncClient) -> None:

@@ -83,7 +83,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     history = HistoryStore(tmp_path / "history.sqlite")
     begin, end = (second // 60 for second in parse_day("yesterday", datetime.now()))
     for minute, games in ((begin, 100.0), (begin + 700, 1334.0), (end, 1334.0), (end + 1, 1400.0)):
-        history.add(minute, {f"games_per_hour/{HERE}": 60.0, f"games/{HERE}": games, f"elo/{HERE}": 500.0})
+        history.add_samples(minute, {f"games_per_hour/{HERE}": 60.0, f"games/{HERE}": games, f"elo/{HERE}": 500.0})
     services.files.logs = JobLogReader(tmp_path)
     best = services.files.blobs.add(b"the best net")
     champion = voter.machine.state.index.champions[HERE]

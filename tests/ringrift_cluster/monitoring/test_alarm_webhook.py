@@ -59,7 +59,7 @@ class Told:
             until_s = self.now_s + seconds
             while self.now_s < until_s:
                 self.now_s += POLL_INTERVAL_S
-                await self._alerts.poll(http)
+                await self._alerts.send_due_notifications(http)
 
 
 @pytest.fixture

@@ -47,8 +47,8 @@ def test_a_value_counts_until_the_next_one_and_a_long_silence_is_a_gap() -> None
 
 def test_unchanged_values_use_little_storage(store: HistoryStore, tmp_path: Path) -> None:
     for minute in range(NOW_MIN, NOW_MIN + 600):
-        store.add(minute, {"jobs": 12.0, "pending": float(minute % 7)})
-    found = store.read(["*"], NOW_MIN, NOW_MIN + 600, 1)
+        store.add_samples(minute, {"jobs": 12.0, "pending": float(minute % 7)})
+    found = store.read_series(["*"], NOW_MIN, NOW_MIN + 600, 1)
     assert found["jobs"] == [12.0] * 600
     assert found["pending"] == [float(minute % 7) for minute in range(NOW_MIN, NOW_MIN + 600)]
     with sqlite3.connect(tmp_path / "history.sqlite") as db:
@@ -60,11 +60,11 @@ def test_unchanged_values_use_little_storage(store: HistoryStore, tmp_path: Path
 def test_a_week_is_kept_and_less_when_it_needs_too_much_room(tmp_path: Path) -> None:
     store = HistoryStore(tmp_path / "small.sqlite", max_bytes=200_000)
     for minute in range(NOW_MIN, NOW_MIN + 240):
-        store.add(minute, {f"s{n}": float(minute * n) for n in range(100)})
-    assert store.read(["s1"], NOW_MIN + 230, NOW_MIN + 240, 10)["s1"] != [None]
-    assert store.read(["s1"], NOW_MIN, NOW_MIN + 10, 10)["s1"] == [None]
-    store.add(NOW_MIN + RETENTION_MIN + 300, {"other": 1.0})
-    assert set(store.read(["*"], NOW_MIN, NOW_MIN + 1, 1)) == {"other"}
+        store.add_samples(minute, {f"s{n}": float(minute * n) for n in range(100)})
+    assert store.read_series(["s1"], NOW_MIN + 230, NOW_MIN + 240, 10)["s1"] != [None]
+    assert store.read_series(["s1"], NOW_MIN, NOW_MIN + 10, 10)["s1"] == [None]
+    store.add_samples(NOW_MIN + RETENTION_MIN + 300, {"other": 1.0})
+    assert set(store.read_series(["*"], NOW_MIN, NOW_MIN + 1, 1)) == {"other"}
 
 
 def test_the_load_of_a_machine_is_kept_where_it_is_known() -> None:
@@ -90,14 +90,14 @@ def test_a_count_is_known_at_both_ends_of_a_gap_and_before_the_first_game(
         store = HistoryStore(Path(folder) / "history.sqlite")
         for minute, count in enumerate(counts):
             if not begin < minute < min(begin + silent, end):
-                store.add(NOW_MIN + minute, {"games": float(count)})
+                store.add_samples(NOW_MIN + minute, {"games": float(count)})
         for minute, count in ((begin, counts[begin]), (end, counts[end]), (-500, 0)):
             assert store.read_counters_at(["games"], NOW_MIN + minute) == {"games": count}
 
 
 def test_a_count_is_not_told_in_a_gap_in_which_it_grew(store: HistoryStore) -> None:
     for minute, games in ((0, 50.0), (30, 50.0), (60, 90.0)):
-        store.add(NOW_MIN + minute, {"games": games})
+        store.add_samples(NOW_MIN + minute, {"games": games})
     for minute, count in {-60: None, 0: 50, 15: 50, 35: 50, 45: None, 60: 90, 90: None}.items():
         assert store.read_counters_at(["games"], NOW_MIN + minute).get("games") == count, minute
 
@@ -105,8 +105,8 @@ def test_a_count_is_not_told_in_a_gap_in_which_it_grew(store: HistoryStore) -> N
 def test_a_damaged_file_is_replaced(tmp_path: Path) -> None:
     (tmp_path / "history.sqlite").write_bytes(b"no database" * 1000)
     store = HistoryStore(tmp_path / "history.sqlite")
-    store.add(NOW_MIN, {"jobs": 1.0})
-    assert store.read(["jobs"], NOW_MIN, NOW_MIN + 1, 1) == {"jobs": [1.0]}
+    store.add_samples(NOW_MIN, {"jobs": 1.0})
+    assert store.read_series(["jobs"], NOW_MIN, NOW_MIN + 1, 1) == {"jobs": [1.0]}
 
 
 async def test_the_figures_of_each_minute_are_noted_and_served(
@@ -221,5 +221,5 @@ def test_a_champion_is_rated_as_it_plays_most() -> None:
 
 
 def test_history_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
-    HistoryStore(tmp_path / "history.sqlite").add(1, {"games": 1.0})
+    HistoryStore(tmp_path / "history.sqlite").add_samples(1, {"games": 1.0})
     assert [path.name for path in tmp_path.iterdir() if path.stat().st_mode & 0o077] == []

@@ -11,7 +11,7 @@ import pytest
 
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.members import OWN_TOKEN_FILE
-from ringrift_cluster.node.lifecycle import EXIT_HALTED, NodeShutdown, check_follower
+from ringrift_cluster.node.lifecycle import EXIT_HALTED, NodeShutdown, shut_down_follower_if_needed
 from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
 
 
@@ -33,7 +33,7 @@ def test_later_signals_neither_interrupt_nor_extend_a_handover(shutdown: NodeShu
 
 def test_a_restart_is_not_a_handover(shutdown: NodeShutdown):
     shutdown.begin(ShutdownRequest("requested", stop_jobs=False, restart=True))
-    assert (shutdown.deadline_s, shutdown.restarts) == (None, True)
+    assert (shutdown.deadline_s, shutdown.will_restart) == (None, True)
 
 
 @pytest.mark.parametrize(("reason", "restarts", "code"), [(NODE_EXPIRED, True, 0), ("revoked", False, EXIT_HALTED)])
@@ -42,8 +42,8 @@ def test_a_node_joins_again_after_a_partition_but_not_after_a_revocation(
 ):
     config: Any = SimpleNamespace(node_id="pod", join_token="secret")
     replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=f"the token is no longer valid: {reason}"))
-    check_follower(config, shutdown, replica, replica, "")
-    assert (shutdown.restarts, shutdown.exit_code, shutdown.deadline_s) == (restarts, code, None)
+    shut_down_follower_if_needed(config, shutdown, replica, replica, "")
+    assert (shutdown.will_restart, shutdown.exit_code, shutdown.deadline_s) == (restarts, code, None)
 
 
 @pytest.mark.parametrize(
@@ -56,8 +56,8 @@ def test_a_node_discards_its_token_only_if_it_registered_too_late_and_can_join_a
     (tmp_path / OWN_TOKEN_FILE).write_text("old")
     config: Any = SimpleNamespace(node_id="box", join_token=join_token, data_dir=tmp_path)
     replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=f"the token is no longer valid: {reason}"))
-    check_follower(config, shutdown, replica, replica, "")
-    assert (shutdown.restarts, shutdown.exit_code) == (joins_again, 0 if joins_again else EXIT_HALTED)
+    shut_down_follower_if_needed(config, shutdown, replica, replica, "")
+    assert (shutdown.will_restart, shutdown.exit_code) == (joins_again, 0 if joins_again else EXIT_HALTED)
     assert (tmp_path / OWN_TOKEN_FILE).exists() != joins_again
 
 
@@ -65,5 +65,5 @@ def test_a_node_that_cannot_discard_its_token_halts_instead_of_restarting(shutdo
     (tmp_path / OWN_TOKEN_FILE).mkdir()
     config: Any = SimpleNamespace(node_id="box", join_token="secret", data_dir=tmp_path)
     replica: Any = SimpleNamespace(status=lambda: SimpleNamespace(halted=NODE_NOT_REGISTERED))
-    check_follower(config, shutdown, replica, replica, "")
-    assert (shutdown.restarts, shutdown.exit_code) == (False, EXIT_HALTED)
+    shut_down_follower_if_needed(config, shutdown, replica, replica, "")
+    assert (shutdown.will_restart, shutdown.exit_code) == (False, EXIT_HALTED)

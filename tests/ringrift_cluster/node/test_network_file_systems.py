@@ -24,8 +24,8 @@ def test_only_a_new_voter_is_refused(tmp_path, monkeypatch, caplog, fs_type):
     with pytest.raises(SettingsError, match=fs_type):
         check_data_dir_mount(data_dir, is_voter=True)
     check_data_dir_mount(data_dir, is_voter=False)
-    DataDir(data_dir).journal.parent.mkdir(parents=True)
-    DataDir(data_dir).journal.touch()
+    DataDir(data_dir).journal_file.parent.mkdir(parents=True)
+    DataDir(data_dir).journal_file.touch()
     check_data_dir_mount(data_dir, is_voter=True)
     assert caplog.text.count("event=data_dir_on_network") == 2
 

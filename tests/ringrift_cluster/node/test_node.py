@@ -31,7 +31,13 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.config.derived_config import resolve_node_config
 from ringrift_cluster.config.settings_loader import load_node_settings
 from ringrift_cluster.node import process
-from ringrift_cluster.node.lifecycle import EXIT_HALTED, EXIT_RESTART, EXIT_SETUP, check_follower, detect_self_follow
+from ringrift_cluster.node.lifecycle import (
+    EXIT_HALTED,
+    EXIT_RESTART,
+    EXIT_SETUP,
+    shut_down_follower_if_needed,
+    shut_down_if_following_itself,
+)
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.node.node import Node, SetupError
 from ringrift_cluster.node.parts import AgentComponent, BackgroundTasks
@@ -74,7 +80,7 @@ def one(tmp_path: Path) -> Iterator[Node]:
 
 
 def check(one: Node, replica: MemoryReplica, agents_cluster: str = "") -> None:
-    check_follower(one.config, one.shutdown, one.learner_log, replica, agents_cluster)  # type: ignore[arg-type]
+    shut_down_follower_if_needed(one.config, one.shutdown, one.learner_log, replica, agents_cluster)  # type: ignore[arg-type]
 
 
 def lone_voter(folder: Path) -> NodeProcess:
@@ -130,8 +136,8 @@ async def test_failed_agent_is_replaced_and_the_node_keeps_running(one: Node, mo
         await asyncio.wait_for(at_work.wait(), 10)
         assert hired == ["memory", "memory"]
         assert part.reports["agent"].failures == 1
-        assert not one.shutdown.begun()
-        await tasks.stop(one.shutdown.order)
+        assert not one.shutdown.has_begun()
+        await tasks.stop(one.shutdown.request)
 
 
 async def test_rejected_agent_stops_the_node_and_is_not_replaced(one: Node, capsys: pytest.CaptureFixture[str]) -> None:
@@ -140,7 +146,7 @@ async def test_rejected_agent_stops_the_node_and_is_not_replaced(one: Node, caps
 
     executor = LocalAgent(MemoryReplica(), lambda _: StubAgent(refused, joined=True))  # type: ignore[arg-type, return-value]
     await AgentComponent(executor, one.shutdown, one.config.data_dir).run()
-    assert one.shutdown.begun()
+    assert one.shutdown.has_begun()
     await executor.run()  # No new agent is started.
     assert one.shutdown.exit_code == EXIT_SETUP
     assert "a newer process of f1 has joined" in capsys.readouterr().err
@@ -167,10 +173,10 @@ def test_a_voter_writes_snapshots_as_often_as_it_is_told(tmp_path: Path) -> None
 def test_a_follower_that_halts_ends_its_node(one: Node, capsys: pytest.CaptureFixture[str]) -> None:
     replica = MemoryReplica()
     check(one, replica)
-    assert not one.shutdown.begun()
+    assert not one.shutdown.has_begun()
     replica.says = replace(replica.says, halted="f1 stopped at entry 7: the digests differ")
     check(one, replica)
-    assert one.shutdown.begun()
+    assert one.shutdown.has_begun()
     assert one.shutdown.exit_code == EXIT_HALTED
     assert capsys.readouterr().err == "ringrift-node: f1 stopped at entry 7: the digests differ\n"
 
@@ -178,10 +184,10 @@ def test_a_follower_that_halts_ends_its_node(one: Node, capsys: pytest.CaptureFi
 def test_a_cluster_that_changes_under_a_follower_ends_its_node(one: Node, capsys: pytest.CaptureFixture[str]) -> None:
     replica = MemoryReplica()
     check(one, replica, "memory")
-    assert not one.shutdown.begun()
+    assert not one.shutdown.has_begun()
     replica.says = replace(replica.says, cluster_id="cluster-2")
     check(one, replica, "memory")
-    assert one.shutdown.begun()
+    assert one.shutdown.has_begun()
     assert one.shutdown.exit_code == EXIT_RESTART
     assert mentions(capsys.readouterr().err, "cluster-2", "memory")
 
@@ -198,7 +204,7 @@ def test_a_follower_whose_voter_is_itself_ends_with_a_sentence(one: Node, capsys
         replica = MemoryReplica()
         replica.says = replace(replica.says, ready=False)
         async with httpx.AsyncClient(transport=httpx.MockTransport(voter)) as http, asyncio.timeout(20):
-            await detect_self_follow(one.config, one.shutdown, replica, http)  # type: ignore[arg-type]
+            await shut_down_if_following_itself(one.config, one.shutdown, replica, http)  # type: ignore[arg-type]
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("ringrift_cluster.node.lifecycle.SELF_CHECK_S", 0.01)
@@ -257,7 +263,7 @@ def test_a_voter_that_is_removed_since_its_disk_is_full_follows_all_the_same(one
     replica.removal_reason = "the cluster removed f1"  # type: ignore[attr-defined]
     (one.config.data_dir / "voters.json.tmp").mkdir()  # so that the file cannot be written
     one._handle_voter_halt(replica, "the cluster removed f1")  # type: ignore[arg-type]
-    assert (one.shutdown.begun(), one.shutdown.next_role) == (True, NodeRole.FOLLOWER)
+    assert (one.shutdown.has_begun(), one.shutdown.next_role) == (True, NodeRole.FOLLOWER)
 
 
 def test_a_log_that_cannot_be_set_aside_ends_the_node_with_a_sentence(
@@ -333,9 +339,9 @@ def test_a_follower_that_cannot_follow_says_why(tmp_path: Path) -> None:
 
 def test_a_signal_to_leave_outweighs_a_restart_that_was_ordered_before_it(one: Node) -> None:
     one.shutdown.begin(ShutdownRequest("a new release", stop_jobs=False, restart=True))
-    assert one.shutdown.restarts
+    assert one.shutdown.will_restart
     one.shutdown.on_signal(signal.SIGTERM)
-    assert not one.shutdown.restarts
+    assert not one.shutdown.will_restart
 
 
 def test_jobs_of_an_earlier_process_are_stopped_although_the_node_never_learnt_its_cluster(tmp_path: Path) -> None:

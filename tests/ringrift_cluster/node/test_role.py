@@ -34,6 +34,6 @@ async def test_stopped_learner_is_restarted_or_reports_why_not(tmp_path: Path) -
     assert (again.status().halted, again.log_id) == (None, first.log_id)
     again._thread.call(fail)
     assert await asyncio.to_thread(again._thread.ended.wait, 10)
-    DataDir(tmp_path).journal.write_bytes(b"this is no journal")
-    with pytest.raises(ChangeRefused, match=naming("f1", DataDir(tmp_path).journal)):
+    DataDir(tmp_path).journal_file.write_bytes(b"this is no journal")
+    with pytest.raises(ChangeRefused, match=naming("f1", DataDir(tmp_path).journal_file)):
         await beside.start(None)

@@ -46,9 +46,9 @@ def entry(index: int) -> LogEntry:
 def voter(root: Path, node_id: str = "a") -> tuple[Guarded, SqliteJournalStore]:
     paths = DataDir(root)
     paths.create()
-    store = SqliteJournalStore(paths.journal)
+    store = SqliteJournalStore(paths.journal_file)
     try:
-        return Guarded(paths.snapshots, node_id=node_id, disk=store, limits=LIMITS, join=False), store  # type: ignore[arg-type]
+        return Guarded(paths.snapshots_dir, node_id=node_id, disk=store, limits=LIMITS, join=False), store  # type: ignore[arg-type]
     except RaftError:
         store.close()
         raise
@@ -128,7 +128,7 @@ Damage = Callable[[Path, Samples], None]
 
 
 def journal_of(root: Path) -> Path:
-    return DataDir(root).journal
+    return DataDir(root).journal_file
 
 
 def wal_of(root: Path) -> Path:
@@ -136,11 +136,11 @@ def wal_of(root: Path) -> Path:
 
 
 def newest_snapshot(root: Path) -> Path:
-    return max(DataDir(root).snapshots.glob("*.snap"), key=lambda p: int(p.name.split("-")[0]))
+    return max(DataDir(root).snapshots_dir.glob("*.snap"), key=lambda p: int(p.name.split("-")[0]))
 
 
 def oldest_snapshot(root: Path) -> Path:
-    return min(DataDir(root).snapshots.glob("*.snap"), key=lambda p: int(p.name.split("-")[0]))
+    return min(DataDir(root).snapshots_dir.glob("*.snap"), key=lambda p: int(p.name.split("-")[0]))
 
 
 def cut(find: Callable[[Path], Path], keep: float) -> Damage:
@@ -220,8 +220,8 @@ def whole_raft_of(pick: Callable[[Samples], Path]) -> Damage:
 
 def snapshots_of(pick: Callable[[Samples], Path]) -> Damage:
     def damage(root: Path, samples: Samples) -> None:
-        shutil.rmtree(DataDir(root).snapshots)
-        shutil.copytree(DataDir(pick(samples)).snapshots, DataDir(root).snapshots)
+        shutil.rmtree(DataDir(root).snapshots_dir)
+        shutil.copytree(DataDir(pick(samples)).snapshots_dir, DataDir(root).snapshots_dir)
 
     return damage
 
@@ -348,7 +348,7 @@ CASES: dict[str, tuple[str, Damage, tuple[object, ...]]] = {
     "snapshot missing, journal goes on": ("stopped", missing(newest_snapshot), MISMATCH),
     "all snapshots missing": (
         "stopped",
-        lambda r, s: [p.unlink() for p in DataDir(r).snapshots.glob("*.snap")],  # type: ignore[return-value]
+        lambda r, s: [p.unlink() for p in DataDir(r).snapshots_dir.glob("*.snap")],  # type: ignore[return-value]
         MISMATCH,
     ),
     "snapshot under another name": ("stopped", renamed_snapshot, SNAPSHOT),

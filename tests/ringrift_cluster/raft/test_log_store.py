@@ -34,7 +34,7 @@ from tests.support.messages import mentions, naming
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
     DataDir(tmp_path).create()
-    return DataDir(tmp_path).journal
+    return DataDir(tmp_path).journal_file
 
 
 def write(path: Path, *batches: JournalWriteBatch) -> None:
@@ -72,9 +72,9 @@ def test_write_ahead_log_is_preallocated_and_keeps_its_size(path, tmp_path):
     copies.create()
     for file in path.parent.iterdir():
         if file.is_file():
-            (copies.journal.parent / file.name).write_bytes(file.read_bytes())
+            (copies.journal_file.parent / file.name).write_bytes(file.read_bytes())
     store.close()
-    assert indexes(copies.journal) == list(range(1, 50))
+    assert indexes(copies.journal_file) == list(range(1, 50))
 
 
 def test_suffix_and_prefix_can_be_truncated(path):
@@ -206,7 +206,7 @@ class TestOffline:
             log.append((b"\x00" + data, i, 1))
             machine.apply(i, 1, data)
             if i == 8:
-                snapshots = SnapshotDir(DataDir(tmp_path).snapshots)
+                snapshots = SnapshotDir(DataDir(tmp_path).snapshots_dir)
                 frozen = freeze_state(machine)
                 snapshots.rename_into_place(snapshots.write(frozen, build_header(frozen, "id", ("a",))))
         self.chain = machine.chain
@@ -237,7 +237,7 @@ class TestOffline:
         assert (report.entries, report.commit, report.snapshots) == (12, 11, ["8-1"])
 
     def test_corrupt_snapshot_is_reported(self, data_dir):
-        (DataDir(data_dir).snapshots / "8-1.snap").write_bytes(b"RRSNAP1\nxx")
+        (DataDir(data_dir).snapshots_dir / "8-1.snap").write_bytes(b"RRSNAP1\nxx")
         assert any("8-1.snap" in d for d in verify_data_dir(data_dir).damages)
 
     def test_directory_without_a_voter_is_reported(self, tmp_path):

@@ -21,7 +21,7 @@ from ringrift_cluster.relay.protocol import (
     encode_frame,
     encode_message,
 )
-from ringrift_cluster.relay.server import NoChannel, NoResponse, TunnelBusy, TunnelServer
+from ringrift_cluster.relay.server import NoTunnelChannel, NoTunnelResponse, TunnelBusy, TunnelServer
 from statemachine.types import Scope
 
 ASK = TunnelRequest("0", "GET", "/health", "", b"", RelayedCaller("me", Scope.READ))
@@ -103,11 +103,11 @@ async def test_a_caller_that_leaves_before_the_answer_leaves_nothing_behind(tunn
 
 
 async def test_without_a_channel_nothing_is_sent(tunnel: TunnelServer) -> None:
-    with pytest.raises(NoChannel):
+    with pytest.raises(NoTunnelChannel):
         await tunnel.relay_request("n1", ASK)
     node = FakeTunnelFollower(tunnel)
     tunnel.close_channel(node.channel)
-    with pytest.raises(NoChannel):
+    with pytest.raises(NoTunnelChannel):
         await tunnel.relay_request("n1", ASK)
 
 
@@ -146,7 +146,7 @@ async def test_a_node_that_does_not_answer_loses_its_channel(
 ) -> None:
     monkeypatch.setattr(server, "RESPONSE_HEADER_TIMEOUT_S", 0.01)
     node = FakeTunnelFollower(tunnel)
-    with pytest.raises(NoResponse, match="n1"):
+    with pytest.raises(NoTunnelResponse, match="n1"):
         await tunnel.relay_request("n1", ASK)
     assert node.channel.closed
     assert not tunnel.open_requests
@@ -170,7 +170,7 @@ async def test_a_node_that_works_on_its_answer_keeps_its_channel(
     while not node.body.empty():
         await asyncio.sleep(0)
     now += server.RESPONSE_HEADER_TIMEOUT_S / 2 + 0.1
-    with pytest.raises(NoResponse, match="n1"):
+    with pytest.raises(NoTunnelResponse, match="n1"):
         await asking
     assert not node.channel.closed
     assert not tunnel.open_requests
@@ -215,7 +215,7 @@ async def test_unreadable_response_head_is_rejected(tunnel: TunnelServer, hostil
     node.says(hostile, more=False)
     with pytest.raises(BrokenFrame):
         await node.take(ask.id)
-    with pytest.raises(NoResponse):
+    with pytest.raises(NoTunnelResponse):
         await asking
     assert not tunnel.open_requests
 
@@ -243,7 +243,7 @@ async def test_truncated_response_does_not_appear_complete(
         case "sends no frame":
             node.says(b"\xff\xff\xff\xff")
     assert await anext(answer.pieces) == b"half"
-    with pytest.raises((NoResponse, BrokenFrame)):
+    with pytest.raises((NoTunnelResponse, BrokenFrame)):
         await collected(answer.pieces)
     answer.release()
     await taking

@@ -124,7 +124,7 @@ def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_cham
     contents = {new.path_for_digest(digest).read_text() for digest in new.digests()}
     assert {name for name in contents if name.endswith("state")} == {"champion state", f"{continued} state"}
     assert continued in contents
-    model = model_to_continue(backup_archive.read(file).machine.state, CONFIG)
+    model = model_to_continue(backup_archive.read_backup(file).machine.state, CONFIG)
     assert model is not None
     assert (model.digest, model.state) == (digests[continued], digests[f"{continued} state"])
 
@@ -134,7 +134,7 @@ def test_a_plain_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
     cli("backup", str(file), "--allow-missing", code=2)
     assert not file.exists()
     cli("backup", str(file))
-    assert backup_archive.read(file).manifest is None
+    assert backup_archive.read_backup(file).manifest is None
 
 
 @pytest.mark.parametrize("name", [*REQUIRED, *OPTIONAL])
@@ -189,13 +189,13 @@ def test_a_damaged_archive_changes_nothing(
 @pytest.mark.usefixtures("digests")
 def test_random_damage_is_detected_or_loses_nothing(cli: Any, file: Path) -> None:
     cli("backup", str(file), "--with-files")
-    whole, original, rng = file.read_bytes(), backup_archive.read(file), random.Random(1)
+    whole, original, rng = file.read_bytes(), backup_archive.read_backup(file), random.Random(1)
     detected = 0
     for _ in range(200):
         at = rng.randrange(len(whole))
         file.write_bytes(whole[:at] + rng.choice((b"", bytes([whole[at] ^ 1]) + whole[at + 1 :])))
         try:
-            contents = backup_archive.read(file)
+            contents = backup_archive.read_backup(file)
         except SnapshotDamaged:
             detected += 1
         else:
@@ -270,11 +270,11 @@ def test_a_backup_replaces_neither_a_link_nor_a_pipe(cli: Any, file: Path, optio
     (link := file.with_name("link")).symlink_to(file.name)
     cli("backup", str(link), *options)
     assert link.is_symlink()
-    index = backup_archive.read(file).header.index
+    index = backup_archive.read_backup(file).header.index
     with named_pipe(pipe := file.with_name("pipe")) as read_pipe:
         assert not cli("backup", str(pipe), *options)
         file.write_bytes(read_pipe())
-    assert backup_archive.read(file).header.index >= index
+    assert backup_archive.read_backup(file).header.index >= index
     assert set(file.parent.iterdir()) == {file, link, pipe}
 
 
