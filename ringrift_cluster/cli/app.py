@@ -24,18 +24,18 @@ from ringrift_cluster.compat import cli_names
 #: For each `--help` heading, maps command names to (summary, module in `commands`, attribute in that module).
 COMMANDS = {
     "Monitoring": {
-        "status": ("Show cluster health, alerts, game totals and champions.", "status", "status"),
+        "status": ("Show cluster health, alerts, game totals and champions.", "status", "show_cluster_status"),
         "nodes": ("List nodes and their status.", "peers", "app"),
-        "why": ("Explain why a node is idle or a work item is waiting.", "why", "why"),
-        "doctor": ("Diagnose this machine or a node, and suggest fixes.", "doctor", "doctor"),
+        "why": ("Explain why a node is idle or a work item is waiting.", "why", "explain_idle_node_or_waiting_item"),
+        "doctor": ("Diagnose this machine or a node, and suggest fixes.", "doctor", "run_diagnostic_checks"),
         "jobs": ("List running jobs and their nodes.", "jobs", "app"),
-        "logs": ("Print the output of a job or work item.", "jobs", "logs"),
-        "losses": ("Show training losses, or export them for TensorBoard.", "losses", "losses"),
-        "events": ("List cluster events, such as promotions and failures.", "events", "events"),
-        "history": ("Chart games played, ratings, disks and GPUs over time.", "history", "history"),
-        "cost": ("Show recent costs by game config and machine.", "costs", "cost"),
-        "schedule": ("Explain how self-play is divided among game configs.", "schedule", "schedule"),
-        "pipeline": ("Show the status of self-play, training and evaluation.", "pipeline", "pipeline"),
+        "logs": ("Print the output of a job or work item.", "jobs", "print_job_log"),
+        "losses": ("Show training losses, or export them for TensorBoard.", "losses", "show_training_losses"),
+        "events": ("List cluster events, such as promotions and failures.", "events", "list_cluster_events"),
+        "history": ("Chart games played, ratings, disks and GPUs over time.", "history", "show_metric_history"),
+        "cost": ("Show recent costs by game config and machine.", "costs", "show_cost_report"),
+        "schedule": ("Explain how self-play is divided among game configs.", "schedule", "show_work_distribution"),
+        "pipeline": ("Show the status of self-play, training and evaluation.", "pipeline", "show_pipeline_status"),
     },
     "Running work": {
         "work": ("Add, list, cancel and retry work items in the queue.", "work", "app"),
@@ -43,7 +43,7 @@ COMMANDS = {
         "workload": ("Try a program once, or register a project's programs.", "workload.group", "app"),
     },
     "Models and evaluation": {
-        "elo": ("List Elo ratings, best model first.", "elo", "elo"),
+        "elo": ("List Elo ratings, best model first.", "elo", "list_elo_ratings"),
         "models": ("List, download and promote models, or undo a promotion.", "models", "app"),
         "games": ("List, replay and import games, or play against a model.", "games", "app"),
         "gauntlet": ("Test a candidate model against the champion.", "gauntlets", "app"),
@@ -54,34 +54,38 @@ COMMANDS = {
         "matches": ("List rated match results, or void incorrect ones.", "matches", "app"),
     },
     "Stopping and resuming": {
-        "pause": ("Stop starting new jobs anywhere in the cluster.", "cluster", "pause"),
-        "resume": ("Resume a paused cluster.", "cluster", "resume"),
-        "drain": ("Stop scheduling jobs on a node.", "peers", "drain"),
-        "undrain": ("Resume scheduling jobs on a node.", "peers", "undrain"),
+        "pause": ("Stop starting new jobs anywhere in the cluster.", "cluster", "pause_cluster"),
+        "resume": ("Resume a paused cluster.", "cluster", "resume_cluster"),
+        "drain": ("Stop scheduling jobs on a node.", "peers", "drain_node"),
+        "undrain": ("Resume scheduling jobs on a node.", "peers", "undrain_node"),
         "gpus": ("List GPUs, or drain and undrain a single GPU.", "gpus", "gpus_app"),
-        "restart": ("Restart a node process without stopping its jobs.", "cluster", "restart"),
-        "shutdown": ("Stop a node process.", "cluster", "shutdown"),
-        "retire": ("Permanently remove a node from the cluster.", "peers", "retire"),
+        "restart": ("Restart a node process without stopping its jobs.", "cluster", "restart_node"),
+        "shutdown": ("Stop a node process.", "cluster", "shut_down_node"),
+        "retire": ("Permanently remove a node from the cluster.", "peers", "retire_node"),
     },
     "Setup": {
-        "demo": ("Run a complete demo cluster on this machine.", "serve", "demo"),
-        "init": ("Create a small example project that learns a game.", "init", "init"),
-        "serve": ("Run a node on this machine.", "serve", "serve"),
+        "demo": ("Run a complete demo cluster on this machine.", "serve", "run_demo_cluster"),
+        "init": ("Create a small example project that learns a game.", "init", "create_starter_project"),
+        "serve": ("Run a node on this machine.", "serve", "start_node"),
         "fleet": ("Create a cluster over SSH; add and update machines.", "fleet.group", "app"),
-        "join-command": ("Print a line that joins a container or VM.", "join_command", "join_command"),
-        "examples": ("Print example configuration and monitoring files.", "examples", "examples"),
+        "join-command": ("Print a line that joins a container or VM.", "join_command", "print_join_command"),
+        "examples": ("Print example configuration and monitoring files.", "examples", "list_or_print_example_files"),
         "settings": ("Show and change cluster settings, such as config weights.", "settings", "app"),
         "token": ("Manage API tokens and their permissions.", "tokens", "app"),
         "certs": ("Manage TLS certificates.", "certs", "app"),
     },
     "Maintenance and recovery": {
         "artifacts": ("Manage stored game and model files and their copies.", "artifacts", "app"),
-        "backup": ("Back up the cluster state to a file.", "backup", "backup"),
-        "restore": ("Create a new cluster from a backup.", "backup", "restore"),
-        "leader": ("Show the Raft leader, or transfer leadership.", "cluster", "leader"),
+        "backup": ("Back up the cluster state to a file.", "backup", "back_up_cluster"),
+        "restore": ("Create a new cluster from a backup.", "backup", "restore_backup_to_data_dir"),
+        "leader": ("Show the Raft leader, or transfer leadership.", "cluster", "show_or_transfer_leadership"),
         "voters": ("Add, remove or replace a voter.", "voters", "voters_app"),
-        "feature-level": ("Enable the features of a new release after an upgrade.", "cluster", "feature_level"),
-        "channels": ("List the reverse tunnels from followers to voters.", "cluster", "channels"),
+        "feature-level": (
+            "Enable the features of a new release after an upgrade.",
+            "cluster",
+            "show_or_raise_feature_level",
+        ),
+        "channels": ("List the reverse tunnels from followers to voters.", "cluster", "list_reverse_tunnels"),
         "state": ("Inspect the replicated cluster state.", "state", "state_app"),
         "raft": ("Check a stopped node's files, or recover a lost majority.", "raft", "raft_app"),
     },
@@ -102,7 +106,7 @@ EXIT_BROKEN_PIPE = 141
 VERBS = ("get", "describe", "list", "show")
 
 
-def _hidden_alias(command: click.Command) -> click.Command:
+def _copy_as_hidden_alias(command: click.Command) -> click.Command:
     alias = copy(command)
     alias.hidden = True
     return alias
@@ -122,10 +126,10 @@ def _load_command(name: str, module: str, attribute: str) -> click.Command:
                         param.add_alias(alias)
     for alias, path in cli_names.COMMANDS.items():
         if alias.startswith(f"{name} "):
-            subcommands[alias.split()[1]] = _hidden_alias(subcommands[path.split()[1]])
+            subcommands[alias.split()[1]] = _copy_as_hidden_alias(subcommands[path.split()[1]])
     listing = subcommands.get("list")
     if isinstance(command, Group) and listing and not any(param.required for param in listing.params):
-        command.alone("list")
+        command.set_default_command("list")
     return command
 
 
@@ -140,7 +144,7 @@ class Application(Group):
             name = cli_names.COMMANDS.get(cmd_name, cmd_name)
             for _, module, attribute in (section[name] for section in COMMANDS.values() if name in section):
                 command = _load_command(name, module, attribute)
-                self.add_command(command if name == cmd_name else _hidden_alias(command), cmd_name)
+                self.add_command(command if name == cmd_name else _copy_as_hidden_alias(command), cmd_name)
         return super().get_command(ctx, cmd_name)
 
     def resolve_command(
@@ -171,7 +175,7 @@ class Application(Group):
                 os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             ctx.exit(EXIT_BROKEN_PIPE)
 
-    def meant(self, word: str, ctx: click.Context) -> list[str]:
+    def suggest_commands(self, word: str, ctx: click.Context) -> list[str]:
         """Suggest commands for an unknown word, preferring similar spellings to summaries that contain the word."""
         summaries = {name: summary.lower() for section in COMMANDS.values() for name, (summary, *_) in section.items()}
         related = [
@@ -181,7 +185,7 @@ class Application(Group):
         ]
         return find_similar_names(word, summaries, 1, least=0.8) or related[:2] or find_similar_names(word, summaries)
 
-    def forms(self, ctx: click.Context) -> list[str]:
+    def list_command_usages(self, ctx: click.Context) -> list[str]:
         return self.list_commands(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -206,13 +210,13 @@ def _handle_completion_option(ctx: click.Context, param: click.Parameter, wanted
         ctx.exit()
 
 
-def _complete_names(kinds: str, params: dict[str, Any], prefix: str) -> list[Any]:
+def _complete_resource_names(kinds: str, params: dict[str, Any], prefix: str) -> list[Any]:
     from ringrift_cluster.cli.core import completion
 
-    return completion.matching_resource_names(kinds, params, prefix)
+    return completion.complete_resource_names(kinds, params, prefix)
 
 
-def application() -> Application:
+def build_application() -> Application:
     """Create the application without loading any command."""
     flag = partial(click.Option, is_flag=True, is_eager=True, expose_value=False)
     options: list[click.Parameter] = [
@@ -225,7 +229,11 @@ def application() -> Application:
         flag(["--show-completion"], callback=_handle_completion_option, help="Print the tab completion script."),
     ]
     return Application(
-        "ringrift-node", params=options, help=HELP, epilog=EXIT_CODES, context_settings={"obj": _complete_names}
+        "ringrift-node",
+        params=options,
+        help=HELP,
+        epilog=EXIT_CODES,
+        context_settings={"obj": _complete_resource_names},
     )
 
 
@@ -233,7 +241,7 @@ def __getattr__(name: str) -> Any:
     """Create the module attribute `app`, the application with all commands loaded, on first access."""
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    root = application()
+    root = build_application()
     for command in (
         *root.list_commands(click.Context(root)),
         *(alias for alias in cli_names.COMMANDS if " " not in alias),
@@ -250,10 +258,10 @@ def run() -> None:
         from ringrift_cluster.cli.core import completion
 
         raise SystemExit(
-            not completion.complete_for_legacy_script(application(), completion_request.removeprefix("complete_"))
+            not completion.complete_for_legacy_script(build_application(), completion_request.removeprefix("complete_"))
         )
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             # Print characters that the terminal cannot encode as escape sequences.
             stream.reconfigure(errors="backslashreplace")
-    application()(prog_name="ringrift-node")
+    build_application()(prog_name="ringrift-node")

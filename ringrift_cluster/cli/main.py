@@ -15,7 +15,7 @@ from ringrift_cluster import __version__
 PACKAGES = ("statemachine", "executors")
 
 
-def external_package_path(home: Path, name: str) -> str | None:
+def find_conflicting_package_path(home: Path, name: str) -> str | None:
     """Return the path from which package `name` is imported if that path is outside `home`, otherwise None."""
     spec = importlib.util.find_spec(name)
     if spec is None:
@@ -35,7 +35,7 @@ def main() -> None:
             fork_under_minimal_init()
     home = Path(__file__).parents[2]
     for name in PACKAGES:
-        origin = external_package_path(home, name)
+        origin = find_conflicting_package_path(home, name)
         if origin is not None:
             sys.stderr.write(
                 f"ringrift-node: the package {name!r} is imported from {origin} instead of {home / name}, because"

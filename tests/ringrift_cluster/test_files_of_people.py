@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
-from ringrift_cluster.cli.commands.work import _read_items
+from ringrift_cluster.cli.commands.work import _read_work_items
 from ringrift_cluster.cli.commands.workload.group import _load_job_template
 from ringrift_cluster.cli.core.context import read_text_argument
 from ringrift_cluster.config.members import SettingsError, read_secret
@@ -56,8 +56,8 @@ KINDS: dict[str, tuple[str, Callable[[Path], Any]]] = {
         lambda path: _load_job_template(f"@{path}", None),  # type: ignore[arg-type]
     ),
     "the value of a setting": ('{"slots": 2}\n', lambda path: msgspec.json.decode(read_text_argument(f"@{path}"))),
-    "items": (ITEMS, lambda path: _read_items(f"@{path}")),
-    "items, one a line": ("\n".join(ITEMS.strip("[]\n").split(",\n")), lambda path: _read_items(f"@{path}")),
+    "items": (ITEMS, lambda path: _read_work_items(f"@{path}")),
+    "items, one a line": ("\n".join(ITEMS.strip("[]\n").split(",\n")), lambda path: _read_work_items(f"@{path}")),
     "a token": (f"{SECRET}\n", _token),
     "a secret": (f"{SECRET}\n", _secret),
     "credentials": (CREDENTIALS, read_credentials),
@@ -79,7 +79,7 @@ def test_one_item_per_line_is_equivalent_to_a_list(tmp_path: Path) -> None:
     for kind in ("items", "items, one a line"):
         path = tmp_path / kind
         path.write_text(KINDS[kind][0])
-        found.append(_read_items(f"@{path}"))
+        found.append(_read_work_items(f"@{path}"))
     assert found[0] == found[1]
     assert [(item.priority, item.params) for item in found[0]] == [(50, {"note": "größer"}), (7, {})]
 

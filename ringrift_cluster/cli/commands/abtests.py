@@ -8,19 +8,19 @@ from typing import Annotated
 from msgspec import UNSET, UnsetType
 
 from executors.text import numbers
-from ringrift_cluster.cli.commands.downloads import get_test_games
+from ringrift_cluster.cli.commands.downloads import download_ab_test_games
 from ringrift_cluster.cli.commands.workload.git_players import upload_git_players
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
-from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
 from ringrift_cluster.cli.render.sprt import (
     format_elo,
     format_elo_interval,
     format_llr,
     format_sprt_history,
-    is_measured,
+    is_finite_elo,
 )
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.protocol.abtests import DEFAULT_ELO, AbTest, NewAbTest
@@ -28,7 +28,7 @@ from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.sprt import SprtBounds
 
 app = Group(help="Compare two models, code versions or settings.")
-app.command("games")(get_test_games)
+app.command("games")(download_ab_test_games)
 
 PLAYER = (
     "First player: champion, random, a generation such as g12, a SHA-256 prefix, or a code version: git:REF or current."
@@ -37,7 +37,7 @@ PLAYER = (
 
 
 @app.command("start")
-def start(
+def start_ab_test(
     call: CliContext,
     config: Config,
     model_a: Annotated[str, Argument(help=PLAYER, names="model")],
@@ -108,7 +108,7 @@ def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool)
 
 
 @app.command("show")
-def show(
+def show_ab_test(
     call: CliContext,
     test_id: Annotated[str, Argument(help="The A/B test ID. Default: the newest test.", ids="abtest")] = "",
 ) -> None:
@@ -142,7 +142,9 @@ def _format_test_details(value: AbTest) -> Iterable[Printable]:
         level = f"{100 * value.confidence:.3g} %"
         interval = f"{level} confidence interval {format_elo_interval(value.elo_low, value.elo_high)}"
         elo = f"{format_elo(value.elo, value.elo_low, value.elo_high)} Elo"
-        estimate = elo if is_measured(value.elo) else f"no finite Elo estimate at a score of {100 * value.score:.0f} %"
+        estimate = (
+            elo if is_finite_elo(value.elo) else f"no finite Elo estimate at a score of {100 * value.score:.0f} %"
+        )
         yield f"{a} relative to {b}: {estimate}, {interval}"
     if value.counts:
         yield f"other counts: {format_key_values(value.counts)}"
@@ -154,7 +156,7 @@ def _format_elo_difference(value: AbTest) -> str:
 
 
 @app.command("list")
-def listing(
+def list_ab_tests(
     call: CliContext,
     config: OfConfig = "",
     status: Annotated[str, Option(help="Filter by status: running, completed, cancelled or abandoned.")] = "",
@@ -169,10 +171,10 @@ def listing(
 
 
 @app.command("cancel")
-def cancel(
+def cancel_ab_test(
     call: CliContext,
     test_id: Annotated[str, Argument(help="The A/B test ID, or a unique prefix.", ids="abtest")],
     reason: Reason = "",
 ) -> None:
     """Cancel an A/B test. Games that were already recorded still count toward the ratings."""
-    call.emit(call.client.abtest_cancel(test_id, reason), outcome_renderer(f"{test_id} is cancelled"))
+    call.emit(call.client.abtest_cancel(test_id, reason), make_outcome_renderer(f"{test_id} is cancelled"))

@@ -12,7 +12,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import CliContext, Limit, Reason, warn_unknown_filter
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_byte_size, shorten_digest
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.artifacts import NodeFiles, SyncStatus
 
@@ -30,7 +30,7 @@ After = Annotated[str, Option(help="Pagination cursor printed with the previous 
 
 
 @app.command("list")
-def list_(
+def list_artifacts(
     call: CliContext,
     kind: Annotated[str, Option(help="Only files of this kind (such as games or model).")] = "",
     config: Annotated[str, Option(help="Only files of this game config.")] = "",
@@ -41,18 +41,18 @@ def list_(
     """List files, newest first, and the nodes that store them."""
     page = call.client.artifacts(kind=kind, config=config, node_id=node, limit=limit, after=after)
     columns = "digest kind config size=size_bytes:bytes holders doubted"
-    note = f"{format_count(page.total, 'file')} in total{_next_page_hint(page.next)}"
+    note = f"{format_count(page.total, 'file')} in total{_format_next_page_hint(page.next)}"
     call.emit_list(page, columns, note=note, config=config)
     if kind and not page.artifacts:
         warn_unknown_filter("kind", kind, (row.kind for row in call.client.artifacts(limit=1000).artifacts))
 
 
-def _next_page_hint(after: str | int) -> str:
+def _format_next_page_hint(after: str | int) -> str:
     return f"; continue with --after {after}" if after else ""
 
 
-@app.command()
-def manifest(
+@app.command("manifest")
+def list_files_by_node(
     call: CliContext,
     node: Annotated[str, Argument(help="The node ID. Default: a summary of all nodes.")] = "",
     limit: Limit = 100,
@@ -60,16 +60,16 @@ def manifest(
 ) -> None:
     """List the files of one node, or a summary of all nodes."""
     if node:
-        call.emit(call.client.node_files(node, limit=limit, after=after), _node_file_lines)
+        call.emit(call.client.node_files(node, limit=limit, after=after), _format_node_files)
     else:
         page = call.client.manifest(limit=limit, after=after)
         columns = "node=node_id status files size=size_bytes:bytes quota doubted what"
-        note = f"{format_count(page.total_files, 'file')} in total{_next_page_hint(page.next)}"
+        note = f"{format_count(page.total_files, 'file')} in total{_format_next_page_hint(page.next)}"
         call.emit_list(page, columns, MANIFEST_CELLS, note=note)
 
 
-def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
-    yield Table.of(
+def _format_node_files(value: NodeFiles) -> Iterable[Printable]:
+    yield Table.from_objects(
         value.files,
         "digest=hash type board players games size:bytes path note",
         {
@@ -82,12 +82,12 @@ def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
     summary = value.manifest
     yield (
         f"{summary.node_id} holds {format_count(summary.files, 'file')}, {format_byte_size(summary.size_bytes)}"
-        + _next_page_hint(value.next)
+        + _format_next_page_hint(value.next)
     )
 
 
-@app.command()
-def status(
+@app.command("status")
+def show_replication_status(
     call: CliContext,
     after: Annotated[int, Option(help="Pagination cursor printed with the previous page.", min=0)] = 0,
 ) -> None:
@@ -97,9 +97,9 @@ def status(
 
 def _format_sync_status(value: SyncStatus) -> Iterable[Printable]:
     missing = f"{format_count(len(value.missing), 'copy', 'copies')} missing, {format_byte_size(value.missing_bytes)}"
-    yield f"{value.state}: {missing}{_next_page_hint(value.next)}"
+    yield f"{value.state}: {missing}{_format_next_page_hint(value.next)}"
     if value.missing:
-        yield Table.of(value.missing, "digest kind size=size_bytes:bytes to=target via from=sources")
+        yield Table.from_objects(value.missing, "digest kind size=size_bytes:bytes to=target via from=sources")
     for digest in value.lost:
         yield f"lost: no available node has a copy of {digest}"
     for row in value.doubted:
@@ -124,13 +124,13 @@ def _format_sync_status(value: SyncStatus) -> Iterable[Printable]:
             yield f"last error on {value.node_id}: {local.last_error}"
 
 
-@app.command()
-def sync(call: CliContext, reason: Reason = "") -> None:
+@app.command("sync")
+def trigger_artifact_sync(call: CliContext, reason: Reason = "") -> None:
     """Check files on all nodes now and create missing copies."""
-    call.emit(call.client.sync(reason=reason), outcome_renderer("every node is checking its files"))
+    call.emit(call.client.sync(reason=reason), make_outcome_renderer("every node is checking its files"))
 
 
-app.command()(orphans.orphans)
-app.command()(orphans.register)
-app.command()(orphans.purge)
+app.command("orphans")(orphans.list_orphaned_files)
+app.command("register")(orphans.register_orphaned_files)
+app.command("purge")(orphans.purge_orphaned_files)
 app.command("claim-bucket")(orphans.claim_bucket)

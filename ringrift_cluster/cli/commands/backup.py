@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 DOWNLOAD_RETRY_S = 600.0
 
 
-class Backup(Struct, frozen=True):
+class BackupSummary(Struct, frozen=True):
     """A verified backup file, and the last Raft log entry that its state includes."""
 
     file: str
@@ -66,7 +66,7 @@ class Backup(Struct, frozen=True):
     missing: tuple[BackupArtifact, ...] = ()
 
 
-def backup(
+def back_up_cluster(
     call: CliContext,
     file: Annotated[
         str,
@@ -95,9 +95,9 @@ def backup(
     manifest, is_streamed = BackupManifest(), is_stream(file)
     label = "stdout" if file == STDOUT else file
     try:
-        with _draft_for_backup_stream(file, label) if is_streamed else _draft_for_backup_file(file) as draft:
+        with _stage_backup_for_stream(file, label) if is_streamed else _stage_backup_for_file(file) as draft:
             with call.connect() as client:
-                header, machine = _fetch_state(client.backup(), draft)
+                header, machine = _download_and_verify_snapshot(client.backup(), draft)
             if with_files:
                 with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
                     manifest = _bundle_artifacts_with_snapshot(client, machine, draft)
@@ -108,7 +108,7 @@ def backup(
         problem = diagnose_error(Path(file), error)
         advice = " (a backup for a stream is prepared in TMPDIR)" if is_streamed and problem.is_full else ""
         raise fail(f"the backup cannot be written to {label}: {problem}{advice}.", EXIT_USAGE) from error
-    result = Backup(
+    result = BackupSummary(
         file=label,
         cluster_id=header.cluster_id,
         index=header.index,
@@ -119,13 +119,13 @@ def backup(
         files=manifest.files,
         missing=manifest.missing,
     )
-    _warn_of_missing(manifest)
+    _warn_about_missing_artifacts(manifest)
     with redirect_stdout(sys.stderr if is_streamed else sys.stdout):
         call.emit(result, _format_backup_summary)
 
 
 @contextmanager
-def _draft_for_backup_file(name: str) -> Iterator[Path]:
+def _stage_backup_for_file(name: str) -> Iterator[Path]:
     path = Path(name).expanduser()
     with draft_for(path) as draft:
         yield draft
@@ -133,7 +133,7 @@ def _draft_for_backup_file(name: str) -> Iterator[Path]:
 
 
 @contextmanager
-def _draft_for_backup_stream(name: str, label: str) -> Iterator[Path]:
+def _stage_backup_for_stream(name: str, label: str) -> Iterator[Path]:
     with open_stream(name) as stream:
         if stream.isatty():
             raise fail(f"a backup is binary data, and {label} is a terminal; name a file or use a pipe.", EXIT_USAGE)
@@ -156,7 +156,7 @@ def _is_shared_with_stderr(stream: BinaryIO) -> bool:
 
 
 @contextmanager
-def _new_private_file(path: Path) -> Iterator[BinaryIO]:
+def _create_private_file(path: Path) -> Iterator[BinaryIO]:
     """Create a file that only its owner can read, like a data directory, and flush it to disk at the end."""
     path.unlink(missing_ok=True)
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
@@ -165,8 +165,8 @@ def _new_private_file(path: Path) -> Iterator[BinaryIO]:
         sync_descriptor(out.fileno())
 
 
-def _fetch_state(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMachine]:
-    with _new_private_file(draft) as out:
+def _download_and_verify_snapshot(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMachine]:
+    with _create_private_file(draft) as out:
         out.writelines(chunks)
     try:
         with draft.open("rb") as source:
@@ -185,7 +185,7 @@ def _bundle_artifacts_with_snapshot(client: Client, machine: StateMachine, draft
     snapshot, download = scratch / "state", scratch / "artifact"
     try:
         draft.replace(snapshot)
-        with _new_private_file(draft) as out:
+        with _create_private_file(draft) as out:
             archive = ArchiveWriter(out, snapshot)
             manifest = backup_files.download_into_archive(
                 client, backup_files.select_backup_artifacts(machine.state), archive, download
@@ -206,12 +206,12 @@ def _fail_on_missing_artifacts(manifest: BackupManifest) -> None:
         raise fail("\n".join([heading, *lines, advice]), EXIT_UNAVAILABLE)
 
 
-def _warn_of_missing(manifest: BackupManifest) -> None:
+def _warn_about_missing_artifacts(manifest: BackupManifest) -> None:
     for file in manifest.missing:
         print_text(f"warning: the backup lacks {file}: {file.error}", err=True)
 
 
-def _format_backup_summary(value: Backup) -> Iterable[Printable]:
+def _format_backup_summary(value: BackupSummary) -> Iterable[Printable]:
     yield f"{value.file} contains cluster {value.cluster_id} as of Raft log entry {value.index}"
     yield f"{value.rows} rows, {format_byte_size(value.size_bytes)}"
     yield f"digest {value.digest}"
@@ -244,11 +244,11 @@ def parse_first_voter(text: str, option: str, *, tls: bool) -> Member:
     return replace(member, scheme="https") if tls else member
 
 
-def initial_voter_info(member: Member) -> VoterInfo:
+def convert_member_to_voter_info(member: Member) -> VoterInfo:
     return VoterInfo(member.id, member.raft_address, member.url)
 
 
-def restore(
+def restore_backup_to_data_dir(
     file: BackupToRead,
     data_dir: Annotated[Path, Option(help="The data directory of the new cluster's first voter.")],
     cluster: Annotated[
@@ -281,7 +281,9 @@ def restore(
                 backup_archive.extract_artifacts(verified.path, manifest, BlobStore(folder))
 
         try:
-            new_cluster = begin(data_dir, initial_voter_info(member), contents.header, contents.machine, add_files)
+            new_cluster = begin(
+                data_dir, convert_member_to_voter_info(member), contents.header, contents.machine, add_files
+            )
         except SnapshotDamaged as error:
             message = f"the backup {file} changed while it was read: {error}; restore it again."
             raise fail(message, EXIT_USAGE) from error
@@ -295,7 +297,7 @@ def restore(
         yield from describe_restored_cluster(new_cluster, member, data_dir)
         yield "then run `ringrift-node retire NODE` for each lost node, so that no work waits for its files"
 
-    _warn_of_missing(manifest)
+    _warn_about_missing_artifacts(manifest)
     emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
 
 

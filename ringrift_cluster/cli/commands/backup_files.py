@@ -20,16 +20,16 @@ from statemachine.work import project_versions
 def select_backup_artifacts(state: State) -> list[BackupArtifact]:
     """List the artifacts that a cluster restored from this state needs in order to continue, required ones first."""
     files: dict[str, BackupArtifact] = {}
-    for digest, role in _required_artifacts(state):
+    for digest, role in _list_required_artifacts(state):
         row = state.artifacts.get(digest)
         files.setdefault(digest, BackupArtifact(digest, row.size_bytes if row else 0, role, required=True))
-    for digest, role in _optional_artifacts(state):
+    for digest, role in _list_optional_artifacts(state):
         if (row := state.artifacts.get(digest)) is not None:
             files.setdefault(digest, BackupArtifact(digest, row.size_bytes, role, required=False))
     return list(files.values())
 
 
-def _required_artifacts(state: State) -> Iterator[tuple[str, str]]:
+def _list_required_artifacts(state: State) -> Iterator[tuple[str, str]]:
     """Yield digest and role of the artifacts that cannot be replaced."""
     finished = {name for name, branch in state.branches.items() if branch.finished_at_ms}
     for config, digest in state.index.champions.items():
@@ -46,7 +46,7 @@ def _required_artifacts(state: State) -> Iterator[tuple[str, str]]:
         )
 
 
-def _optional_artifacts(state: State) -> Iterator[tuple[str, str]]:
+def _list_optional_artifacts(state: State) -> Iterator[tuple[str, str]]:
     """Yield digest and role of the artifacts that training can do without.
 
     Retention may delete these while the backup runs, so their absence must not make it fail.
@@ -64,14 +64,14 @@ def _optional_artifacts(state: State) -> Iterator[tuple[str, str]]:
             (digest, f"previous champion of {config}") for digest in queries.champion_history(state, config)[:2]
         )
         yield heuristics.selfplay_weights_digest(state, config), f"heuristic weights of {config}"
-        yield from _training_states(state, config)
+        yield from _list_training_state_artifacts(state, config)
     yield from ((digest, "player in a tournament or test") for digest in sorted(models_in_running_match_plans(state)))
     yield from ((digest, "model that an open item reads") for digest in state.index.readers if digest in state.models)
     for name, project in state.projects().items():
         yield project.before, f"previous code of {name}"
 
 
-def _training_states(state: State, config: str) -> Iterator[tuple[str, str]]:
+def _list_training_state_artifacts(state: State, config: str) -> Iterator[tuple[str, str]]:
     """Yield digest and role of the states from which a config's next training job and its new branches start."""
     if (continued := model_to_continue(state, config)) is not None:
         yield continued.state or "", f"training state of {config}"

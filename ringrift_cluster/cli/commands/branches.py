@@ -18,7 +18,7 @@ from ringrift_cluster.cli.core.context import (
     OfConfig,
     Reason,
     fail,
-    name_and_value,
+    parse_name_value_pair,
     parse_numeric_argument,
     warn_unknown_config,
 )
@@ -62,7 +62,7 @@ def parse_gpu_hours(text: str) -> float:
 
 
 @app.command("start")
-def start(
+def start_experiment_branch(
     call: CliContext,
     config: Config,
     name: Annotated[str, Argument(help="Name of the new branch. Its game config is named CONFIG.NAME.")],
@@ -87,7 +87,7 @@ def start(
     ] = 1,
 ) -> None:
     """Fork a game config and train it with different settings."""
-    overrides = dict(name_and_value(text, "the change") for text in changes or ())
+    overrides = dict(parse_name_value_pair(text, "the change") for text in changes or ())
     request = BranchStart(
         parent=config, name=name, changes=overrides, version=version, gpu_hours=gpu_hours or 0, runs=runs
     )
@@ -110,7 +110,7 @@ def _format_branch_started(result: BranchesStarted, config: str, name: str) -> I
 
 
 @app.command("population")
-def population(
+def start_population_training(
     call: CliContext,
     config: Config,
     vary: Annotated[
@@ -130,7 +130,7 @@ def population(
 
     It has not yet beaten a well-chosen fixed setting in a real run. To compare fixed settings, use `branch start`.
     """
-    ranges = dict(name_and_value(text, "--vary") for text in vary)
+    ranges = dict(parse_name_value_pair(text, "--vary") for text in vary)
     request = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
     call.emit(call.client.population_start(request), lambda result: _format_population_started(result, config, name))
 
@@ -146,12 +146,12 @@ def _format_population_started(result: PopulationStarted, config: str, name: str
 
 
 @app.command("list")
-def listing(call: CliContext, config: OfConfig = "", limit: Limit = 50) -> None:
+def list_branches(call: CliContext, config: OfConfig = "", limit: Limit = 50) -> None:
     """List branches, newest first."""
     page = call.client.branches(BranchFilter(config=config, limit=limit))
     cells = {
         "status": _format_run_statuses,
-        "differs": lambda row: ", ".join(_setting_differences(row)),
+        "differs": lambda row: ", ".join(_format_overridden_settings(row)),
         "GPU_hours": lambda row: Quantity(
             _format_gpu_hours(row.runs, row.population.gpu_hours if row.population else 0)
         ),
@@ -165,7 +165,7 @@ def _format_run_statuses(row: BranchView) -> str:
     return ", ".join(dict.fromkeys(run.status for run in row.runs))
 
 
-def _setting_differences(row: BranchView) -> Iterable[str]:
+def _format_overridden_settings(row: BranchView) -> Iterable[str]:
     if row.population is not None:
         return [f"{path}={text}" for path, text in row.population.vary.items()]
     return dict.fromkeys(f"{difference.field}={difference.value}" for run in row.runs for difference in run.differences)
@@ -178,7 +178,7 @@ def _format_gpu_hours(runs: list[BranchRun], shared_budget: float = 0) -> str:
 
 
 @app.command("show")
-def show(
+def show_branch(
     call: CliContext,
     config: Config,
     name: Annotated[str, Argument(help="The branch name. Default: all branches of the config.", names="branch")] = "",
@@ -240,7 +240,7 @@ def _format_champion(run: BranchRun) -> str:
 
 
 @app.command("promote")
-def promote(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
+def promote_branch(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Apply a branch to its parent game config.
 
     The config takes over the branch's settings, code version, champion and games.
@@ -250,7 +250,7 @@ def promote(call: CliContext, config: Config, name: Name, reason: Reason = DEFAU
 
 
 @app.command("rollback")
-def rollback(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
+def roll_back_branch_promotion(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Undo the promotion of a branch."""
     result = call.client.branch_take_back(config, name, reason)
     call.emit(
@@ -272,7 +272,7 @@ def _format_moved_settings(result: BranchMoved, config: str, description: str) -
 
 
 @app.command("cancel")
-def cancel(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
+def cancel_branch(call: CliContext, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Cancel all runs of a branch, or a single run. Models and games are kept."""
     call.emit(call.client.branch_end(config, name, reason), _format_cancelled_runs)
 

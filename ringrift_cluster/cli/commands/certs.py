@@ -49,7 +49,7 @@ from ringrift_cluster.security.certs import (
 app = Group(help="Manage the cluster's certificate authority (CA).")
 
 
-def _prefer_own_cluster(context: click.Context, param: click.Parameter, value: Path) -> Path:
+def _default_to_saved_ca_directory(context: click.Context, param: click.Parameter, value: Path) -> Path:
     """Use the CA from `fleet create` if --dir is omitted and the default directory does not exist."""
     source = context.get_parameter_source("directory")
     cluster = find_saved_cluster() if source is not None and source.name == "DEFAULT" and not value.exists() else None
@@ -58,12 +58,12 @@ def _prefer_own_cluster(context: click.Context, param: click.Parameter, value: P
 
 _HELP = "Directory of the CA files. Keep ca.key secret: it can issue certificates."
 NewDirectory = Annotated[Path, Option("--dir", help=_HELP)]
-Directory = Annotated[Path, Option("--dir", callback=_prefer_own_cluster, help=_HELP)]
+Directory = Annotated[Path, Option("--dir", callback=_default_to_saved_ca_directory, help=_HELP)]
 Days = Annotated[int, Option(help="Validity period in days.", min=1, max=36_500)]
 
 
 @app.command("init")
-def init(
+def create_certificate_authority(
     directory: NewDirectory = Path("certs"),
     name: Annotated[str, Option(help="Name of the CA.")] = DEFAULT_AUTHORITY_NAME,
     days: Days = DEFAULT_AUTHORITY_DAYS,
@@ -74,7 +74,7 @@ def init(
 
 
 @app.command("issue")
-def issue_one(
+def issue_certificate(
     node_id: Annotated[str, Argument(help="The node ID.")],
     host: Annotated[
         list[str] | None, Option("--host", help="Host name or address at which the node is reached. May be repeated.")
@@ -95,7 +95,7 @@ def issue_one(
 
 
 @app.command("renew")
-def renew(
+def renew_certificate(
     node_id: Annotated[str, Argument(help="The node ID.")],
     directory: Directory = Path("certs"),
     host: Annotated[list[str] | None, Option("--host", help="A host name or address to add; may be repeated.")] = None,
@@ -116,7 +116,7 @@ def renew(
 
 
 @app.command("browser")
-def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None:
+def renew_certificate_for_browsers(directory: Directory = Path("certs"), as_json: Json = False) -> None:
     """Renew the CA certificate for browsers. The new certificate covers the hosts of all nodes.
 
     It is valid only for the hosts in certificates that are neither expired nor revoked. Import it into your browser
@@ -151,7 +151,7 @@ class RevocationResult(Struct, frozen=True):
 
 
 @app.command("revoke")
-def revoke_one(
+def revoke_by_node_or_serial(
     which: Annotated[
         str,
         Argument(metavar="NODE|SERIAL", help="A node ID, to revoke all its certificates, or a serial number in hex."),
@@ -203,7 +203,7 @@ def _format_revocation_result(value: RevocationResult) -> Iterable[Printable]:
 
 
 @app.command("show")
-def show(
+def show_certificates(
     files: Annotated[list[Path] | None, Argument(help="Certificate files. Default: all in --dir.")] = None,
     directory: Directory = Path("certs"),
     as_json: Json = False,
@@ -226,7 +226,7 @@ def show(
 
 
 def _format_certificate_table(value: list[CertificateFile]) -> Iterable[Printable]:
-    yield Table.of(
+    yield Table.from_objects(
         value,
         "file node role valid_for hosts serial=facts.serial",
         {

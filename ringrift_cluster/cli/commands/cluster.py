@@ -13,7 +13,7 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, CliContext, Reason
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.admin import ShuttingDown
@@ -21,7 +21,7 @@ from ringrift_cluster.protocol.relay import RelayStatus
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Transferred
 
 
-def leader(
+def show_or_transfer_leadership(
     call: CliContext,
     transfer: Annotated[bool, Option("--transfer", help="Transfer leadership to another voter.")] = False,
     to: Annotated[str | None, Option("--to", help="The voter to transfer leadership to.")] = None,
@@ -51,14 +51,14 @@ def _format_current_leader(value: Leader) -> Iterable[Printable]:
         yield f"{value.leader_id} is the leader in term {value.term}, at {value.address or '?'}"
 
 
-def pause(call: CliContext, reason: Reason = "") -> None:
+def pause_cluster(call: CliContext, reason: Reason = "") -> None:
     """Pause scheduling, work claims and controllers. Running jobs continue."""
-    call.emit(call.client.pause(True, reason), outcome_renderer("the cluster is paused"))
+    call.emit(call.client.pause(True, reason), make_outcome_renderer("the cluster is paused"))
 
 
-def resume(call: CliContext) -> None:
+def resume_cluster(call: CliContext) -> None:
     """Resume a paused cluster."""
-    call.emit(call.client.pause(False), outcome_renderer("the cluster has resumed"))
+    call.emit(call.client.pause(False), make_outcome_renderer("the cluster has resumed"))
 
 
 NodeId = Annotated[
@@ -68,27 +68,27 @@ NodeId = Annotated[
 LogReason = Annotated[str, Option(help="Reason to record in the node log.")]
 
 
-def shutdown(
+def shut_down_node(
     call: CliContext,
     node_id: NodeId = None,
     reason: LogReason = "",
     stop_jobs: Annotated[bool, Option("--stop-jobs", help="Also stop the node's jobs.")] = False,
 ) -> None:
     """Stop a node, even if it is behind NAT. Its jobs keep running while it is down, unless --stop-jobs is given."""
-    with _first_address_only(call, node_id).connect() as client:
+    with _disable_failover_if_node_omitted(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "stop")
         stopping = client.shutdown(reason=reason, stop_jobs=stop_jobs, node_id=node_id)
         call.emit(stopping, _format_shutdown_result)
 
 
-def restart(call: CliContext, node_id: NodeId = None, reason: LogReason = "") -> None:
+def restart_node(call: CliContext, node_id: NodeId = None, reason: LogReason = "") -> None:
     """Restart a node process without stopping its jobs. The node starts the release installed on its machine."""
-    with _first_address_only(call, node_id).connect() as client:
+    with _disable_failover_if_node_omitted(call, node_id).connect() as client:
         node_id = node_id or _confirm_target_node(call, client, "restart")
         call.emit(client.restart(reason=reason, node_id=node_id), _format_shutdown_result)
 
 
-def _first_address_only(call: CliContext, node_id: str | None) -> CliContext:
+def _disable_failover_if_node_omitted(call: CliContext, node_id: str | None) -> CliContext:
     """Disable failover if no node ID is given, because the request then targets the node at the first address."""
     return call if node_id else replace(call, api=call.api.split(",")[0])
 
@@ -108,13 +108,13 @@ def _format_shutdown_result(value: ShuttingDown) -> Iterable[Printable]:
     yield f"{value.node_id}: {value.detail}"
 
 
-def channels(call: CliContext) -> None:
+def list_reverse_tunnels(call: CliContext) -> None:
     """List the reverse tunnels from followers to voters."""
     call.emit(call.client.channels(), _format_relay_channels)
 
 
 def _format_relay_channels(value: RelayStatus) -> Iterable[Printable]:
-    yield Table.of(
+    yield Table.from_objects(
         value.channels,
         "node=node_id voter open_for asked answering",
         {"open_for": lambda row: format_duration(row.open_for_s * 1000)},
@@ -123,7 +123,7 @@ def _format_relay_channels(value: RelayStatus) -> Iterable[Printable]:
         yield f"! unreachable voters were not queried: {', '.join(value.not_asked)}"
 
 
-def feature_level(
+def show_or_raise_feature_level(
     call: CliContext,
     level: Annotated[
         int | None, Argument(help="The new level. Omit it to show the current level.", min=1, max=1000)
@@ -135,12 +135,14 @@ def feature_level(
     is raised one step at a time and cannot be lowered.
     """
     if level is None:
-        call.emit(call.client.feature_level(), feature_level_lines)
+        call.emit(call.client.feature_level(), _format_feature_level_status)
     else:
-        call.emit(call.client.raise_feature_level(level), outcome_renderer(f"the cluster is at feature level {level}"))
+        call.emit(
+            call.client.raise_feature_level(level), make_outcome_renderer(f"the cluster is at feature level {level}")
+        )
 
 
-def feature_level_lines(value: FeatureLevel) -> Iterable[Printable]:
+def _format_feature_level_status(value: FeatureLevel) -> Iterable[Printable]:
     """Describe the current feature level and the nodes that are not ready for the next level."""
     yield f"the cluster is at feature level {value.level}"
     next_level = value.level + 1
@@ -150,6 +152,6 @@ def feature_level_lines(value: FeatureLevel) -> Iterable[Printable]:
         yield f"every node is ready for level {next_level}: ringrift-node feature-level {next_level}"
     else:
         yield f"these nodes do not support level {next_level}; upgrade or retire them first:"
-        yield Table.of(
+        yield Table.from_objects(
             value.not_ready, "node=node_id status release supports", {"release": lambda row: row.release or "unknown"}
         )

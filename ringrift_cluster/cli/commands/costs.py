@@ -8,7 +8,7 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_under_parents
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.costs import CostQuery, CostTable
 MAX_LISTED_UNPRICED = 5
 
 
-def cost(
+def show_cost_report(
     call: CliContext, hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24
 ) -> None:
     """Show the recent bill: jobs, idle time and cost per Elo point."""
@@ -31,7 +31,7 @@ def cost(
 def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printable]:
     yield f"the last {format_duration(value.hours * HOUR_MS)}: {_summarize_bill(value)}"
     job_rows = [
-        (config_label(row.config, branches) or "(no config)", row.node, row.jobs, row.cost)
+        (format_config_label(row.config, branches) or "(no config)", row.node, row.jobs, row.cost)
         for row in group_under_parents(value.rows, lambda row: row.config, branches)
     ]
     idle_rows = [("(idle)", node.node, "", node.idle) for node in value.nodes if node.idle.machine_ms]
@@ -48,7 +48,7 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
     for config, elo in group_under_parents(value.elo.items(), lambda row: row[0], branches):
         has_unit_cost = elo > 0 and spent[config]
         unit_cost = f", {format_money(spent[config] / elo)} {value.currency} per point" if has_unit_cost else ""
-        yield f"{config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
+        yield f"{format_config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"
     if unpriced := [node.node for node in value.nodes if node.bill.unpriced_ms]:
         more = f" and {len(unpriced) - MAX_LISTED_UNPRICED} more" if len(unpriced) > MAX_LISTED_UNPRICED else ""
         yield (

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.engines import openspiel_rules
 from ringrift_cluster.cli.commands.settings import By
-from ringrift_cluster.cli.core.checks import settled_feature_level
+from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.client import Client, Conflict
@@ -34,7 +34,7 @@ class CreatedGame(msgspec.Struct, frozen=True):
     simulations: int
 
 
-def create(
+def create_openspiel_game_config(
     call: CliContext,
     name: Annotated[str, Argument(help="Name of the new game config, such as hex7.")],
     openspiel: Annotated[
@@ -57,12 +57,12 @@ def create(
     The game must have perfect information and no chance. This machine and all nodes that run jobs need the package
     extra `openspiel`.
     """
-    _check_name(name)
+    _validate_config_name(name)
     try:
         facts = openspiel_rules.inspect(openspiel)
     except openspiel_rules.UnsupportedGameError as error:
         raise fail(str(error), EXIT_USAGE) from None
-    if (level := settled_feature_level(call.client)) < OPENSPIEL_GAMES:
+    if (level := wait_for_initial_feature_level(call.client)) < OPENSPIEL_GAMES:
         raise fail(
             f"OpenSpiel games require feature level {OPENSPIEL_GAMES}, but the cluster is at level {level}; "
             "finish upgrading its nodes first.",
@@ -80,7 +80,11 @@ def create(
     if is_new:
         for template_name, template in openspiel_settings.job_templates().items():
             _create_setting(call.client, f"template/{template_name}", template, by)
-    if not (_create_setting(call.client, setting, config, by) if is_new else _is_same(existing[setting], config)):
+    if not (
+        _create_setting(call.client, setting, config, by)
+        if is_new
+        else _equals_stored_config(existing[setting], config)
+    ):
         raise fail(
             f"the game config {name} already exists with other settings; choose another name, "
             f"or edit it with `ringrift-node settings change {setting}`.",
@@ -100,7 +104,7 @@ def create(
     call.emit(result, _format_created_game)
 
 
-def _check_name(name: str) -> None:
+def _validate_config_name(name: str) -> None:
     # Dots are excluded because they separate an experiment branch from its config.
     if len(name) > settings_codec.MAX_KEY or not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]*", name):
         raise fail(
@@ -119,7 +123,7 @@ def _create_setting(client: Client, name: str, value: msgspec.Struct, by: str) -
     return True
 
 
-def _is_same(stored: str, config: msgspec.Struct) -> bool:
+def _equals_stored_config(stored: str, config: msgspec.Struct) -> bool:
     return settings_codec.decode("config/x", stored) == config
 
 

@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.doctor import CheckStatus, DoctorReport
 EXIT_CHECK_FAILED = 6
 
 
-def doctor(
+def run_diagnostic_checks(
     call: CliContext,
     node: Annotated[str | None, Argument(help="A node or SSH host. Default: this machine.", names="node")] = None,
     config: Annotated[

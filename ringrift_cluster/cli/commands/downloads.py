@@ -75,7 +75,7 @@ def _report_write_errors(target: object) -> Iterator[None]:
 
 
 @contextmanager
-def destination(call: CliContext, out: str, default_name: str) -> Iterator[Path]:
+def open_download_destination(call: CliContext, out: str, default_name: str) -> Iterator[Path]:
     """Yield the path to which one download is written. `out` is a file, a directory, `-` for stdout, or empty."""
     if out == STDOUT and call.as_json:
         raise fail("--json cannot be combined with --out -.", EXIT_USAGE)
@@ -96,10 +96,14 @@ def format_outputs(view: WorkView) -> str:
     """List a completed item's outputs for `work show`, followed by the command that downloads them."""
     outputs = view.job.outputs if view.job is not None and view.work.status is WorkStatus.COMPLETED else ()
     names = [f"{escape_to_one_line(file.path)} ({file.kind}, {format_byte_size(file.size_bytes)})" for file in outputs]
-    return f"{_list_names(names)}; download with `ringrift-node work get {view.work.work}`" if names else ""
+    return (
+        f"{_format_truncated_name_list(names)}; download with `ringrift-node work get {view.work.work}`"
+        if names
+        else ""
+    )
 
 
-def get_outputs(
+def download_work_outputs(
     call: CliContext,
     work_id: Item,
     name: Annotated[str, Argument(help="One output, as listed by `work show`. Default: all outputs.")] = "",
@@ -121,14 +125,18 @@ def get_outputs(
     else:
         outputs = {output.path: output for output in call.client.outputs(work_id).outputs}
         if (output := outputs.get(name)) is None or not output.stored:
-            problem = "is no longer stored" if output else f"does not exist (outputs: {_list_names([*outputs])})"
+            problem = (
+                "is no longer stored"
+                if output
+                else f"does not exist (outputs: {_format_truncated_name_list([*outputs])})"
+            )
             raise fail(f"the output {name!r} of {work_id} {problem}.", EXIT_NOT_FOUND)
-        with destination(call, out, PurePosixPath(name).name) as path:
+        with open_download_destination(call, out, PurePosixPath(name).name) as path:
             result = Downloaded([str(path)], call.client.download_output(output.digest, path), output.games, [])
-    _report(call, result, out)
+    _report_download_result(call, result, out)
 
 
-def get_games(
+def download_config_games(
     call: CliContext,
     config: Config,
     out: GamesOut = "",
@@ -144,7 +152,7 @@ def get_games(
     _download_games(call, out, config, test, cast("GamesKind | None", kind and kind.value), newest)
 
 
-def get_test_games(
+def download_ab_test_games(
     call: CliContext,
     test_id: Annotated[str, Argument(help="The A/B test ID, or a unique prefix.", ids="abtest")],
     out: GamesOut = "",
@@ -162,28 +170,29 @@ def _download_games(call: CliContext, out: str, config: str, test_id: str, kind:
         return call.client.download_games(path, config=config, test_id=test_id, kind=kind, newest=newest, join=join)
 
     if is_stream(out) or (Path(out).suffix and not _is_directory(out)):
-        with destination(call, out, "games") as path:
+        with open_download_destination(call, out, "games") as path:
             result = download(path, join=True)
     else:
         directory = Path(out or f"{test_id or config}-games".replace("/", "-")).expanduser()
         with _report_write_errors(directory):
             result = download(directory, join=False)
-    _report(call, result, out)
+    _report_download_result(call, result, out)
 
 
-def _report(call: CliContext, result: Downloaded, out: str) -> None:
+def _report_download_result(call: CliContext, result: Downloaded, out: str) -> None:
     """Print the result, unless the data went to a stream. Exit with an error if the download is incomplete."""
     if not is_stream(out):
         call.emit(result, _format_download)
     if result.missing:
+        missing_names = _format_truncated_name_list(result.missing)
         raise fail(
-            f"could not download {_list_names(result.missing)}: expired, removed, or stored only on nodes that are "
+            f"could not download {missing_names}: expired, removed, or stored only on nodes that are "
             "down; see `ringrift-node artifacts status`.",
             EXIT_NOT_FOUND,
         )
 
 
-def _list_names(names: list[str]) -> str:
+def _format_truncated_name_list(names: list[str]) -> str:
     more = f" and {len(names) - MAX_LISTED_FILES} more" if len(names) > MAX_LISTED_FILES else ""
     return ", ".join(names[:MAX_LISTED_FILES]) + more or "none"
 

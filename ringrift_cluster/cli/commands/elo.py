@@ -7,13 +7,13 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_under_parents
 from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
 
 
-def elo(
+def list_elo_ratings(
     call: CliContext,
     config: Annotated[str, Argument(help="The game config. Default: all configs.", names="config")] = "",
     history: Annotated[bool, Option("--history", help="List only models, ordered by generation.")] = False,
@@ -30,8 +30,8 @@ def elo(
 
 def _format_elo_history(value: EloHistory, branches: Branches) -> Iterable[Printable]:
     for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
-        yield config_label(config, branches)
-        yield Table.of(
+        yield format_config_label(config, branches)
+        yield Table.from_objects(
             rows, "generation elo:.0f 95%_CI games status model", {"95%_CI": lambda row: format_margin(row.stderr)}
         )
 
@@ -40,8 +40,8 @@ def _format_ratings(value: RankingTable, branches: Branches) -> Iterable[Printab
     if not value.configs:
         yield "no game configs exist yet"
     for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
-        yield config_label(config, branches)
-        yield Table.of(
+        yield format_config_label(config, branches)
+        yield Table.from_objects(
             rows,
             "elo:.0f 95%_CI games won=wins lost=losses drawn=draws player=participant generation status",
             {

@@ -21,7 +21,7 @@ DIGEST = re.compile(r"\b[0-9a-f]{64}\b")
 IMPORTANT = "ModelPromoted,RolledBack,WorkFailed,Peer,Gpu,Leader,Voter,Cluster,FeatureLevel,Setting,Token,Operator"
 
 
-def events(
+def list_cluster_events(
     call: CliContext,
     follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new events as they occur.")] = False,
     since: Annotated[

@@ -26,7 +26,7 @@ PURPOSES = {
 }
 
 
-def examples(
+def list_or_print_example_files(
     name: Annotated[str, Argument(help="The file to print. Omit it to list all files.")] = "", as_json: Json = False
 ) -> None:
     """Print example configuration and monitoring files.

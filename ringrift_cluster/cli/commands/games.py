@@ -16,9 +16,9 @@ from executors.game_records import importer
 from executors.game_records.earlier_imports import ImportedFile
 from executors.game_records.formats import GameImportError
 from executors.text.plurals import format_count
-from ringrift_cluster.cli.commands.create_game import create
-from ringrift_cluster.cli.commands.downloads import get_games
-from ringrift_cluster.cli.commands.play import play
+from ringrift_cluster.cli.commands.create_game import create_openspiel_game_config
+from ringrift_cluster.cli.commands.downloads import download_config_games
+from ringrift_cluster.cli.commands.play import play_against_model
 from ringrift_cluster.cli.commands.removals import remove_games
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
@@ -42,9 +42,9 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import Template
 
 app = Group(help="Train a new game, play against a model, or manage recorded games.")
-app.command("create")(create)
-app.command("get")(get_games)
-app.command("play")(play)
+app.command("create")(create_openspiel_game_config)
+app.command("get")(download_config_games)
+app.command("play")(play_against_model)
 app.command("remove")(remove_games)
 
 
@@ -64,7 +64,7 @@ class GameImportSummary(msgspec.Struct, frozen=True):
 
 
 @app.command("add")
-def add(
+def import_game_files(
     call: CliContext,
     config: Config,
     files: Annotated[
@@ -79,7 +79,7 @@ def add(
     If a file has grown since it was last added, only its new games are imported.
     """
     refuse_mistyped_configs(call.client, [config], force=force)
-    template, earlier = _selfplay_template(call.client, config), _imported_files(call.client, config)
+    template, earlier = _fetch_selfplay_template(call.client, config), _fetch_imported_game_files(call.client, config)
     read = partial(
         importer.read,
         config=config,
@@ -98,7 +98,7 @@ def add(
 
 
 @app.command("list")
-def list_(
+def list_game_files(
     call: CliContext,
     config: Config,
     limit: Limit = 100,
@@ -121,7 +121,7 @@ def list_(
 
 
 @app.command("show", watchable=False)
-def show(
+def show_game(
     call: CliContext,
     config: Config,
     game: Annotated[int, Argument(help="Game number, counting back from the newest game, which is 1.")] = 1,
@@ -187,7 +187,7 @@ def _format_position(value: ShownGame, file: GamesFile, number: int) -> Iterable
         yield "policy: " + ", ".join(f"{share:.0%} row {row + 1} column {column + 1}" for row, column, share in best)
 
 
-def _selfplay_template(client: Client, config: str) -> Template | None:
+def _fetch_selfplay_template(client: Client, config: str) -> Template | None:
     """Return a config's self-play template, whose output rules define how games in a file are counted."""
     try:
         game_config = decode_setting("config/x", bytes(client.setting(f"config/{config}").value).decode())
@@ -212,7 +212,7 @@ def _is_ringrift_selfplay(template: Template) -> bool:
     return in_database or any(word.endswith("scripts/run_gpu_selfplay.py") for word in template.argv)
 
 
-def _imported_files(client: Client, config: str) -> list[ImportedFile]:
+def _fetch_imported_game_files(client: Client, config: str) -> list[ImportedFile]:
     """Return the stored game files of a config that no job produced."""
     files, after = list[ImportedFile](), ""
     while True:
@@ -255,6 +255,6 @@ def _format_import_summary(added: GameImportSummary) -> Iterable[Printable]:
     def left_out(result: FileImportResult) -> str:
         return result.reason or ", ".join(f"{reason}: {count}" for reason, count in result.left_out.items())
 
-    yield Table.of(added.files, "file games left_out", {"left_out": left_out})
+    yield Table.from_objects(added.files, "file games left_out", {"left_out": left_out})
     hint = f"; run `ringrift-node pipeline {added.config}` to see the training status" if added.games else ""
     yield f"{format_count(added.games, 'game')} added{hint}"

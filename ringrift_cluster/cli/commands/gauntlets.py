@@ -7,9 +7,9 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, Reason, fail
-from ringrift_cluster.cli.core.id_prefixes import all_pages, expand_id_prefix
+from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, fetch_all_pages
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
 from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, format_sprt_history
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client.errors import NotFound
@@ -25,7 +25,7 @@ COLUMNS = (
 
 
 @app.command("start")
-def start(
+def start_gauntlet(
     call: CliContext,
     config: Config,
     mode: Annotated[
@@ -57,7 +57,7 @@ def start(
 
 
 @app.command("list")
-def listing(
+def list_gauntlets(
     call: CliContext,
     config: OfConfig = "",
     status: Annotated[
@@ -67,20 +67,22 @@ def listing(
 ) -> None:
     """List gauntlets, newest first."""
     page = call.client.gauntlet_results(GauntletFilter(config=config, status=status, limit=limit))
-    call.emit_list(page, COLUMNS, _table_cell_formatters(page), config=config)
+    call.emit_list(page, COLUMNS, _build_cell_formatters(page), config=config)
 
 
 @app.command("show")
-def show(call: CliContext, gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.")]) -> None:
+def show_gauntlet(
+    call: CliContext, gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.")]
+) -> None:
     """Show the result of one gauntlet.
 
     The output includes the pair counts and the log-likelihood ratio (LLR) over time.
     """
     gauntlet_id = expand_id_prefix(call.client, "gauntlet", gauntlet_id)
-    for page in all_pages(call.client.gauntlet_results, GauntletFilter):
+    for page in fetch_all_pages(call.client.gauntlet_results, GauntletFilter):
         if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:
             readings = {name: reading for name, reading in page.readings.items() if name == gauntlet_id}
-            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _table_cell_formatters(page))
+            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _build_cell_formatters(page))
             # Nodes of earlier releases have no history route.
             with suppress(NotFound):
                 if not call.as_json:
@@ -90,7 +92,7 @@ def show(call: CliContext, gauntlet_id: Annotated[str, Argument(help="The gauntl
 
 
 @app.command("cancel")
-def cancel(
+def cancel_gauntlet(
     call: CliContext,
     gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.", ids="gauntlet")],
     reason: Reason = "",
@@ -100,10 +102,10 @@ def cancel(
     The candidate is neither promoted nor rejected. If the opponent was the champion, the candidate is tested again
     later.
     """
-    call.emit(call.client.gauntlet_cancel(gauntlet_id, reason), outcome_renderer(f"{gauntlet_id} is cancelled"))
+    call.emit(call.client.gauntlet_cancel(gauntlet_id, reason), make_outcome_renderer(f"{gauntlet_id} is cancelled"))
 
 
-def _table_cell_formatters(page: GauntletList) -> Cells:
+def _build_cell_formatters(page: GauntletList) -> Cells:
     def reading(row: Gauntlet) -> Statistic | None:
         """Return the candidate's Elo advantage with its confidence interval, or None if there are no results."""
         return page.readings.get(row.spec.gauntlet) if row.tally else None

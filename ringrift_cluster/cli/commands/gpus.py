@@ -12,7 +12,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.protocol.peers import GpuView
 
@@ -21,7 +21,7 @@ Uuid = Annotated[str, Argument(help="The GPU's UUID, as shown by `gpus list`.")]
 
 
 @gpus_app.command("list")
-def list_(
+def list_gpus(
     call: CliContext, node: Annotated[str, Option(help="List only the GPUs of this node.", names="node")] = ""
 ) -> None:
     """List GPUs (the default subcommand).
@@ -58,10 +58,10 @@ def drain_gpu(
 ) -> None:
     """Stop scheduling jobs on one GPU. The node's other GPUs are not affected."""
     result = call.client.drain_gpu(node, gpu, reason=reason, for_s=for_s)
-    call.emit(result, outcome_renderer(f"{gpu} on {node} will receive no new jobs"))
+    call.emit(result, make_outcome_renderer(f"{gpu} on {node} will receive no new jobs"))
 
 
 @gpus_app.command("undrain")
 def undrain_gpu(call: CliContext, node: Node, gpu: Uuid) -> None:
     """Resume scheduling jobs on a GPU. This also works for a GPU that its node drained automatically."""
-    call.emit(call.client.undrain_gpu(node, gpu), outcome_renderer(f"{gpu} on {node} accepts jobs again"))
+    call.emit(call.client.undrain_gpu(node, gpu), make_outcome_renderer(f"{gpu} on {node} accepts jobs again"))

@@ -17,7 +17,7 @@ BARS = "▁▂▃▄▅▆▇█"
 WIDTH = 48
 
 
-def history(
+def show_metric_history(
     call: CliContext,
     series: Annotated[
         list[str] | None, Argument(help="Series names, such as 'elo/*' or 'node/gpu-1/*'. Default: the main series.")

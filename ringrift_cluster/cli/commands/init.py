@@ -27,7 +27,7 @@ class CreatedProject(msgspec.Struct, frozen=True):
     files: list[str]
 
 
-def init(
+def create_starter_project(
     directory: Annotated[Path, Argument(help="Directory of the new project. It is created if it does not exist.")],
     as_json: Json = False,
 ) -> None:
@@ -55,7 +55,7 @@ def _format_created_project(project: CreatedProject) -> Iterable[Printable]:
     yield f"  ringrift-node workload adopt {shlex.quote(project.directory)}"
 
 
-def schema() -> None:
+def print_project_file_schema() -> None:
     """Print the JSON Schema of ringrift.toml.
 
     Save it as ringrift.schema.json, and start ringrift.toml with the line `#:schema ./ringrift.schema.json`. Editors

@@ -30,7 +30,7 @@ STDERR_GRACE_S = 5.0
 
 
 @app.command("list")
-def listing(
+def list_jobs(
     call: CliContext,
     ended: Annotated[bool, Option("--ended", help="Include finished jobs.")] = False,
     node: Annotated[str, Option(help="Show only the jobs on this node.", names="node")] = "",
@@ -42,30 +42,32 @@ def listing(
 
 
 @app.command("show")
-def show(call: CliContext, job_id: Annotated[str, Argument(help="The job ID, or a unique prefix.", ids="job")]) -> None:
+def show_job(
+    call: CliContext, job_id: Annotated[str, Argument(help="The job ID, or a unique prefix.", ids="job")]
+) -> None:
     """Show one job and its complete error message."""
-    call.emit(call.client.job(job_id), lambda view: _job_details(view, call.client.raft_state().clock_ms))
+    call.emit(call.client.job(job_id), lambda view: _format_job_details(view, call.client.raft_state().clock_ms))
 
 
-def _job_details(view: JobView, clock_ms: int) -> Iterable[Printable]:
-    yield jobs_table([view.job], clock_ms)
+def _format_job_details(view: JobView, clock_ms: int) -> Iterable[Printable]:
+    yield build_jobs_table([view.job], clock_ms)
     if view.job.error:
         yield f"\nerror:\n{view.job.error.rstrip()}"
 
 
 def _format_job_list(value: JobList, clock_ms: int, limit: int) -> Iterable[Printable]:
-    yield jobs_table([*value.active_jobs, *value.ended_jobs], clock_ms)
+    yield build_jobs_table([*value.active_jobs, *value.ended_jobs], clock_ms)
     yield f"{value.active_total} running in the whole cluster"
     if value.next or len(value.active_jobs) >= limit:
         yield "more results: increase --limit"
 
 
-def jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
-    return Table.of(
+def build_jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
+    return Table.from_objects(
         rows,
         "job type=work_type config node=peer wanted=desired actual for counts reason",
         {
-            "for": lambda row: _job_duration(row, clock_ms),
+            "for": lambda row: _format_job_duration(row, clock_ms),
             "reason": lambda row: row.error or row.reason or _describe_restarts(row),
         },
     )
@@ -77,7 +79,7 @@ def _describe_restarts(row: Job) -> str:
     return f"restart {restarts.count} after {restarts.error_class}: {restarts.error}" if restarts else ""
 
 
-def _job_duration(row: Job, clock_ms: int) -> str:
+def _format_job_duration(row: Job, clock_ms: int) -> str:
     end_ms = row.finished_at_ms or clock_ms
     return format_duration(end_ms - row.started_at_ms) if row.started_at_ms and end_ms else ""
 
@@ -93,7 +95,7 @@ def _resolve_job_id(client: Client, name: str) -> str:
     return item.jobs[0].job
 
 
-def _resolve_member_id(client: Client, job_id: str, rank: int) -> str:
+def _find_job_id_for_rank(client: Client, job_id: str, rank: int) -> str:
     """Return the job with the given rank in the gang of `job_id`. Exit if there is no such rank."""
     job = client.job(job_id).job
     if rank >= job.needs.nodes:
@@ -102,7 +104,7 @@ def _resolve_member_id(client: Client, job_id: str, rank: int) -> str:
     return member_job_id(job.gang.first_job if job.gang else job.job, rank)
 
 
-def logs(
+def print_job_log(
     call: CliContext,
     job_id: Annotated[str, Argument(help="A job, or a work item for its latest job.", names="item", ids="item")],
     follow: Annotated[
@@ -120,12 +122,12 @@ def logs(
     """
     job_id = _resolve_job_id(call.client, job_id)
     if rank is not None:
-        job_id = _resolve_member_id(call.client, job_id, rank)
+        job_id = _find_job_id_for_rank(call.client, job_id, rank)
     both_streams = not stream and not call.as_json
-    follow_both = both_streams and follow and _on_terminal()
+    follow_both = both_streams and follow and _is_stdout_a_terminal()
     with _stream_stderr_in_background(call, job_id, enabled=follow_both):
-        printed = _print_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
-    if both_streams and not follow_both and (_on_terminal() or _has_failed(call.client, job_id)):
+        printed = _print_log_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
+    if both_streams and not follow_both and (_is_stdout_a_terminal() or _has_job_failed(call.client, job_id)):
         printed |= _print_stderr(call.client, job_id, tail)
         if not printed and tail:
             print_text(f"ringrift-node: {job_id} has printed nothing to stdout or stderr", err=True)
@@ -135,11 +137,11 @@ def logs(
         print_text(f"ringrift-node: {message}", err=True)
 
 
-def _on_terminal() -> bool:
+def _is_stdout_a_terminal() -> bool:
     return sys.stdout.isatty()
 
 
-def _has_failed(client: Client, job_id: str) -> bool:
+def _has_job_failed(client: Client, job_id: str) -> bool:
     try:
         job = client.job(job_id).job
     except ClientError:
@@ -147,7 +149,7 @@ def _has_failed(client: Client, job_id: str) -> bool:
     return job.actual == "failed" or bool(job.error)
 
 
-def _print_stream(call: CliContext, job_id: str, stream: str, tail: int, follow: bool) -> bool:
+def _print_log_stream(call: CliContext, job_id: str, stream: str, tail: int, follow: bool) -> bool:
     """Copy one stream of a job to standard output, and return whether it had any text."""
     chunks = call.client.job_log(job_id, tail=tail, follow=follow, stream=stream)
     first = next(chunks, b"")

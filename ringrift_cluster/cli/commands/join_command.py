@@ -32,7 +32,7 @@ class JoinCommand(msgspec.Struct, frozen=True):
     line: str
 
 
-def join_command(
+def print_join_command(
     call: CliContext,
     uses: Annotated[int, Option(help="Number of node IDs that may join. 0 means unlimited.", min=0)] = 0,
     expires: Annotated[str, Option(help="How long machines can join, such as 12h or 7d. At most 365d.")] = "7d",

@@ -38,7 +38,7 @@ class TrainingLosses(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
-def losses(
+def show_training_losses(
     call: CliContext,
     config: Config,
     last: Annotated[int, Option(help="Number of training runs to show, newest first.", min=1, max=200)] = 10,
@@ -47,7 +47,7 @@ def losses(
     ] = None,
 ) -> None:
     """Show the first and last losses of each training run. Runs in progress are included."""
-    jobs = _latest_training_jobs(call.client, config, last)
+    jobs = _fetch_latest_training_jobs(call.client, config, last)
     if not jobs:
         warn_unknown_config(call.client, config)
         raise fail(
@@ -59,7 +59,7 @@ def losses(
     )
 
 
-def _latest_training_jobs(client: Client, config: str, last: int) -> list[Job]:
+def _fetch_latest_training_jobs(client: Client, config: str, last: int) -> list[Job]:
     """Return the latest job of each recent training run on each node that ran it."""
     response = client.jobs(JobFilter(ended=True, work_type="training", config=config, limit=min(2 * last, 1000)))
     jobs = sorted([*response.active_jobs, *response.ended_jobs], key=lambda job: -job.granted_at_ms)
@@ -81,7 +81,7 @@ def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> Tra
     if folder is not None:
         path = run_folder(folder.expanduser(), job.config, job.work)
         path /= f"events.out.tfevents.{report.began_at_ms // 1000}.{id_to_file_name(job.job)}"
-        points = _curves_to_points(report)
+        points = _convert_loss_curves_to_points(report)
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             write_atomically(path, event_files.file_header(points[0].at_s) + event_files.encode_points(points))
@@ -93,7 +93,7 @@ def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> Tra
     return TrainingLosses(report.run, job.peer, state, steps, ends, file)
 
 
-def _curves_to_points(report: JobLosses) -> list[ScalarPoint]:
+def _convert_loss_curves_to_points(report: JobLosses) -> list[ScalarPoint]:
     """Convert loss curves to points, merging the values that the program reported at the same time and step."""
 
     def values(name: str, curve: Curve) -> Iterable[tuple[tuple[int, int], str, float]]:
@@ -116,7 +116,7 @@ def _format_loss_report(runs: list[TrainingLosses], folder: Path | None) -> Iter
             f"{name} {_format_loss_range(first, end)}" for name, (first, end) in row.losses.items()
         )
 
-    yield Table.of(runs, "run node state steps losses", {"losses": course})
+    yield Table.from_objects(runs, "run node state steps losses", {"losses": course})
     if folder is not None:
         yield f"tensorboard --logdir {folder}"
 

@@ -10,7 +10,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import DEFAULT_REASON, EXIT_USAGE, CliContext, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
 from statemachine.tallies import wins_draws_losses
@@ -19,7 +19,7 @@ app = Group(help="List rated match results, or void incorrect ones.")
 
 
 @app.command("list")
-def matches(
+def list_matches(
     call: CliContext,
     config: OfConfig = "",
     player: Annotated[
@@ -36,7 +36,7 @@ def matches(
 
 
 @app.command("void")
-def void(
+def void_match_results(
     call: CliContext,
     match: Annotated[str, Argument(help="The match ID.")] = "",
     node: Annotated[str, Option(help="Void all matches that this node reported, instead of a single match.")] = "",
@@ -48,7 +48,7 @@ def void(
         raise fail("specify either a match ID or --node; --since requires --node.", EXIT_USAGE)
     if match:
         call.emit(
-            call.client.void_match(match, reason), outcome_renderer(f"match {match} is excluded from the ratings")
+            call.client.void_match(match, reason), make_outcome_renderer(f"match {match} is excluded from the ratings")
         )
         return
     response = call.client.void_node_matches(
@@ -56,22 +56,24 @@ def void(
     )
     call.emit(
         response,
-        outcome_renderer(f"{format_count(response.result, 'match', 'matches')} from {node} excluded from the ratings"),
+        make_outcome_renderer(
+            f"{format_count(response.result, 'match', 'matches')} from {node} excluded from the ratings"
+        ),
     )
 
 
 @app.command("nodes")
-def nodes(call: CliContext) -> None:
+def compare_results_by_node(call: CliContext) -> None:
     """Compare each node's results with those of other nodes."""
     call.emit(call.client.node_results(), _format_results_by_node)
 
 
 def _format_results_by_node(value: NodeResults) -> Iterable[Printable]:
     if value.audits:
-        yield Table.of(value.audits, "match config node=node_id repeated_by result=verdict")
+        yield Table.from_objects(value.audits, "match config node=node_id repeated_by result=verdict")
     if not value.nodes:
         yield "not enough data: no pair of players has played enough games on two different nodes"
         return
-    yield Table.of(
+    yield Table.from_objects(
         value.nodes, "node=node_id config a b groups score:.1% elsewhere=others_score:.1% chance:.2g verdict"
     )

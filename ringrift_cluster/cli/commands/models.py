@@ -12,7 +12,7 @@ import msgspec
 from executors.game_records import formats
 from executors.storage import directory_archive
 from executors.storage.tar_extraction import TreeArchiveError
-from ringrift_cluster.cli.commands.downloads import destination, is_stream
+from ringrift_cluster.cli.commands.downloads import is_stream, open_download_destination
 from ringrift_cluster.cli.core.checks import refuse_unknown_config
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
@@ -29,8 +29,8 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_key_values, format_time_ago, shorten_digest
-from ringrift_cluster.cli.render.lineage import provenance_lines
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.lineage import format_provenance_lines
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client.operations.outputs import format_suffix
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
@@ -55,7 +55,7 @@ app = Group(help="Manage trained models.")
 
 
 @app.command("list")
-def model_list(call: CliContext, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
+def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
     """List models, newest first (the default subcommand)."""
     page = call.client.models(ModelFilter(config=config, status=status, limit=limit))
     columns = "config gen status model=digest made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
@@ -93,7 +93,7 @@ def _split_model_argument(words: list[str]) -> tuple[str, str]:
 
 
 @app.command("show", config_first=True)
-def show(call: CliContext, model: ModelArgument) -> None:
+def show_model(call: CliContext, model: ModelArgument) -> None:
     """Show a model's provenance and why it was promoted.
 
     The output includes the model's code version, parameters, games, parent, machine time and gating match.
@@ -115,7 +115,7 @@ def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
     )
     lines = [("sha256", model.digest)]
     if value.derivation is not None:
-        lines += provenance_lines(value.derivation, value.names, model.created_at_ms, value.currency)
+        lines += format_provenance_lines(value.derivation, value.names, model.created_at_ms, value.currency)
         lines.append(("template", f"{value.derivation.template} {format_key_values(value.derivation.params)}".strip()))
     test = next(
         (
@@ -151,7 +151,7 @@ def _format_gauntlet_result(test: Gauntlet, names: dict[str, str]) -> str:
 
 
 @app.command("keep", config_first=True)
-def keep(call: CliContext, model: ModelArgument) -> None:
+def protect_model_from_deletion(call: CliContext, model: ModelArgument) -> None:
     """Protect a model and its inputs from deletion.
 
     The inputs are the games, parent model and code version that are needed to reproduce the model.
@@ -160,7 +160,7 @@ def keep(call: CliContext, model: ModelArgument) -> None:
 
 
 @app.command("release", config_first=True)
-def release(call: CliContext, model: ModelArgument) -> None:
+def remove_deletion_protection(call: CliContext, model: ModelArgument) -> None:
     """Undo `models keep`, so that normal retention applies."""
     _set_model_retention(call, model, keep=False)
 
@@ -181,7 +181,7 @@ def _format_retention_result(value: ModelView) -> Iterable[str]:
 
 
 @app.command("reproduce", config_first=True)
-def reproduce(
+def reproduce_model(
     call: CliContext,
     model: ModelArgument,
     candidate: Annotated[bool, Option("--candidate", help="Test the new model like every other candidate.")] = False,
@@ -202,7 +202,7 @@ def _format_reproduction(value: Remade) -> Iterable[str]:
 
 
 @app.command("get")
-def get(
+def download_model(
     call: CliContext,
     config: Config,
     model: Annotated[
@@ -215,7 +215,7 @@ def get(
     """Download a config's champion, or another model. A model that is a directory is unpacked."""
     row = call.client.model(model or "champion", ModelQuery(config=config)).model
     suffix = format_suffix(call.client.artifact(row.digest).artifact.name)
-    with destination(call, out, f"{config}-g{row.generation}{suffix}") as file:
+    with open_download_destination(call, out, f"{config}-g{row.generation}{suffix}") as file:
         size = call.client.download_output(row.digest, file)
     if not is_stream(out):
         call.emit(
@@ -224,7 +224,7 @@ def get(
 
 
 @app.command("add")
-def add(
+def import_model(
     call: CliContext,
     config: Config,
     file: Annotated[Path, Argument(help="The model to import: a file or a directory.")],
@@ -236,7 +236,7 @@ def add(
         raise fail(f"{file} does not exist or is not a regular file.", EXIT_USAGE)
     with TemporaryDirectory(prefix="ringrift-model-") as folder:
         try:
-            if problem := _model_content_problem(file):
+            if problem := _explain_why_model_is_invalid(file):
                 raise fail(f"cannot import {file}: {problem}.", EXIT_USAGE)
             if not force:
                 refuse_unknown_config(call.client, config)
@@ -248,12 +248,12 @@ def add(
     call.emit(row, lambda model: [f"{shorten_digest(model.digest)} is {model.status} g{model.generation} of {config}"])
 
 
-def _model_content_problem(path: Path) -> str:
+def _explain_why_model_is_invalid(path: Path) -> str:
     """Return the reason why a file or directory cannot be a model, or an empty string. Raises OSError."""
     if path.is_file():
         return formats.content_problem(formats.read_head(path))
     files = [file for file in path.rglob("*") if file.is_file() and formats.read_head(file).strip()]
-    problems = (f"{file.name}: {problem}" for file in files if (problem := _model_content_problem(file)))
+    problems = (f"{file.name}: {problem}" for file in files if (problem := _explain_why_model_is_invalid(file)))
     return next(problems, "" if files else "the directory is empty")
 
 
@@ -265,7 +265,7 @@ def _pack_directory(directory: Path, folder: Path) -> Path:
 
 
 @app.command("promote")
-def promote(
+def promote_model(
     call: CliContext,
     config: Config,
     model: Annotated[
@@ -282,11 +282,13 @@ def promote(
     The reason is recorded with the model and in the event. To restore a former champion, use `models rollback`.
     """
     response = call.client.promote(config, model, reason)
-    call.emit(response, outcome_renderer(f"{shorten_digest(response.result['model'])} is the champion of {config}"))
+    call.emit(
+        response, make_outcome_renderer(f"{shorten_digest(response.result['model'])} is the champion of {config}")
+    )
 
 
 @app.command("rollback")
-def rollback(
+def roll_back_champion(
     call: CliContext,
     config: Config,
     reason: Reason = DEFAULT_REASON,
@@ -306,4 +308,6 @@ def rollback(
             raise fail(f"{config} has no former champion.", EXIT_NOT_FOUND)
         model = max(former, key=lambda row: row.promoted_at_ms).digest
     response = call.client.rollback(config, model, reason)
-    call.emit(response, outcome_renderer(f"{shorten_digest(response.result['model'])} is the champion of {config}"))
+    call.emit(
+        response, make_outcome_renderer(f"{shorten_digest(response.result['model'])} is the champion of {config}")
+    )

@@ -57,7 +57,7 @@ class OrphanChanges(Struct, frozen=True):
     rejected: dict[str, str] = {}
 
 
-def orphans(
+def list_orphaned_files(
     call: CliContext, digests: Digests = None, node: Holder = "", kind: OfKind = "", config: OfConfig = ""
 ) -> None:
     """List orphaned files left by other clusters. Covers all nodes and buckets."""
@@ -66,7 +66,7 @@ def orphans(
     call.emit(OrphanList(files, result.skipped), lambda _: _format_orphan_list(files, "kept"))
 
 
-def register(
+def register_orphaned_files(
     call: CliContext,
     digests: Digests = None,
     kind: Annotated[str, Option(help="For files without metadata: model or games.")] = "",
@@ -152,7 +152,7 @@ def _print_promotion_hint(call: CliContext, commands: Sequence[RegisterOrphan]) 
             )
 
 
-def purge(
+def purge_orphaned_files(
     call: CliContext,
     digests: Digests = None,
     node: Holder = "",
@@ -174,8 +174,9 @@ def purge(
     models = format_count(sum(file.kind == "model" for file in files), "model")
     states = format_count(sum(file.kind == TRAINING_STATE for file in files), "training state")
     unknown = sum(not file.kind for file in files)
-    question = f"Permanently delete {_total(files)}, including {models}, {states} and {unknown} of unknown kind"
-    _confirm(call, question, yes=yes)
+    total = _format_count_and_size(files)
+    question = f"Permanently delete {total}, including {models}, {states} and {unknown} of unknown kind"
+    _require_user_confirmation(call, question, yes=yes)
     deleted: set[str] = set()
     for holder in holders:
         held = [file.digest for file in files if holder in file.holders]
@@ -183,7 +184,7 @@ def purge(
             batch = held[start : start + PAGE_FILES]
             deleted.update(call.client.purge_orphans(result.nodes[holder], batch, holder=holder).digests)
     purged = [file for file in files if file.digest in deleted]
-    call.emit(OrphanChanges(purged, result.skipped, dry_run), lambda _: [f"{_total(purged)} deleted"])
+    call.emit(OrphanChanges(purged, result.skipped, dry_run), lambda _: [f"{_format_count_and_size(purged)} deleted"])
 
 
 def claim_bucket(
@@ -194,13 +195,15 @@ def claim_bucket(
     """Take over the buckets of a lost cluster. No file is deleted."""
     result = _run_orphan_survey(call, bucket, note_unclaimed=False)
     for holder, owner in result.unclaimed.items():
-        _confirm(call, f"Take over {holder}, so that cluster {owner} can no longer write to it", yes=yes)
+        _require_user_confirmation(
+            call, f"Take over {holder}, so that cluster {owner} can no longer write to it", yes=yes
+        )
     claimed = [call.client.claim_bucket(result.nodes[holder], holder) for holder in result.unclaimed]
     lines = [f"{row.holder} now belongs to this cluster" for row in claimed]
     call.emit(claimed, lambda _: lines or ["no examined bucket belongs to another cluster"])
 
 
-def _confirm(call: CliContext, question: str, *, yes: bool) -> None:
+def _require_user_confirmation(call: CliContext, question: str, *, yes: bool) -> None:
     if yes:
         return
     if call.as_json or not sys.stdin.isatty():
@@ -260,11 +263,11 @@ _CELLS: Cells = {
 
 def _format_orphan_list(files: Sequence[OrphanedFile], action: str) -> Iterable[Printable]:
     if files:
-        yield Table.of(files, "digest kind config details size=size_bytes:bytes cluster holders", _CELLS)
-    yield f"{_total(files)} {action}"
+        yield Table.from_objects(files, "digest kind config details size=size_bytes:bytes cluster holders", _CELLS)
+    yield f"{_format_count_and_size(files)} {action}"
 
 
-def _total(files: Sequence[OrphanedFile]) -> str:
+def _format_count_and_size(files: Sequence[OrphanedFile]) -> str:
     return f"{format_count(len(files), 'file')} ({format_byte_size(sum(file.size_bytes for file in files))})"
 
 

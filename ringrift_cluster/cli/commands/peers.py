@@ -22,7 +22,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.core.durations import parse_duration_seconds
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.output import outcome_renderer, print_text
+from ringrift_cluster.cli.render.output import make_outcome_renderer, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client.errors import Conflict
 from ringrift_cluster.fleet.drain import DrainProgress, watch_drain
@@ -35,7 +35,7 @@ app = Group(help="List and inspect the nodes of the cluster.")
 
 
 @app.command("list")
-def listing(call: CliContext, limit: Limit = 1000) -> None:
+def list_nodes(call: CliContext, limit: Limit = 1000) -> None:
     """List all nodes."""
     response = call.client.peers(PeerFilter(limit=limit))
     columns = (
@@ -52,14 +52,16 @@ def listing(call: CliContext, limit: Limit = 1000) -> None:
 
 
 @app.command("show")
-def show(call: CliContext, node_id: Node) -> None:
+def show_node(call: CliContext, node_id: Node) -> None:
     """Show one node, and why it does or does not receive jobs."""
     call.emit(call.client.peer(node_id), _format_node_details)
 
 
 def _format_node_details(view: PeerView) -> Iterable[Printable]:
     columns = "node=peer status role slots=facts.cpu_slots gpus release=facts.release address note"
-    yield Table.of([view.peer], columns, {"gpus": lambda row: len(row.facts.gpus), "note": _format_node_conditions})
+    yield Table.from_objects(
+        [view.peer], columns, {"gpus": lambda row: len(row.facts.gpus), "note": _format_node_conditions}
+    )
     if view.why is not None:
         yield from format_explanation(view.why)
 
@@ -74,7 +76,7 @@ def _format_node_conditions(row: Peer) -> str:
     return "; ".join(filter(None, conditions))
 
 
-def drain(
+def drain_node(
     call: CliContext,
     node_id: Node,
     reason: Reason = "",
@@ -100,7 +102,7 @@ def drain(
     if not monitor:
         call.emit(
             result,
-            outcome_renderer(f"{node_id} will receive no new jobs{' and its jobs are being stopped' * stop_jobs}"),
+            make_outcome_renderer(f"{node_id} will receive no new jobs{' and its jobs are being stopped' * stop_jobs}"),
         )
         return
     progress = DrainProgress(node_id, (), 0)
@@ -127,12 +129,12 @@ def _format_drain_progress(value: DrainProgress) -> Iterator[str]:
         yield f"{value.node} is empty"
 
 
-def undrain(call: CliContext, node_id: Node) -> None:
+def undrain_node(call: CliContext, node_id: Node) -> None:
     """Resume scheduling jobs on a node."""
-    call.emit(call.client.undrain(node_id), outcome_renderer(f"{node_id} accepts jobs again"))
+    call.emit(call.client.undrain(node_id), make_outcome_renderer(f"{node_id} accepts jobs again"))
 
 
-def retire(
+def retire_node(
     call: CliContext,
     node_id: Node,
     reason: Reason = "",
@@ -152,10 +154,10 @@ def retire(
             raise
         hint = f"if its process has exited, try again when `ringrift-node nodes` shows {node_id} as suspect"
         raise fail(f"{error}; {hint}", EXIT_REFUSED) from error
-    call.emit(result, outcome_renderer(f"{node_id} was removed from the cluster"))
+    call.emit(result, make_outcome_renderer(f"{node_id} was removed from the cluster"))
     if copies.count:
         files = last_copies.describe_last_copies(copies, last_copies.MAX_LISTED)
         print_text(f"! {node_id} had the last copy of {files}; keep its data directory to recover them", err=True)
 
 
-gpus_app.alone("list")
+gpus_app.set_default_command("list")

@@ -21,7 +21,7 @@ MAX_LISTED_MOVES = 24
 COMMANDS_HELP = "`back` undoes your last move, `hint` shows the model's choice, `new` starts a new game, `quit` exits"
 
 
-def play(
+def play_against_model(
     call: CliContext,
     config: Config,
     model: Annotated[

@@ -8,7 +8,12 @@ from typing import TYPE_CHECKING, Annotated
 
 from click.exceptions import Exit
 
-from ringrift_cluster.cli.commands.backup import Tls, describe_restored_cluster, initial_voter_info, parse_first_voter
+from ringrift_cluster.cli.commands.backup import (
+    Tls,
+    convert_member_to_voter_info,
+    describe_restored_cluster,
+    parse_first_voter,
+)
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
@@ -117,7 +122,7 @@ def recover_quorum(
                 "To proceed, add --yes-i-have-lost-quorum.",
                 EXIT_USAGE,
             )
-        new_cluster = recover_cluster(data_dir, initial_voter_info(member), surviving_voter)
+        new_cluster = recover_cluster(data_dir, convert_member_to_voter_info(member), surviving_voter)
     except (RaftError, OSError) as error:
         raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
     for damage in surviving_voter.lost:

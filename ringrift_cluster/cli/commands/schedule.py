@@ -7,13 +7,13 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import NO_CONFIGS, CliContext, warn_unknown_config
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.branch_rows import Branches, config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_under_parents
 from ringrift_cluster.cli.render.intervals import format_margin
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, RankedNode, Schedule
 
 
-def schedule(
+def show_work_distribution(
     call: CliContext,
     nodes_for: Annotated[
         str, Option(help="Instead, list the nodes in order of preference for this work type, such as training.")
@@ -42,12 +42,12 @@ def _format_node_ranking(value: NodeRanking) -> Iterable[Printable]:
             row.obstacle
             or (f"has capacity once {row.waits_for} of its jobs finish" if row.waits_for else "has capacity")
         ),
-        "penalties": lambda row: ", ".join(_ranking_penalties(row)),
+        "penalties": lambda row: ", ".join(_list_ranking_penalties(row)),
     }
-    yield Table.of(value.nodes, "node GPUs power free_slots penalties now", cells)
+    yield Table.from_objects(value.nodes, "node GPUs power free_slots penalties now", cells)
 
 
-def _ranking_penalties(row: RankedNode) -> Iterator[str]:
+def _list_ranking_penalties(row: RankedNode) -> Iterator[str]:
     """Yield the reasons why a node is ranked below other nodes."""
     if row.loaded:
         yield "high load"
@@ -60,7 +60,7 @@ def _ranking_penalties(row: RankedNode) -> Iterator[str]:
 
 
 def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]:
-    cells: Cells = {"config": lambda row: config_label(row.config, branches)}
+    cells: Cells = {"config": lambda row: format_config_label(row.config, branches)}
     configs = group_under_parents(value.configs, lambda row: row.config, branches)
     if value.disabled and not value.configs:
         first = value.disabled[0]
@@ -69,7 +69,7 @@ def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]
     elif not value.configs:
         yield NO_CONFIGS
     else:
-        yield Table.of(
+        yield Table.from_objects(
             configs,
             "config wanted:.1% had:.1% running +weight=weight +elo=elo +curriculum=curriculum +boost=boost "
             "+starved=starvation elo/GPU_h=elo_per_gpu_hour 95%_CI",
@@ -78,12 +78,12 @@ def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]
     yield from (f"{row.config} is throttled: {row.held_back}" for row in configs if row.held_back)
     if value.kinds:
         yield ""
-        yield Table.of(value.kinds, "work=work_type on share=wanted:.1% had:.1%")
+        yield Table.from_objects(value.kinds, "work=work_type on share=wanted:.1% had:.1%")
     yield ""
-    yield Table.of(value.nodes, "node target_jobs jobs")
+    yield Table.from_objects(value.nodes, "node target_jobs jobs")
     if value.speeds:
         yield ""
-        yield Table.of(
+        yield Table.from_objects(
             value.speeds, "speed_of=work_type config on=device sharing=sharers games/h=games_per_hour jobs", cells
         )
     recent = value.lately

@@ -18,12 +18,12 @@ from ringrift_cluster.cli.core.context import (
     Params,
     Reason,
     fail,
-    name_and_value,
+    parse_name_value_pair,
     parse_numeric_argument,
     read_text_argument,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.decoding import convert_string_values, normalize_json
 from ringrift_cluster.protocol.ranges import parse_range
@@ -40,7 +40,7 @@ def parse_space_option(text: str) -> tuple[str, Range]:
 
     Examples: `lr=1e-5..1e-2,log,start=1e-3`, `steps=100..900,integer` and `engine=mcts|policy`.
     """
-    name, value = name_and_value(text, "--space")
+    name, value = parse_name_value_pair(text, "--space")
     try:
         return name, parse_range(name, value)
     except ValueError as error:
@@ -48,7 +48,7 @@ def parse_space_option(text: str) -> tuple[str, Range]:
 
 
 @app.command("start")
-def start(
+def start_parameter_search(
     call: CliContext,
     space: Annotated[
         list[str] | None,
@@ -118,7 +118,7 @@ def start(
             work_type=work_type,
             config=config,
             template=template,
-            params=dict(name_and_value(text, "--param") for text in param or ()),
+            params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
             priority=priority,
         )
         request = SearchStart(
@@ -142,7 +142,7 @@ def start(
 
 
 @app.command("list")
-def listing(call: CliContext, limit: Limit = 50) -> None:
+def list_searches(call: CliContext, limit: Limit = 50) -> None:
     """List searches, newest first."""
     columns = (
         "search=search_id status when:ago generation evaluations failed=failures estimate_(95%_CI) best_evaluation "
@@ -159,7 +159,7 @@ def listing(call: CliContext, limit: Limit = 50) -> None:
 
 
 @app.command("show")
-def show(
+def show_search(
     call: CliContext,
     search: Annotated[str, Argument(help="The search ID. Default: the newest search.", ids="search")] = "",
 ) -> None:
@@ -196,12 +196,14 @@ def _format_search_details(row: SearchState) -> Iterable[Printable]:
         yield Table(["parameter", "value"], row.best.params.items())
     if row.test_id:
         yield f"to see whether self-play uses these parameters: ringrift-node abtest show {row.test_id}"
-    yield Table.of(row.candidates, "candidate=individual_idx status value=fitness parameters=params work=work_id")
+    yield Table.from_objects(
+        row.candidates, "candidate=individual_idx status value=fitness parameters=params work=work_id"
+    )
 
 
 # Without this setting, click parses a negative value as an option.
 @app.command("report", context_settings={"ignore_unknown_options": True})
-def report(
+def report_candidate_value(
     call: CliContext,
     search: Name,
     generation: Annotated[int, Argument(help="The generation number.")],
@@ -212,21 +214,21 @@ def report(
     request = SearchReport(search_id=search, generation=generation, individual_idx=candidate, fitness=value)
     call.emit(
         call.client.search_report(request),
-        outcome_renderer(f"candidate {candidate} of {search} has the value {value:g}"),
+        make_outcome_renderer(f"candidate {candidate} of {search} has the value {value:g}"),
     )
 
 
 @app.command("cancel")
-def cancel(call: CliContext, search: Name, reason: Reason = "") -> None:
+def cancel_search(call: CliContext, search: Name, reason: Reason = "") -> None:
     """Cancel a search and its evaluations.
 
     The best parameters found so far are kept.
     """
-    call.emit(call.client.search_cancel(search, reason), outcome_renderer(f"{search} is cancelled"))
+    call.emit(call.client.search_cancel(search, reason), make_outcome_renderer(f"{search} is cancelled"))
 
 
 @app.command("apply")
-def apply(
+def apply_best_parameters(
     call: CliContext,
     search: Name,
     setting: Annotated[str, Argument(help="The setting, such as template/NAME or config/KEY.")],
@@ -236,4 +238,4 @@ def apply(
 ) -> None:
     """Write a search's best parameters to a setting."""
     outcome = call.client.search_apply(search, setting, path)
-    call.emit(outcome, outcome_renderer(f"applied the best parameters of {search} to {setting}"))
+    call.emit(outcome, make_outcome_renderer(f"applied the best parameters of {search} to {setting}"))

@@ -29,7 +29,7 @@ CONVERTED_TYPES = (bool, int, float, Path, Role, Network)
 DURATIONS = ("handover_s", "exit_when_idle")
 
 
-def serve(config: Path | None, **settings: Any) -> None:
+def start_node(config: Path | None, **settings: Any) -> None:
     """Run a node until it is stopped.
 
     Order of precedence: flags, RINGRIFT_... environment variables, the configuration file, defaults.
@@ -50,7 +50,7 @@ def serve(config: Path | None, **settings: Any) -> None:
     raise Exit(run_node(configuration))
 
 
-def _node_setting_options() -> Iterator[inspect.Parameter]:
+def _build_options_from_node_settings() -> Iterator[inspect.Parameter]:
     """Yield an option for each node setting except secrets, because command lines are visible to all local users."""
     for name, field in Settings.model_fields.items():
         # Treat both `Path | None` and `Annotated[Path, ...] | None` as a path.
@@ -76,10 +76,10 @@ def _node_setting_options() -> Iterator[inspect.Parameter]:
 
 
 # The options of a command are read from its signature.
-serve.__signature__ = inspect.Signature([*_node_setting_options()])  # type: ignore[attr-defined]
+start_node.__signature__ = inspect.Signature([*_build_options_from_node_settings()])  # type: ignore[attr-defined]
 
 
-def demo(
+def run_demo_cluster(
     data_dir: Annotated[Path, Option(help="Directory for the data of all demo nodes.")] = Path(".demo"),
     fresh: Annotated[bool, Option("--fresh", help="Delete the old cluster and start a new one.")] = False,
     until_promotions: Annotated[

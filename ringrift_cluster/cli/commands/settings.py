@@ -8,11 +8,11 @@ from typing import Annotated, Any
 import msgspec
 
 from executors.text import files as text_files
-from ringrift_cluster.cli.core.checks import settled_feature_level
+from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail, name_and_value, read_text_argument
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail, parse_name_value_pair, read_text_argument
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, Conflict, NotFound
 from ringrift_cluster.compat.cli_names import setting_display_name, setting_storage_key
@@ -39,31 +39,31 @@ By = Annotated[str, Option(envvar=["SUDO_USER", "USER"], help="Name to record as
 
 
 @app.command("list")
-def listing(call: CliContext) -> None:
+def list_settings(call: CliContext) -> None:
     """List all cluster settings."""
     cells = {"setting": lambda row: setting_display_name(row.name), "value": lambda row: bytes(row.value).decode()}
     call.emit_list(call.client.settings(), "setting version by value", cells)
 
 
 @app.command("show")
-def show(
+def show_setting(
     call: CliContext,
     name: Annotated[str | None, Argument(help="The setting name. Default: all settings.", names="setting")] = None,
 ) -> None:
     """Show a cluster setting."""
     if name is None:
-        listing(call)
+        list_settings(call)
     else:
-        call.emit(call.client.setting(setting_storage_key(name)), _setting_text)
+        call.emit(call.client.setting(setting_storage_key(name)), _format_setting)
 
 
-def _setting_text(value: SettingView) -> Iterable[Printable]:
+def _format_setting(value: SettingView) -> Iterable[Printable]:
     yield f"# {setting_display_name(value.name)}, version {value.version}{f' by {value.by}' if value.by else ''}"
     yield msgspec.json.format(bytes(value.value).decode(), indent=2)
 
 
 @app.command("set")
-def set_(
+def replace_setting(
     call: CliContext,
     name: Annotated[
         str,
@@ -91,11 +91,11 @@ def set_(
     except (text_files.InvalidTextError, *UNDECODABLE) as error:
         raise fail(f"the value is not valid JSON: {error}.", EXIT_USAGE) from error
     outcome = call.client.change_setting(setting_storage_key(name), encoded, expected_version=expected_version, by=by)
-    call.emit(outcome, outcome_renderer(f"{name} is set"))
+    call.emit(outcome, make_outcome_renderer(f"{name} is set"))
 
 
 @app.command("change")
-def change(
+def change_setting_fields(
     call: CliContext,
     name: Annotated[str, Argument(help="A setting, such as timing or config/hex8_2p.", names="setting")],
     fields: Annotated[list[str], Argument(help="FIELD=VALUE, such as weight=20 or enabled=false.")],
@@ -105,9 +105,9 @@ def change(
     current = _read_setting_to_change(call.client, setting_storage_key(name))
     value = msgspec.json.decode(bytes(current.value))
     for text in fields:
-        path, new_value = name_and_value(text, "the field")
+        path, new_value = parse_name_value_pair(text, "the field")
         if current.name.startswith("machine/") and path in PRICE_FIELDS:
-            value = _with_price(value, path, new_value)
+            value = _replace_machine_price(value, path, new_value)
             continue
         template_name = setting_fields.template_for_new_parameter(path, value)
         template = _read_job_template(call.client, template_name) if template_name else None
@@ -118,10 +118,10 @@ def change(
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
     outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
-    call.emit(outcome, outcome_renderer(f"changed {name}: {', '.join(fields)}"))
+    call.emit(outcome, make_outcome_renderer(f"changed {name}: {', '.join(fields)}"))
 
 
-def _with_price(machine: dict[str, Any], field: str, text: str) -> dict[str, Any]:
+def _replace_machine_price(machine: dict[str, Any], field: str, text: str) -> dict[str, Any]:
     """Replace a machine's price, whichever field holds it. Whole cents are sent in the form that 0.3.0 accepts."""
     try:
         price = {} if text == "null" else parse_price(field, text)
@@ -143,7 +143,7 @@ def _read_setting_to_change(client: Client, name: str) -> SettingView:
 
 
 @app.command("remove")
-def remove(
+def remove_setting(
     call: CliContext,
     name: Annotated[str, Argument(help="The setting name, in the form controller/NAME.", names="setting")],
     by: By = "cli",
@@ -152,7 +152,7 @@ def remove(
 
     The controller then runs with its defaults.
     """
-    call.emit(call.client.remove_setting(setting_storage_key(name), by=by), outcome_renderer(f"{name} is removed"))
+    call.emit(call.client.remove_setting(setting_storage_key(name), by=by), make_outcome_renderer(f"{name} is removed"))
 
 
 def _read_job_template(client: Client, name: str) -> Template | None:
@@ -174,7 +174,7 @@ class ProfileSeedResult(msgspec.Struct, frozen=True):
 
 
 @app.command("seed")
-def seed(
+def create_initial_settings(
     call: CliContext,
     profile: Annotated[
         settings_profiles.Profile, Argument(help="Use fleet for GPU machines, or demo for two CPU cores.")
@@ -186,7 +186,7 @@ def seed(
     """
     created_names: list[str] = []
     existing_names: list[str] = []
-    level = settled_feature_level(call.client)
+    level = wait_for_initial_feature_level(call.client)
     for name, value in settings_profiles.settings(profile, level).items():
         encoded = msgspec.Raw(settings_codec.encode(value).encode())
         try:

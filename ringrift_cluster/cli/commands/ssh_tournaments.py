@@ -7,7 +7,7 @@ from typing import Annotated
 
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.command import Group
-from ringrift_cluster.cli.core.context import CliContext, Limit, Params, Reason, name_and_value
+from ringrift_cluster.cli.core.context import CliContext, Limit, Params, Reason, parse_name_value_pair
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.ssh_tournaments import (
@@ -22,7 +22,7 @@ app = Group(help="Run tournaments on hosts that have only an SSH server.")
 
 
 @app.command("start")
-def run(
+def start_ssh_tournament(
     call: CliContext,
     run_id: Annotated[str, Argument(help="The tournament ID. Repeating the same tournament has no effect.")],
     board: Annotated[str, Option(help="The board, such as square8.")],
@@ -51,7 +51,7 @@ def run(
         job_timeout_sec=job_timeout_sec,
         retries=retries,
         template=template,
-        params=dict(name_and_value(text, "--param") for text in param or ()),
+        params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
         dry_run=dry_run,
     )
     call.emit(call.client.ssh_tournament_run(request), _format_tournament_started)
@@ -66,11 +66,11 @@ def _format_tournament_started(value: SshTournamentStarted) -> Iterable[Printabl
     )
     yield f"hosts: {', '.join(value.hosts)}"
     if value.status == "planned":
-        yield Table.of(value.items, "item=work_id a b games")
+        yield Table.from_objects(value.items, "item=work_id a b games")
 
 
 @app.command("show")
-def show(
+def show_ssh_tournament(
     call: CliContext,
     run_id: Annotated[str, Argument(help="The tournament ID. If omitted, all are listed.", ids="ssh-tournament")] = "",
 ) -> None:
@@ -78,11 +78,11 @@ def show(
     if run_id:
         call.emit(call.client.ssh_tournament_status(run_id), _format_tournament_details)
     else:
-        listing(call)
+        list_ssh_tournaments(call)
 
 
 @app.command("list")
-def listing(call: CliContext, limit: Limit = 100) -> None:
+def list_ssh_tournaments(call: CliContext, limit: Limit = 100) -> None:
     """List SSH tournaments, newest first."""
     runs = call.client.ssh_tournaments(SshTournamentQuery(limit=limit))
     call.emit_list(runs, "run=run_id status items_done items_total")
@@ -93,14 +93,14 @@ def _format_tournament_details(value: SshTournament) -> Iterable[Printable]:
         f"{value.run_id} is {value.status}: {value.items_done} of {value.items_total} items, "
         f"{value.games_done} of {value.games_total} games"
     )
-    yield Table.of(value.standings, "participant points won=wins drawn=draws lost=losses games")
-    yield Table.of(
+    yield Table.from_objects(value.standings, "participant points won=wins drawn=draws lost=losses games")
+    yield Table.from_objects(
         value.items, "item=work_id pair status host tries=attempts reason", {"pair": lambda row: f"{row.a} {row.b}"}
     )
 
 
 @app.command("cancel")
-def cancel(
+def cancel_ssh_tournament(
     call: CliContext,
     run_id: Annotated[str, Argument(help="The tournament ID, or a unique prefix.", ids="ssh-tournament")],
     reason: Reason = "",

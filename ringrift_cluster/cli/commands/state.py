@@ -23,7 +23,7 @@ state_app = Group(help="Inspect the replicated cluster state.")
 
 
 @state_app.command("dump")
-def dump(
+def dump_cluster_state(
     call: CliContext,
     name: Annotated[str, Option("--table", help=f"Print only this table, one row per line: {', '.join(TABLES)}.")] = "",
     data_dir: Annotated[Path | None, Option(help="Read a stopped node's files instead of querying a node.")] = None,

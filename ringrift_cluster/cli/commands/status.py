@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.branch_rows import config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import format_config_label, group_under_parents
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
@@ -28,7 +28,7 @@ EXIT_ATTENTION = 1
 MAX_LISTED_UNREACHABLE = 5
 
 
-def status(
+def show_cluster_status(
     call: CliContext,
     check: Annotated[bool, Option("--check", help="Exit with code 1 if any problem needs attention.")] = False,
 ) -> None:
@@ -38,7 +38,9 @@ def status(
     """
     with call.connect(retry_s=STARTUP_WAIT_S) as client:
         cluster_status, unreachable = client.status(), list[Peer]()
-        checked_status = _with_reachable_voters(client, cluster_status) if check or not call.as_json else cluster_status
+        checked_status = (
+            _refresh_reachable_voters(client, cluster_status) if check or not call.as_json else cluster_status
+        )
         if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
             peers = [*client.peers(status="dead").peers, *client.peers(status="suspect").peers]
             unreachable = [peer for peer in peers if not peer.may_be_absent]
@@ -47,7 +49,7 @@ def status(
         raise Exit(EXIT_ATTENTION)
 
 
-def _with_reachable_voters(client: Client, value: Status) -> Status:
+def _refresh_reachable_voters(client: Client, value: Status) -> Status:
     """Replace `voters_heard` with the leader's view, or with the voters' own view if a follower knows of no leader.
 
     A follower lists only its replication source, and a voter's connection to a frozen process stays open.
@@ -99,7 +101,7 @@ def format_cluster_status(
             ["config", "games", "positions", "trained", "generations", "promotions", "champion"],
             (
                 (
-                    *(config_label(key, value.branches), totals.games, totals.positions, totals.training_jobs),
+                    *(format_config_label(key, value.branches), totals.games, totals.positions, totals.training_jobs),
                     *(
                         totals.generations,
                         totals.promotions,
@@ -116,14 +118,14 @@ def list_problems(value: Status, silent: Sequence[Peer]) -> list[str]:
     """Return one message for each problem that needs attention."""
     other_nodes = [peer for peer in silent if peer.peer in value.voters_heard or peer.peer not in value.voters]
     return [
-        *_quorum_problems(value),
-        *_unreachable_node_problems(value, other_nodes),
-        *_cluster_problems(value),
-        *_node_problems(value),
+        *_list_quorum_problems(value),
+        *_describe_unreachable_nodes(value, other_nodes),
+        *_list_cluster_problems(value),
+        *_list_responding_node_problems(value),
     ]
 
 
-def _quorum_problems(value: Status) -> Iterator[str]:
+def _list_quorum_problems(value: Status) -> Iterator[str]:
     """Yield the problems of the voters. They are known seconds before a voter's node is marked as suspect."""
     if value.leader_id is None:
         yield (
@@ -141,7 +143,7 @@ def _quorum_problems(value: Status) -> Iterator[str]:
         yield f"{subject} unreachable; {margin if spare >= 0 else 'the others are not a majority'}"
 
 
-def _unreachable_node_problems(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
+def _describe_unreachable_nodes(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
     for peer in silent[:MAX_LISTED_UNREACHABLE]:
         since = format_duration(value.clock_ms - peer.heard_at_ms)
         yield f"{peer.peer} has been unreachable for {since}; see `ringrift-node why {peer.peer}`"
@@ -151,7 +153,7 @@ def _unreachable_node_problems(value: Status, silent: Sequence[Peer]) -> Iterato
         )
 
 
-def _cluster_problems(value: Status) -> Iterator[str]:
+def _list_cluster_problems(value: Status) -> Iterator[str]:
     yield from filter(None, (value.halted, value.read_only, value.exposure, *value.complaints, *value.refused.values()))
     if value.paused:
         yield f"paused: {value.pause_reason or 'no reason given'}"
@@ -161,7 +163,7 @@ def _cluster_problems(value: Status) -> Iterator[str]:
         yield alarm.sentence
 
 
-def _node_problems(value: Status) -> Iterator[str]:
+def _list_responding_node_problems(value: Status) -> Iterator[str]:
     """Yield the problems of the node that responded."""
     agent, files = value.managers.job_manager, value.managers.sync_planner
     if value.leader_id is not None and not value.ready and value.halted is None:

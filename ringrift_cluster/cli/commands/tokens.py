@@ -13,7 +13,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.fleet.token_files import create_token_file
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
@@ -23,7 +23,7 @@ app = Group(help="Manage API tokens. Requires an admin token or the root token."
 
 
 @app.command("add")
-def create(
+def create_token(
     call: CliContext,
     name: Annotated[str, Argument(help="The token name, which appears in lists and in the event log.")],
     scope: Annotated[
@@ -67,7 +67,7 @@ def _format_token_with_secret(value: Made) -> Iterable[Printable]:
 
 
 @app.command("list")
-def listing(call: CliContext) -> None:
+def list_tokens(call: CliContext) -> None:
     """List API tokens.
 
     Expired and revoked tokens remain in the list for a week.
@@ -86,7 +86,7 @@ def listing(call: CliContext) -> None:
 
 
 @app.command("own")
-def own(call: CliContext) -> None:
+def show_current_token(call: CliContext) -> None:
     """Show the permissions of the current token."""
     call.emit(call.client.token_own(), _format_caller_permissions)
 
@@ -97,7 +97,7 @@ def _format_caller_permissions(value: OwnToken) -> Iterable[Printable]:
 
 
 @app.command("revoke")
-def revoke(
+def revoke_token(
     call: CliContext,
     name: Annotated[str, Argument(help="The token name. A node's token is named node:ID.")],
     reason: Reason = "",
@@ -108,7 +108,7 @@ def revoke(
     """Revoke a token immediately."""
     outcome = call.client.token_revoke(name, reason, nodes=nodes)
     revoked_nodes = f"; revoked nodes: {', '.join(outcome.result) or 'none'}" if nodes else ""
-    call.emit(outcome, outcome_renderer(f"token {name} is revoked{revoked_nodes}"))
+    call.emit(outcome, make_outcome_renderer(f"token {name} is revoked{revoked_nodes}"))
     if call.as_json or nodes:
         return
     rows = {row.name: row for row in call.client.tokens().tokens}

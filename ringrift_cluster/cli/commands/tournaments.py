@@ -11,7 +11,7 @@ from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfi
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.cli.render.format import Quantity, shorten_digest
-from ringrift_cluster.cli.render.output import format_start_result, outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.tournaments import MatchView, NewTournament, Tournament, TournamentStarted
@@ -25,7 +25,7 @@ BRACKET_HEADINGS = {"": "", "upper": "\nUpper bracket", "lower": "\nLower bracke
 
 
 @app.command("start")
-def start(
+def start_tournament(
     call: CliContext,
     config: Config,
     players: Annotated[
@@ -68,7 +68,7 @@ def _format_tournament_started(value: TournamentStarted) -> Iterable[Printable]:
 
 
 @app.command("show")
-def show(
+def show_tournament(
     call: CliContext,
     tournament_id: Annotated[
         str, Argument(help="The tournament ID. Default: the newest tournament.", ids="tournament")
@@ -88,7 +88,7 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
     if value.description:
         yield value.description
     yield ""
-    yield Table.of(
+    yield Table.from_objects(
         value.standings,
         "_=place player points won-drawn-lost games_won elo:+.0f 95%_CI note",
         {
@@ -111,13 +111,13 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
         yield Table(
             ["match", "players", "result", "note"],
             (
-                [match_view.match, *_match_table_cells(match_view, name), match_view.note]
+                [match_view.match, *_format_match_cells(match_view, name), match_view.note]
                 for match_view in listed_matches
             ),
         )
 
 
-def _match_table_cells(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
+def _format_match_cells(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
     """Return the `players` and `result` cells of a match."""
     if not match_view.b:
         return f"{name(match_view.a or '')} has no opponent", ""
@@ -129,7 +129,7 @@ def _match_table_cells(match_view: MatchView, name: Callable[[str], str]) -> tup
 
 
 @app.command("list")
-def listing(
+def list_tournaments(
     call: CliContext,
     config: OfConfig = "",
     status: Annotated[str, Option(help="running, completed, cancelled or abandoned.")] = "",
@@ -142,7 +142,7 @@ def listing(
 
 
 @app.command("cancel")
-def cancel(
+def cancel_tournament(
     call: CliContext,
     tournament_id: Annotated[str, Argument(help="The tournament ID, or a unique prefix.", ids="tournament")],
     reason: Reason = "",
@@ -151,4 +151,6 @@ def cancel(
 
     Games that were already recorded still count toward the ratings.
     """
-    call.emit(call.client.tournament_cancel(tournament_id, reason), outcome_renderer(f"{tournament_id} is cancelled"))
+    call.emit(
+        call.client.tournament_cancel(tournament_id, reason), make_outcome_renderer(f"{tournament_id} is cancelled")
+    )

@@ -26,7 +26,7 @@ Request = Annotated[
 
 
 @voters_app.command("list")
-def list_(call: CliContext) -> None:
+def list_voters(call: CliContext) -> None:
     """List the voters and their replication progress. The exit code is 3 if there is no leader."""
     voter_list = call.client.voters()
     call.emit(voter_list, format_voter_list)
@@ -35,7 +35,7 @@ def list_(call: CliContext) -> None:
 
 
 def format_voter_list(value: VoterList) -> Iterable[Printable]:
-    yield Table.of(
+    yield Table.from_objects(
         value.voters,
         "voter=node_id role state match lag answered raft http log note=detail",
         {
@@ -55,8 +55,8 @@ def format_voter_list(value: VoterList) -> Iterable[Printable]:
     yield f"leader {value.leader_id or 'none'}; membership set by entry {value.index}"
 
 
-@voters_app.command()
-def add(
+@voters_app.command("add")
+def add_voter(
     call: CliContext,
     node_id: Annotated[str, Argument(help="A running follower that has caught up and is reachable on its Raft port.")],
     request_id: Request = "",
@@ -70,8 +70,8 @@ def add(
     call.save_voter_addresses(call.client)
 
 
-@voters_app.command()
-def remove(
+@voters_app.command("remove")
+def remove_voter(
     call: CliContext,
     node_id: Annotated[str, Argument(help="The voter to remove. A leader first transfers its leadership.")],
     request_id: Request = "",

@@ -6,7 +6,13 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Annotated
 
-from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, CliContext, fail, similar_names_hint
+from ringrift_cluster.cli.core.context import (
+    EXIT_NOT_FOUND,
+    EXIT_UNAVAILABLE,
+    CliContext,
+    fail,
+    suggest_similar_resource_names,
+)
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix
 from ringrift_cluster.cli.core.parameters import Argument
 from ringrift_cluster.cli.render.format import format_byte_size
@@ -16,7 +22,7 @@ from statemachine.query_results import Why
 from statemachine.schema.peers import Peer, PeerStatus
 
 
-def why(
+def explain_idle_node_or_waiting_item(
     call: CliContext, name: Annotated[str, Argument(help="A node ID or a work item ID.", names="node item")]
 ) -> None:
     """Explain why a node is idle or a work item is waiting.
@@ -41,7 +47,7 @@ def _explain_item(client: Client, name: str) -> Why:
     except NotFound as error:
         if (work_id := expand_id_prefix(client, "item", name)) != name:
             return client.why(work_id)
-        suggestions = similar_names_hint(client, name, "node", "item")
+        suggestions = suggest_similar_resource_names(client, name, "node", "item")
         raise fail(f"unknown node or work item {name!r}{suggestions}.", EXIT_NOT_FOUND) from error
 
 

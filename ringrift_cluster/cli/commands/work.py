@@ -12,8 +12,8 @@ from click.exceptions import Exit
 
 from executors.text import files as text_files
 from executors.text import units
-from ringrift_cluster.cli.commands.downloads import format_outputs, get_outputs
-from ringrift_cluster.cli.commands.jobs import jobs_table
+from ringrift_cluster.cli.commands.downloads import download_work_outputs, format_outputs
+from ringrift_cluster.cli.commands.jobs import build_jobs_table
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Group
@@ -27,14 +27,14 @@ from ringrift_cluster.cli.core.context import (
     Params,
     Reason,
     fail,
-    name_and_value,
+    parse_name_value_pair,
     read_text_argument,
     warn_unknown_filter,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_key_values, format_time_ago, shorten_digest
-from ringrift_cluster.cli.render.lineage import provenance_lines
-from ringrift_cluster.cli.render.output import outcome_renderer
+from ringrift_cluster.cli.render.lineage import format_provenance_lines
+from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
@@ -52,11 +52,11 @@ from ringrift_cluster.protocol.work import (
 from statemachine.types import HEX, Needs
 
 app = Group(help="Add, inspect, cancel and retry work items.")
-app.command("get")(get_outputs)
+app.command("get")(download_work_outputs)
 
 
 @app.command("add")
-def add(
+def add_work_items(
     call: CliContext,
     work_type: Annotated[str | None, Argument(help="selfplay, training, evaluation, or a custom work type.")] = None,
     config: Annotated[str, Option(help="Game config, such as hex8_2p.", names="config")] = "",
@@ -94,20 +94,22 @@ def add(
     if (file is None) == (work_type is None):
         raise fail("work add requires either a work type or --file, but not both.", EXIT_USAGE)
     if file is not None:
-        items = _read_items(file)
+        items = _read_work_items(file)
     else:
         base_item = NewWork(
             work_type=work_type or "",
             work_id=work_id,
             config=config,
             template=template,
-            params=dict(name_and_value(text, "--param") for text in param or ()),
+            params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
             needs=_parse_resource_needs(needs),
             depends_on=tuple(dependency for text in depends_on or () for dependency in text.split(",")),
             priority=priority,
         )
         items = (
-            [base_item] if count == 1 else [_item_with_numbered_id(base_item, number) for number in range(1, count + 1)]
+            [base_item]
+            if count == 1
+            else [_append_number_to_work_id(base_item, number) for number in range(1, count + 1)]
         )
     refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
     if input_:
@@ -137,7 +139,7 @@ def _parse_resource_needs(text: str) -> Needs | None:
     if not text:
         return None
     fields: dict[str, str | list[str]] = {}
-    for name, value in (name_and_value(part.strip(), "--needs") for part in text.split(",")):
+    for name, value in (parse_name_value_pair(part.strip(), "--needs") for part in text.split(",")):
         if (field := cli_names.STORED_NEEDS.get(name, name)) in ("labels", "peers"):
             fields[field] = [*fields.get(field, ()), value]
         elif name.endswith("_bytes"):
@@ -152,7 +154,7 @@ def _parse_resource_needs(text: str) -> Needs | None:
 
 def _parse_input(text: str, config: str, client: Client) -> NewInput:
     """Parse NAME=DIGEST, NAME=FILE or NAME=ITEM:OUTPUT into an input, and upload the file if one is named."""
-    name, value = name_and_value(text, "--input")
+    name, value = parse_name_value_pair(text, "--input")
     if re.fullmatch(HEX, value):
         return NewInput(name, digest=value)
     path = Path(value).expanduser()
@@ -168,7 +170,7 @@ def _parse_input(text: str, config: str, client: Client) -> NewInput:
     return NewInput(name, work=work, output=output)
 
 
-def _read_items(file: str) -> list[NewWork]:
+def _read_work_items(file: str) -> list[NewWork]:
     """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
     try:
         values = normalize_json(text_files.parse_json_lines(read_text_argument(file)))
@@ -186,7 +188,7 @@ def _read_items(file: str) -> list[NewWork]:
         raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
 
 
-def _item_with_numbered_id(item: NewWork, number: int) -> NewWork:
+def _append_number_to_work_id(item: NewWork, number: int) -> NewWork:
     return msgspec.structs.replace(item, work_id=f"{item.work_id}-{number}") if item.work_id else item
 
 
@@ -204,7 +206,7 @@ def _format_added_batch(value: AddedItems) -> Iterable[Printable]:
 
 
 @app.command("list")
-def listing(
+def list_work_items(
     call: CliContext,
     status: Annotated[str, Option(help="pending, claimed, running, completed, failed, cancelled, expired.")] = "",
     work_type: Annotated[str, Option("--type", help="Show only this work type.")] = "",
@@ -236,15 +238,15 @@ def listing(
 
 
 @app.command("show")
-def show(call: CliContext, work_id: Item) -> None:
+def show_work_item(call: CliContext, work_id: Item) -> None:
     """Show a work item's status and result."""
     view = call.client.work(work_id)
     if call.as_json:
         view = msgspec.structs.replace(view, work=with_spec_defaults(view.work))
-    call.emit(view, lambda value: _item_details(value, call.client.raft_state().clock_ms))
+    call.emit(view, lambda value: _format_work_item_details(value, call.client.raft_state().clock_ms))
 
 
-def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
+def _format_work_item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
     row = value.work
     ended = f" {format_time_ago(row.finished_at_ms, clock_ms)}" if row.finished_at_ms else ""
     first, *more = format_explanation(value.why)
@@ -265,10 +267,10 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         "counts": format_key_values(row.counts),
         "metrics": format_key_values(row.metrics),
         "outputs": format_outputs(value),
-        "reproduces": _reproduction_text(value),
+        "reproduces": _describe_model_reproduction(value),
         "model": " against ".join(value.names[i.digest] for i in spec.inputs if i.digest in value.names),
         **(
-            dict(provenance_lines(value.derivation, value.names, row.finished_at_ms or clock_ms, value.currency))
+            dict(format_provenance_lines(value.derivation, value.names, row.finished_at_ms or clock_ms, value.currency))
             if value.derivation
             else {}
         ),
@@ -278,14 +280,14 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         if text:
             yield f"  {name:<10} {text}"
     if value.members or value.job is not None:
-        yield jobs_table(value.members or filter(None, [value.job]), clock_ms)
+        yield build_jobs_table(value.members or filter(None, [value.job]), clock_ms)
     failed_members = [member for member in value.members if member.gang and member.gang.failure]
     for job in failed_members or value.jobs[:1]:
         if "\n" in (error := job.error.rstrip()):
             yield f"\nerror of {job.job}:\n{error}"
 
 
-def _reproduction_text(value: WorkView) -> str:
+def _describe_model_reproduction(value: WorkView) -> str:
     """Describe which model a work item reproduces, and whether the result is identical."""
     if not (reproduction := value.work.reproduces):
         return ""
@@ -301,12 +303,12 @@ def _reproduction_text(value: WorkView) -> str:
 
 
 @app.command("cancel")
-def cancel(call: CliContext, work_id: Item, reason: Reason = "") -> None:
+def cancel_work_item(call: CliContext, work_id: Item, reason: Reason = "") -> None:
     """Cancel a work item and stop its running job."""
-    call.emit(call.client.work_cancel(work_id, reason), outcome_renderer(f"{work_id} is cancelled"))
+    call.emit(call.client.work_cancel(work_id, reason), make_outcome_renderer(f"{work_id} is cancelled"))
 
 
 @app.command("retry")
-def retry(call: CliContext, work_id: Item, reason: Reason = "") -> None:
+def retry_work_item(call: CliContext, work_id: Item, reason: Reason = "") -> None:
     """Requeue a finished work item and reset its attempts."""
-    call.emit(call.client.work_retry(work_id, reason), outcome_renderer(f"{work_id} is pending again"))
+    call.emit(call.client.work_retry(work_id, reason), make_outcome_renderer(f"{work_id} is pending again"))

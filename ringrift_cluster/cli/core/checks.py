@@ -27,7 +27,7 @@ def refuse_mistyped_configs(client: Client, configs: Iterable[str], *, force: bo
     names = sorted(set(configs) - {""})
     if force or not names:
         return
-    known = _known_configs(client)
+    known = _fetch_game_config_names(client)
     for name in names:
         if name not in known and (matches := find_similar_names(name, known, least=TYPO_SIMILARITY)):
             raise fail(
@@ -39,7 +39,7 @@ def refuse_mistyped_configs(client: Client, configs: Iterable[str], *, force: bo
 
 def refuse_unknown_config(client: Client, config: str) -> None:
     """Exit with a usage error if the cluster has game configs, but not this one."""
-    known = _known_configs(client)
+    known = _fetch_game_config_names(client)
     if known and config not in known:
         raise fail(
             f"the game config {config!r} does not exist (pass --force to use the name anyway)"
@@ -48,7 +48,7 @@ def refuse_unknown_config(client: Client, config: str) -> None:
         )
 
 
-def _known_configs(client: Client) -> Sequence[str]:
+def _fetch_game_config_names(client: Client) -> Sequence[str]:
     try:
         return list(client.elo().configs)
     except (Unreachable, Unavailable):
@@ -57,7 +57,7 @@ def _known_configs(client: Client) -> Sequence[str]:
         return ()  # The token may be allowed to submit but not to read.
 
 
-def settled_feature_level(client: Client) -> int:
+def wait_for_initial_feature_level(client: Client) -> int:
     """Return the cluster's feature level, waiting up to two seconds while it is 1.
 
     A new cluster is at level 1 until its first leader raises the level, which takes about half a second.

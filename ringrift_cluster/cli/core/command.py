@@ -67,13 +67,13 @@ class Command(click.Command):
         for kind in self._dataclass_parameters.values():
             parameters += inspect.signature(kind, eval_str=True).parameters.values()
         params = [build_click_parameter(parameter) for parameter in parameters]
-        params += self._other_config_form(params)
+        params += self._build_alternative_config_parameter(params)
         if self._watchable and self._dataclass_parameters:
             help_text = "Refresh every 2 seconds until interrupted."
             params.append(click.Option(["--watch", "-w"], is_flag=True, help=help_text))
         return params
 
-    def _other_config_form(self, params: list[click.Parameter]) -> list[click.Parameter]:
+    def _build_alternative_config_parameter(self, params: list[click.Parameter]) -> list[click.Parameter]:
         """Return `--config` for a command with a positional config, and the reverse."""
         arguments = [param for param in params if isinstance(param, click.Argument)]
         if self._config_first or (arguments and arguments[0].name == "config"):
@@ -123,9 +123,9 @@ class Command(click.Command):
                 if declaration.ids
             }
             if id_kinds:
-                from ringrift_cluster.cli.core.id_prefixes import run_with_prefixes
+                from ringrift_cluster.cli.core.id_prefixes import run_with_id_prefix_fallback
 
-                run_with_prefixes(self._function, arguments, id_kinds)
+                run_with_id_prefix_fallback(self._function, arguments, id_kinds)
             else:
                 self._function(**arguments)
 
@@ -140,16 +140,16 @@ class Command(click.Command):
 class Group(click.Group):
     """A command group that suggests its commands when the user types an unknown one."""
 
-    def command(self, name: str = "", **more: Any) -> Callable[[F], F]:  # type: ignore[override]
-        """Register the decorated function as a command. The name defaults to the function's name."""
+    def command(self, name: str, **more: Any) -> Callable[[F], F]:  # type: ignore[override]
+        """Register the decorated function as the command `name`."""
 
         def add(function: F) -> F:
-            self.add_command(Command(name or function.__name__, function, **more))
+            self.add_command(Command(name, function, **more))
             return function
 
         return add
 
-    def alone(self, name: str) -> None:
+    def set_default_command(self, name: str) -> None:
         """Make `name` the default command, which runs if no subcommand is given. The group accepts its options."""
         command = self.commands[name]
         self.params = [param for param in command.params if isinstance(param, click.Option)]
@@ -175,20 +175,20 @@ class Group(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         command = super().get_command(ctx, cmd_name)
         if command is None and not ctx.resilient_parsing and not cmd_name.startswith("-"):
-            suggestions = self.meant(cmd_name, ctx)
+            suggestions = self.suggest_commands(cmd_name, ctx)
             hint = (
                 f"did you mean {' or '.join(suggestions)}?"
                 if suggestions
-                else f"available commands: {', '.join(self.forms(ctx))}."
+                else f"available commands: {', '.join(self.list_command_usages(ctx))}."
             )
             ctx.fail(f"No such command {cmd_name!r}; {hint}")
         return command
 
-    def meant(self, word: str, ctx: click.Context) -> list[str]:
+    def suggest_commands(self, word: str, ctx: click.Context) -> list[str]:
         """Return the commands whose names resemble the unknown command `word`."""
         return find_similar_names(word, (name for name, command in self.commands.items() if not command.hidden))
 
-    def forms(self, ctx: click.Context) -> list[str]:
+    def list_command_usages(self, ctx: click.Context) -> list[str]:
         """Return the name and arguments of each visible command."""
         return [
             " ".join([name, *command.collect_usage_pieces(ctx)[1:]])

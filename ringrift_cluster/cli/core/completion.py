@@ -35,7 +35,7 @@ SHELLS = ("bash", "zsh", "fish")
 ZSH_LINE = "(( $+functions[compdef] )) || {{ autoload -Uz compinit; compinit; }}; source {}"
 
 
-def matching_resource_names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionItem[str]]:
+def complete_resource_names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionItem[str]]:
     """Return the resource names of the given kinds that start with `begin`.
 
     If no node responds quickly, return an empty list and print no error.
@@ -108,7 +108,7 @@ def _detect_shell() -> str:
     return shell
 
 
-def _completion_script(shell: str) -> str:
+def _generate_completion_script(shell: str) -> str:
     completion_class = get_completion_class(shell)
     assert completion_class is not None  # click supports every shell in SHELLS.
     return completion_class(click.Command(NAME), {}, NAME, COMPLETE_VARIABLE).source()
@@ -116,10 +116,10 @@ def _completion_script(shell: str) -> str:
 
 def print_completion_script() -> None:
     """Print the completion script for this user's shell."""
-    click.echo(_completion_script(_detect_shell()))
+    click.echo(_generate_completion_script(_detect_shell()))
 
 
-def _script_and_startup_paths(shell: str) -> tuple[Path, Path | None]:
+def _get_script_and_rc_file_paths(shell: str) -> tuple[Path, Path | None]:
     """Return the path of a shell's completion script, and the startup file that must source it."""
     home = Path("~").expanduser()
     if shell == "bash":
@@ -133,10 +133,10 @@ def _script_and_startup_paths(shell: str) -> tuple[Path, Path | None]:
 def install() -> None:
     """Install completion for this user's shell."""
     shell = _detect_shell()
-    script, startup = _script_and_startup_paths(shell)
+    script, startup = _get_script_and_rc_file_paths(shell)
     try:
         script.parent.mkdir(parents=True, exist_ok=True)
-        script.write_text(_completion_script(shell))
+        script.write_text(_generate_completion_script(shell))
         if startup is not None:
             quoted = "'" + str(script).replace("'", "'\\''") + "'"
             _append_line_if_missing(startup, ZSH_LINE.format(quoted) if shell == "zsh" else f"source {quoted}")

@@ -44,7 +44,7 @@ EXIT_NOT_FOUND = 5
 EXIT_INTERRUPTED = 130
 
 
-def _prefer_own_cluster(context: click.Context, param: click.Parameter, value: str) -> str:
+def _default_to_saved_cluster_addresses(context: click.Context, param: click.Parameter, value: str) -> str:
     """Default `--api` to the cluster that `fleet create` deployed from this machine, if there is one."""
     source = context.get_parameter_source("api")
     saved_cluster = find_saved_cluster() if source is not None and source.name == "DEFAULT" else None
@@ -56,7 +56,7 @@ Api = Annotated[
     Option(
         "--api",
         envvar="RINGRIFT_API",
-        callback=_prefer_own_cluster,
+        callback=_default_to_saved_cluster_addresses,
         help="Nodes to connect to, as comma-separated URLs or HOST:PORT. Uses HTTPS if RINGRIFT_TLS_CA is set.",
     ),
 ]
@@ -73,7 +73,7 @@ Output = Annotated[
 ]
 
 
-def _prefer_command_line(context: click.Context, param: click.Parameter, value: Path | None) -> Path | None:
+def _apply_token_source_precedence(context: click.Context, param: click.Parameter, value: Path | None) -> Path | None:
     """Apply the token precedence: --token-file, then a token in the environment, then a token file named there."""
     source = context.get_parameter_source("token_file")
     on_command_line = source is not None and source.name == "COMMANDLINE"
@@ -85,13 +85,13 @@ TokenFile = Annotated[
     Option(
         "--token-file",
         envvar=[f"{name}_FILE" for name in TOKEN_VARIABLES],
-        callback=_prefer_command_line,
+        callback=_apply_token_source_precedence,
         help="File that contains the API token. Default: the token in RINGRIFT_AUTH_TOKEN.",
     ),
 ]
 
 
-def _refuse_on_command_line(context: click.Context, param: click.Parameter, value: str | None) -> str | None:
+def _reject_token_on_command_line(context: click.Context, param: click.Parameter, value: str | None) -> str | None:
     source = context.get_parameter_source("token")
     if source is not None and source.name == "COMMANDLINE":
         raise click.BadParameter(
@@ -108,7 +108,7 @@ Token = Annotated[
         envvar=TOKEN_VARIABLES,
         hidden=True,
         show_envvar=False,
-        callback=_refuse_on_command_line,
+        callback=_reject_token_on_command_line,
     ),
 ]
 Reason = Annotated[str, Option(help="Reason to record in the event log.")]
@@ -129,7 +129,7 @@ BackupToRead = Annotated[
 Params = Annotated[list[str] | None, Option("--param", "-p", help="A job parameter, as NAME=VALUE. Can be repeated.")]
 
 
-def name_and_value(text: str, option: str) -> tuple[str, str]:
+def parse_name_value_pair(text: str, option: str) -> tuple[str, str]:
     """Split `name=value`, or exit with a usage error if the text has another form."""
     name, equals, value = text.partition("=")
     if not equals or not name:
@@ -166,7 +166,7 @@ def exit_on_fleet_error() -> Iterator[None]:
         raise fail(str(error), EXIT_UNAVAILABLE) from error
 
 
-def file_error(error: Exception) -> str:
+def describe_read_error(error: Exception) -> str:
     """Describe why a file cannot be read, without the error number."""
     return _describe_os_error(Path(str(error.filename)), error) if isinstance(error, OSError) else str(error)
 
@@ -200,7 +200,7 @@ def read_text_argument(value: str) -> str:
             return text_files.read(Path(name).expanduser())
         return text_files.decode_text(os.fsencode(value))
     except (OSError, text_files.InvalidTextError) as error:
-        raise fail(f"cannot read {name} ({file_error(error)}).", EXIT_USAGE) from error
+        raise fail(f"cannot read {name} ({describe_read_error(error)}).", EXIT_USAGE) from error
 
 
 T = TypeVar("T")
@@ -285,7 +285,7 @@ class CliContext:
 
     def describe_client_error(self, error: ClientError) -> str:
         """Return the message of an error, with a hint on which option to check."""
-        return f"{error}{error_hint(error, self.api, self.ca)}"
+        return f"{error}{format_connection_error_hint(error, self.api, self.ca)}"
 
     def save_voter_addresses(self, client: Client) -> None:
         """Save the current voter addresses after a membership change, so that later commands connect to them."""
@@ -302,7 +302,7 @@ class CliContext:
             try:
                 token = text_files.read(file.expanduser()).strip()
             except (OSError, text_files.InvalidTextError) as error:
-                raise fail(f"cannot read the token file {file} ({file_error(error)}).", EXIT_USAGE) from error
+                raise fail(f"cannot read the token file {file} ({describe_read_error(error)}).", EXIT_USAGE) from error
         if ca is not None:
             api = default_to_https(api)
         try:
@@ -319,7 +319,7 @@ class CliContext:
             raise fail(f"{error}.", EXIT_USAGE) from error
         except ValueError as error:
             raise fail(f"invalid --api: {error}.", EXIT_USAGE) from error
-        except _certificate_error_class() as error:
+        except _import_tls_error_class() as error:
             raise fail(f"cannot use the cluster's CA certificate (RINGRIFT_TLS_CA): {error}.", EXIT_USAGE) from error
         with client, _report_slow_request(client.session):
             try:
@@ -327,8 +327,10 @@ class CliContext:
             except UnicodeEncodeError as error:
                 raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
             except ClientError as error:
-                suggestions = _suggest_for_error(client, error) if isinstance(error, NotFound) else ""
-                raise fail(f"{error}{suggestions}{error_hint(error, api, ca)}", exit_code_for_error(error)) from error
+                suggestions = _suggest_names_for_not_found_error(client, error) if isinstance(error, NotFound) else ""
+                raise fail(
+                    f"{error}{suggestions}{format_connection_error_hint(error, api, ca)}", exit_code_for_error(error)
+                ) from error
             except KeyboardInterrupt:
                 raise Exit(EXIT_INTERRUPTED) from None
 
@@ -339,20 +341,21 @@ class CliContext:
     def emit_list(
         self, value: Struct, columns: str, cells: Cells | None = None, note: str = "", config: str = ""
     ) -> None:
-        """Print a list response as a table (see `Table.of`), followed by a note. The first field contains the rows.
+        """Print a list response as a table (see `Table.from_objects`), followed by a note.
 
-        If the list is empty because `config` does not exist, print a warning to stderr.
+        The first field of the response contains the rows. If the list is empty because `config` does not exist, print a
+        warning to stderr.
         """
         rows = getattr(value, value.__struct_fields__[0])
         now_ms = self.client.raft_state().clock_ms if ":ago" in columns and not self.as_json else 0
         if getattr(value, "next", "") and "--after" not in note:
             note = f"{note}; more results: increase --limit".lstrip("; ")
-        self.emit(value, lambda _: [Table.of(rows, columns, cells, now_ms), *filter(None, [note])])
+        self.emit(value, lambda _: [Table.from_objects(rows, columns, cells, now_ms), *filter(None, [note])])
         if not rows:
             warn_unknown_config(self.client, config)
 
 
-def similar_names_hint(client: Client, name: str, *kinds: str) -> str:
+def suggest_similar_resource_names(client: Client, name: str, *kinds: str) -> str:
     """Return a suffix for a "not found" error that suggests similar names, or the commands that list all names."""
     from ringrift_cluster.cli.core import resource_names
 
@@ -366,9 +369,13 @@ def similar_names_hint(client: Client, name: str, *kinds: str) -> str:
     )
 
 
-def _suggest_for_error(client: Client, error: NotFound) -> str:
+def _suggest_names_for_not_found_error(client: Client, error: NotFound) -> str:
     match = re.match("no (peer|node|work item|job) '(.+?)' is known", str(error))
-    return similar_names_hint(client, match[2], "node" if match[1] in ("peer", "node") else "item") if match else ""
+    return (
+        suggest_similar_resource_names(client, match[2], "node" if match[1] in ("peer", "node") else "item")
+        if match
+        else ""
+    )
 
 
 def warn_unknown_config(client: Client, config: str) -> None:
@@ -390,7 +397,7 @@ def warn_unknown_filter(field_name: str, value: str, names: Iterable[str]) -> No
         )
 
 
-def _certificate_error_class() -> type[Exception]:
+def _import_tls_error_class() -> type[Exception]:
     """Return the exception class for invalid certificate files. The import is deferred because it is slow."""
     from ringrift_cluster.security.tls import TlsError
 
@@ -422,7 +429,7 @@ def _report_slow_request(session: Session) -> Iterator[None]:
         finished.set()
 
 
-def error_hint(error: ClientError, api: str, ca: Path | None) -> str:
+def format_connection_error_hint(error: ClientError, api: str, ca: Path | None) -> str:
     """Return a parenthesized hint on which option or variable to check after an error, or an empty string."""
     if error.code == "unauthorized":
         return " (pass a token with --token-file or RINGRIFT_AUTH_TOKEN)"

@@ -15,7 +15,7 @@ PAGE_SIZE = 1000
 MAX_LISTED = 10
 
 
-def all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., Any]) -> Iterator[Any]:
+def fetch_all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., Any]) -> Iterator[Any]:
     """Yield every page of a list endpoint."""
     page = read_page(query_type(limit=PAGE_SIZE))
     yield page
@@ -24,7 +24,7 @@ def all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., Any]) -
         yield page
 
 
-def _all_ids(client: Client, kind: str) -> Iterator[str]:
+def _fetch_all_resource_ids(client: Client, kind: str) -> Iterator[str]:
     # Imported here because a command with an exact ID does not need these modules.
     from ringrift_cluster.protocol import gauntlets, jobs, match_plans, searches, ssh_tournaments, work
 
@@ -38,7 +38,7 @@ def _all_ids(client: Client, kind: str) -> Iterator[str]:
         "gauntlet": (client.gauntlet_results, gauntlets.GauntletFilter, "gauntlets", "spec.gauntlet"),
     }
     read_page, query_type, row_fields, id_field = endpoints[kind]
-    for page in all_pages(read_page, query_type):
+    for page in fetch_all_pages(read_page, query_type):
         for field in row_fields.split():
             yield from map(attrgetter(id_field), getattr(page, field))
 
@@ -48,7 +48,9 @@ def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
 
     Exits with a usage error if several IDs match.
     """
-    matches = sorted({name for name in _all_ids(client, kind) if name.startswith(prefix)}) if prefix else []
+    matches = (
+        sorted({name for name in _fetch_all_resource_ids(client, kind) if name.startswith(prefix)}) if prefix else []
+    )
     if not matches or prefix in matches:
         return prefix
     if len(matches) > 1:
@@ -61,7 +63,9 @@ def expand_id_prefix(client: Client, kind: str, prefix: str) -> str:
     return matches[0]
 
 
-def run_with_prefixes(function: Callable[..., Any], arguments: dict[str, Any], kinds: Mapping[str, str]) -> None:
+def run_with_id_prefix_fallback(
+    function: Callable[..., Any], arguments: dict[str, Any], kinds: Mapping[str, str]
+) -> None:
     """Run a command, and run it again with expanded IDs if the cluster does not know the IDs as typed.
 
     `kinds` maps argument names to resource kinds. In this order an exact ID always wins and costs no extra request.

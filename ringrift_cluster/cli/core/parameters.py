@@ -37,7 +37,7 @@ class Argument:
     of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. `more` is passed to click.
     """
 
-    made: Callable[..., click.Parameter] = click.Argument
+    click_class: Callable[..., click.Parameter] = click.Argument
 
     def __init__(
         self,
@@ -52,14 +52,14 @@ class Argument:
         self.flags, self.min, self.max, self.parser, self.more = flags, min, max, parser, more
         self.ids = ids
         if names:
-            more["shell_complete"] = partial(_complete, names)
+            more["shell_complete"] = partial(_complete_resource_name, names)
 
-    def named(self, name: str, kind: Any) -> list[str]:
+    def build_click_declarations(self, name: str, kind: Any) -> list[str]:
         """Return the click declarations for the function parameter `name`."""
         return [name]
 
 
-def _complete(names: str, context: click.Context, param: click.Parameter, prefix: str) -> list[Any]:
+def _complete_resource_name(names: str, context: click.Context, param: click.Parameter, prefix: str) -> list[Any]:
     """Complete a resource name with the function that the application stores in the context."""
     return list(context.obj(names, context.params, prefix))
 
@@ -67,9 +67,9 @@ def _complete(names: str, context: click.Context, param: click.Parameter, prefix
 class Option(Argument):
     """Metadata of an option. If no flags are given, the flag is derived from the parameter name."""
 
-    made = AliasedOption
+    click_class = AliasedOption
 
-    def named(self, name: str, kind: Any) -> list[str]:
+    def build_click_declarations(self, name: str, kind: Any) -> list[str]:
         flag = f"--{name.strip('_').replace('_', '-')}"
         return [name, *(self.flags or [f"{flag}/--no-{flag[2:]}" if kind is bool else flag])]
 
@@ -94,26 +94,26 @@ def build_click_parameter(parameter: inspect.Parameter) -> click.Parameter:
     is_list = get_origin(kind) is list
     if is_list:
         (kind,) = get_args(kind)
-        click_options |= {"nargs": -1} if declaration.made is click.Argument else {"multiple": True}
+        click_options |= {"nargs": -1} if declaration.click_class is click.Argument else {"multiple": True}
         # click passes an empty tuple for an omitted parameter.
         click_options["callback"] = lambda context, param, values: list(values) or parameter.default
     if parameter.default is inspect.Parameter.empty:
         click_options["required"] = True
     else:
         click_options["default"] = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
-    if declaration.made is AliasedOption:
+    if declaration.click_class is AliasedOption:
         click_options.setdefault("show_default", kind is not bool and parameter.default not in (None, "", 0))
         click_options.setdefault("show_envvar", True)
         click_options["is_flag"] = kind is bool
-    click_parameter: click.Parameter = declaration.made(
-        declaration.named(parameter.name, kind),
-        type=declaration.parser or _click_parameter_type(kind, declaration),
+    click_parameter: click.Parameter = declaration.click_class(
+        declaration.build_click_declarations(parameter.name, kind),
+        type=declaration.parser or _choose_click_type(kind, declaration),
         **click_options,
     )
     return click_parameter
 
 
-def _click_parameter_type(kind: Any, declaration: Argument) -> Any:
+def _choose_click_type(kind: Any, declaration: Argument) -> Any:
     if kind is Path:
         return click.Path(path_type=Path)
     if isinstance(kind, type) and issubclass(kind, Enum):

@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.work import WorkFilter
 MAX_NAMES = 200
 
 
-def _model_names(client: Client, config: str) -> Iterable[CompletionItem[str]]:
+def _list_model_completions(client: Client, config: str) -> Iterable[CompletionItem[str]]:
     """Yield the generation names of a config's models, or digest prefixes of all models if `config` is empty."""
     for row in client.models(ModelFilter(config=config, limit=MAX_NAMES)).models:
         yield CompletionItem(f"g{row.generation}" if config else row.digest[:12], help=row.status)
@@ -29,7 +29,7 @@ KINDS: dict[str, Callable[[Client, str], Iterable[str | CompletionItem[str]]]] =
     "node": lambda client, _: (row.peer for row in client.peers().peers),
     "item": lambda client, _: (row.spec.work for row in client.work_list(WorkFilter(limit=MAX_NAMES)).items),
     "config": lambda client, _: client.elo().configs,
-    "model": _model_names,
+    "model": _list_model_completions,
     "setting": lambda client, _: (setting_display_name(row.name) for row in client.settings().settings),
     "template": lambda client, _: (
         name.removeprefix("template/")

@@ -37,17 +37,17 @@ def _draw_match_subtree(matches_by_key: Mapping[Key, MatchView], key: Key, name:
     sides = [
         _draw_match_subtree(matches_by_key, feeder_key, name)
         if feeder_key is not None and feeder_key in matches_by_key
-        else ([_player_label(side, name)], 0)
-        for side, feeder_key in zip((match_view.a, match_view.b), _feeder_matches(key), strict=True)
+        else ([_format_player_label(side, name)], 0)
+        for side, feeder_key in zip((match_view.a, match_view.b), _find_preceding_matches(key), strict=True)
         if side != ""
     ]
     if len(sides) == 1:
         return sides[0]
     upper, lower = sides
-    return _join_blocks(upper, lower, _format_match_result(match_view, name))
+    return _connect_bracket_subtrees(upper, lower, _format_match_result(match_view, name))
 
 
-def _feeder_matches(key: Key) -> tuple[Key | None, Key | None]:
+def _find_preceding_matches(key: Key) -> tuple[Key | None, Key | None]:
     """Return the keys of the matches in the same bracket part whose winners play in this match."""
     part, number, table = key
     if part == FINAL:
@@ -58,7 +58,7 @@ def _feeder_matches(key: Key) -> tuple[Key | None, Key | None]:
     return (part, number - 1, 2 * table - 1), (part, number - 1, 2 * table)
 
 
-def _player_label(side: str | None, name: Callable[[str], str]) -> str:
+def _format_player_label(side: str | None, name: Callable[[str], str]) -> str:
     return "?" if side is None else name(side)
 
 
@@ -75,7 +75,7 @@ def _format_match_result(match_view: MatchView, name: Callable[[str], str]) -> s
     )
 
 
-def _join_blocks(upper: Block, lower: Block, text: str) -> Block:
+def _connect_bracket_subtrees(upper: Block, lower: Block, text: str) -> Block:
     """Stack two blocks and connect their winners with lines that lead to `text`."""
     lines = [*upper[0], "", *lower[0]]
     first, last = upper[1], len(upper[0]) + 1 + lower[1]

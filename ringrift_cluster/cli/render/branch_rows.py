@@ -11,7 +11,7 @@ R = TypeVar("R")
 Branches = Mapping[str, BranchOf]
 
 
-def config_label(config: str, branches: Branches) -> str:
+def format_config_label(config: str, branches: Branches) -> str:
     """Return the table label of a game config. The ID is not shortened, because commands need the complete ID."""
     return f"{config} (branch)" if config in branches else config
 

@@ -12,7 +12,7 @@ from statemachine.schema.models import Cost, Derivation, Source, Window
 from statemachine.settings.projects import DIRTY
 
 
-def provenance_lines(
+def format_provenance_lines(
     value: Derivation, names: Mapping[str, str], made_ms: int, currency: str
 ) -> Iterator[tuple[str, str]]:
     """Yield a label and a text for each known part of a derivation.
@@ -20,7 +20,9 @@ def provenance_lines(
     `names` maps model digests to display names. `made_ms` is the time at which the job finished.
     """
     versions = value.window.versions if value.window is not None else ()
-    labels = version_labels({**{version.name: version.commit for version in versions}, value.version: value.commit})
+    labels = build_code_version_labels(
+        {**{version.name: version.commit for version in versions}, value.version: value.commit}
+    )
     if value.version:
         yield "code", labels[value.version]
     if value.window is not None:
@@ -47,7 +49,7 @@ def describe_training_window(window: Window, made_ms: int) -> str:
     return f"{window.games:,} in {format_count(window.files, 'file')}, {age}"
 
 
-def version_labels(commits: Mapping[str, str]) -> dict[str, str]:
+def build_code_version_labels(commits: Mapping[str, str]) -> dict[str, str]:
     """Return a label for each code version, given its commit. The digest is appended where labels would collide."""
     texts = {name: format_code_version(name, commit) for name, commit in commits.items()}
     label_counts = Counter(texts.values())

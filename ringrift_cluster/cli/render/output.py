@@ -31,7 +31,7 @@ def format_start_result(name: str, status: str, details: str, show: str) -> Iter
     yield f"ringrift-node {show}"
 
 
-def outcome_renderer(message: str) -> Callable[[Outcome], Iterable[Printable]]:
+def make_outcome_renderer(message: str) -> Callable[[Outcome], Iterable[Printable]]:
     """Return a renderer that prints a message followed by the Raft log index of the outcome."""
     return lambda outcome: [f"{message} (entry {outcome.index})"]
 
@@ -41,12 +41,12 @@ def emit(value: T, as_json: bool, render: Callable[[T], Iterable[Printable]]) ->
     if as_json:
         emit_json(value)
         return
-    width = _output_width(sys.stdout)
+    width = _get_output_width(sys.stdout)
     for part in render(value):
-        print_text(part if isinstance(part, str) else "\n".join(part.lines(width)))
+        print_text(part if isinstance(part, str) else "\n".join(part.render_lines(width)))
 
 
-def _output_width(stream: TextIO) -> int:
+def _get_output_width(stream: TextIO) -> int:
     if not stream.isatty():
         return sys.maxsize
     from shutil import get_terminal_size
@@ -59,7 +59,7 @@ def print_text(text: str, *, err: bool = False) -> None:
 
     Only the first line is wrapped to the terminal width, because later lines contain tables, JSON or program errors.
     """
-    text, width = escape_control_characters(text, "\n"), _output_width(sys.stderr if err else sys.stdout)
+    text, width = escape_control_characters(text, "\n"), _get_output_width(sys.stderr if err else sys.stdout)
     first, *more = text.split("\n", 1)
     click.echo("\n".join([_wrap_text(first, width) if len(first) > width else first, *more]), err=err)
 

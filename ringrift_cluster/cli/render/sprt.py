@@ -14,22 +14,22 @@ HISTORY_ROWS = 10
 PRECISE_INTERVAL = 20
 
 
-def is_measured(elo: float) -> bool:
+def is_finite_elo(elo: float) -> bool:
     """Return whether an Elo difference is finite. The API clamps the difference for a score of 0 % or 100 %."""
     return round(abs(elo)) < MAX_ELO_DIFFERENCE
 
 
 def format_elo(elo: float, low: float, high: float) -> str:
     """Format an Elo estimate with the precision that its confidence interval justifies."""
-    return f"{elo:+z.{int(high - low < PRECISE_INTERVAL)}f}" if is_measured(elo) else "unbounded"
+    return f"{elo:+z.{int(high - low < PRECISE_INTERVAL)}f}" if is_finite_elo(elo) else "unbounded"
 
 
 def format_elo_interval(low: float, high: float) -> str:
     """Format a confidence interval, which may be open at either end."""
     low_text, high_text = (format_elo(bound, low, high) for bound in (low, high))
-    if is_measured(low):
-        return f"{low_text} to {high_text}" if is_measured(high) else f"{low_text} or more"
-    return f"{high_text} or less" if is_measured(high) else "unbounded"
+    if is_finite_elo(low):
+        return f"{low_text} to {high_text}" if is_finite_elo(high) else f"{low_text} or more"
+    return f"{high_text} or less" if is_finite_elo(high) else "unbounded"
 
 
 def format_llr(status: SprtStatus) -> str:

@@ -45,7 +45,7 @@ class Table:
     empty: str = "none"
 
     @classmethod
-    def of(cls, rows: Iterable[Any], columns: str, cells: Cells | None = None, now_ms: int = 0) -> Table:
+    def from_objects(cls, rows: Iterable[Any], columns: str, cells: Cells | None = None, now_ms: int = 0) -> Table:
         """Build a table from objects and a column specification such as `games node=peer.name score=wins:.1%`.
 
         Each column has the form `NAME[=FIELD][:FORMAT]`. An underscore in NAME is printed as a space, and FIELD
@@ -61,35 +61,38 @@ class Table:
             names, ([_format_cell(value(row), format_spec, now_ms) for value, format_spec in getters] for row in rows)
         )
 
-    def lines(self, width: int = sys.maxsize) -> Iterator[str]:
+    def render_lines(self, width: int = sys.maxsize) -> Iterator[str]:
         """Yield the heading and the rows. A line exceeds `width` only if it contains a single ID that is longer."""
         names, *rows = ([_format_cell(cell) for cell in row] for row in (self.names, *self.rows))
         if not rows:
             yield self.empty
             return
-        if sum(_column_widths([names, *rows])) + len(GAP) * (len(names) - 1) > width:
+        if sum(_measure_column_widths([names, *rows])) + len(GAP) * (len(names) - 1) > width:
             models = [name in MODEL_COLUMNS for name in names]
             rows = [
                 [shorten_digest(text) if model else text for text, model in zip(row, models, strict=True)]
                 for row in rows
             ]
-        widths = _column_widths([names, *rows])
+        widths = _measure_column_widths([names, *rows])
         empty = [not any(row[column] for row in rows) for column in range(len(names))]
         numeric_columns = {column for row in rows for column, text in enumerate(row) if isinstance(text, Quantity)}
         inline_columns, last_width, gap = _fit_columns(widths, empty, width)
         for row in [names, *rows]:
             too_long = (
-                row is not names and _display_width(row[inline_columns[-1]]) > last_width and len(inline_columns) > 1
+                row is not names
+                and _measure_display_width(row[inline_columns[-1]]) > last_width
+                and len(inline_columns) > 1
             )
             row_columns = inline_columns[:-1] if too_long else inline_columns
             padding = [
-                " " * (column_width - _display_width(text)) for column_width, text in zip(widths, row, strict=True)
+                " " * (column_width - _measure_display_width(text))
+                for column_width, text in zip(widths, row, strict=True)
             ]
             cells = (padding[n] + row[n] if n in numeric_columns else row[n] + padding[n] for n in row_columns)
-            yield from _wrap_parts([gap.join(cells).rstrip()], width) or [""]
+            yield from _wrap_to_width([gap.join(cells).rstrip()], width) or [""]
             moved_cells = [f"{names[n]}: {text}" for n, text in enumerate(row) if text and n not in row_columns]
-            for line in _wrap_parts(moved_cells, width - len(INDENT)) if row is not names else ():
-                yield INDENT[: width - _display_width(line)] + line
+            for line in _wrap_to_width(moved_cells, width - len(INDENT)) if row is not names else ():
+                yield INDENT[: width - _measure_display_width(line)] + line
 
 
 #: One element of a command's human-readable output.
@@ -128,17 +131,17 @@ def _fit_columns(widths: Sequence[int], empty: Sequence[bool], width: int) -> tu
         columns.remove(max(columns[:0:-1], key=lambda column: (empty[column], widths[column])))
 
 
-def _wrap_parts(parts: Iterable[str], width: int, separator: str = GAP) -> list[str]:
+def _wrap_to_width(parts: Iterable[str], width: int, separator: str = GAP) -> list[str]:
     """Join the parts into lines of at most `width`. Long parts wrap at spaces, and long words are split unless they are
     IDs.
     """
     lines = [""]
     for part in parts:
         joined = lines[-1] + separator + part if lines[-1] else part
-        if _display_width(joined) <= width:
+        if _measure_display_width(joined) <= width:
             lines[-1] = joined
         elif " " in part:
-            lines += _wrap_parts(part.split(" "), width, " ")
+            lines += _wrap_to_width(part.split(" "), width, " ")
         elif part and is_valid_id(part):
             lines.append(part)
         else:
@@ -148,11 +151,11 @@ def _wrap_parts(parts: Iterable[str], width: int, separator: str = GAP) -> list[
     return [line for line in lines if line]
 
 
-def _column_widths(rows: Iterable[Sequence[str]]) -> list[int]:
-    return [max(map(_display_width, column)) for column in zip(*rows, strict=True)]
+def _measure_column_widths(rows: Iterable[Sequence[str]]) -> list[int]:
+    return [max(map(_measure_display_width, column)) for column in zip(*rows, strict=True)]
 
 
-def _display_width(text: str) -> int:
+def _measure_display_width(text: str) -> int:
     """Return the display width of the text in terminal columns."""
     if text.isascii():
         return len(text)

@@ -25,22 +25,22 @@ def test_renewal_covers_new_hosts_and_drops_revoked_ones(
     def is_trusted(node: str, host: str) -> bool:
         return shakes_hands(browser_file.read_bytes(), read_key_pair(directory, node), host, tmp_path)
 
-    certs.init(directory)
-    certs.issue_one("a", ["10.0.0.1"], True, directory)
-    certs.browser(directory)
-    certs.renew("a", directory)
+    certs.create_certificate_authority(directory)
+    certs.issue_certificate("a", ["10.0.0.1"], True, directory)
+    certs.renew_certificate_for_browsers(directory)
+    certs.renew_certificate("a", directory)
     assert is_trusted("a", "10.0.0.1")
     assert not capsys.readouterr().err
 
-    certs.renew("a", directory, ["a.example"])
-    certs.issue_one("gpu", ["*.gpu.example"], False, directory)
+    certs.renew_certificate("a", directory, ["a.example"])
+    certs.issue_certificate("gpu", ["*.gpu.example"], False, directory)
     assert capsys.readouterr().err.count("certs browser") == 2
     assert not is_trusted("a", "10.0.0.1")
-    certs.browser(directory)
+    certs.renew_certificate_for_browsers(directory)
     assert is_trusted("a", "10.0.0.1")
     assert is_trusted("a", "a.example")
     assert is_trusted("gpu", "one.gpu.example")
 
-    certs.revoke_one("gpu", directory=directory)
-    certs.browser(directory)
+    certs.revoke_by_node_or_serial("gpu", directory=directory)
+    certs.renew_certificate_for_browsers(directory)
     assert not is_trusted("gpu", "one.gpu.example")

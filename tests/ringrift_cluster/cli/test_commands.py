@@ -14,7 +14,7 @@ import pytest
 from ringrift_cluster import __version__
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.core.context import error_hint
+from ringrift_cluster.cli.core.context import format_connection_error_hint
 from ringrift_cluster.client import Problem, Unreachable
 from ringrift_cluster.compat import cli_names
 from ringrift_cluster.config.node_settings import Settings
@@ -364,10 +364,12 @@ def test_a_command_that_is_not_understood_at_the_other_end_says_what_may_be_miss
         return Unreachable(Problem(detail=detail))
 
     strange, plain = lost("[SSL: CERTIFICATE_VERIFY_FAILED] ..."), lost("http://a:1 did not answer")
-    assert "ca.crt" in error_hint(strange, "https://a:1", Path("ca.crt"))
-    assert "RINGRIFT_TLS_CA" in error_hint(strange, "https://a:1", None)
-    assert "RINGRIFT_TLS_CA" in error_hint(plain, "a:1", None)
-    assert "TLS" not in error_hint(plain, "a:1", Path("ca.crt")) + error_hint(lost("a cannot be reached"), "a:1", None)
+    assert "ca.crt" in format_connection_error_hint(strange, "https://a:1", Path("ca.crt"))
+    assert "RINGRIFT_TLS_CA" in format_connection_error_hint(strange, "https://a:1", None)
+    assert "RINGRIFT_TLS_CA" in format_connection_error_hint(plain, "a:1", None)
+    assert "TLS" not in format_connection_error_hint(plain, "a:1", Path("ca.crt")) + format_connection_error_hint(
+        lost("a cannot be reached"), "a:1", None
+    )
 
 
 @pytest.mark.parametrize("command", ["shutdown", "restart"])

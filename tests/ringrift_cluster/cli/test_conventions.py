@@ -104,7 +104,7 @@ def test_a_closed_pipe_is_not_reported_as_a_refusal(cli: Any, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("follow", [(), ("-f",)])
-@pytest.mark.parametrize("condition", ["_on_terminal", "_has_failed", None])
+@pytest.mark.parametrize("condition", ["_is_stdout_a_terminal", "_has_job_failed", None])
 def test_logs_add_stderr_without_changing_stdout(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, condition: str | None, follow: tuple[str, ...]
 ) -> None:
@@ -125,4 +125,4 @@ def test_the_feature_level_of_a_new_cluster_is_awaited(
 ) -> None:
     monkeypatch.setattr(checks, "sleep", lambda _: None)
     client = Mock(status=Mock(side_effect=[SimpleNamespace(feature_level=level) for level in levels]))
-    assert checks.settled_feature_level(client) == expected
+    assert checks.wait_for_initial_feature_level(client) == expected

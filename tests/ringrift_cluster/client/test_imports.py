@@ -68,7 +68,7 @@ def loaded(code: str) -> set[str]:
         "import ringrift_cluster.client",
         "from ringrift_cluster.client import Client\nClient('127.0.0.1:1')",
         *(
-            f"import click\nfrom ringrift_cluster.cli.app import application\nall = application()\n"
+            f"import click\nfrom ringrift_cluster.cli.app import build_application\nall = build_application()\n"
             f"assert all.get_command(click.Context(all), {name!r})"
             for name in ("status", "work", "events")
         ),

@@ -16,8 +16,8 @@ from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
     EXIT_UNAVAILABLE,
     CliContext,
+    describe_read_error,
     fail,
-    file_error,
 )
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.client import Client, Unreachable
@@ -65,7 +65,7 @@ def _resolve_voter_machines(hosts: list[str], hosts_path: Path | None) -> list[N
         try:
             machines = hosts_file.read(hosts_path.expanduser().read_bytes(), hosts_path.name).machines
         except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
-            raise ValueError(f"{hosts_path} cannot be read: {file_error(error)}") from error
+            raise ValueError(f"{hosts_path} cannot be read: {describe_read_error(error)}") from error
         fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])
     targets = [resolve_machine(text, fleet) for text in hosts]
     if duplicate := find_duplicate_name(targets):

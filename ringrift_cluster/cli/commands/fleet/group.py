@@ -30,8 +30,8 @@ from ringrift_cluster.cli.core.context import (
     CliContext,
     Json,
     Reason,
+    describe_read_error,
     fail,
-    file_error,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -74,7 +74,7 @@ class ImportResult(msgspec.Struct, frozen=True):
 
 
 @app.command("import")
-def import_(
+def import_hosts_file(
     call: CliContext,
     file: Annotated[Path, Argument(help="A hosts file, such as distributed_hosts.yaml.")],
     dry_run: DryRun = False,
@@ -85,7 +85,7 @@ def import_(
     try:
         parsed = hosts_file.read(file.expanduser().read_bytes(), file.name)
     except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
-        raise fail(f"{file} cannot be imported: {file_error(error)}", EXIT_USAGE) from error
+        raise fail(f"{file} cannot be imported: {describe_read_error(error)}", EXIT_USAGE) from error
     existing = {view.name: view for view in call.client.fleet().machines}
     level = max(call.client.feature_level().level, MACHINE_INVENTORY)
     machines = {name: inventory.restrict_to_feature_level(machine, level) for name, machine in parsed.machines.items()}
@@ -116,7 +116,7 @@ def apply_inventory_changes(client: Client, changes: list[MachineChange]) -> lis
     return [f"{request.name}: {result.detail}" for request, result in zip(changes, results, strict=True) if result.code]
 
 
-def _changed_fields(row: ChangedMachine) -> str:
+def _format_changed_fields(row: ChangedMachine) -> str:
     return "; ".join(f"{name}: {old or '-'} -> {new or '-'}" for name, (old, new) in row.fields.items())
 
 
@@ -132,20 +132,22 @@ def _format_import_result(value: ImportResult) -> Iterable[Printable]:
     yield from value.remarks
     if value.changes:
         yield ""
-        yield Table.of(value.changes, "machine=change.name change=kind what", {"what": _changed_fields})
+        yield Table.from_objects(
+            value.changes, "machine=change.name change=kind what", {"what": _format_changed_fields}
+        )
     yield from (f"! {message}" for message in value.refused)
     applied = len(value.changes) - len(value.refused)
     yield f"{format_count(applied, 'machine')} {'would be changed' if value.dry_run else 'changed in the inventory'}"
 
 
 @app.command("list")
-def list_(call: CliContext) -> None:
+def list_machines(call: CliContext) -> None:
     """List machines and the status of their nodes. Also lists nodes that have no machine in the inventory."""
     call.emit(fetch_inventory(call, call.client), _format_fleet_status)
 
 
 def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
-    yield Table.of(
+    yield Table.from_objects(
         value.machines,
         "machine=name node release status=machine.status role gpu=machine.gpu address=machine.address "
         "note=machine.note",
@@ -173,7 +175,7 @@ def _format_fleet_status(value: Fleet) -> Iterable[Printable]:
 
 
 @app.command("create")
-def create(
+def create_cluster(
     ssh: SshOptions,
     hosts: Annotated[
         list[str],
@@ -207,7 +209,7 @@ def create(
 
 
 @app.command("install")
-def install(
+def install_nodes_over_ssh(
     ssh: SshOptions,
     call: CliContext,
     hosts: Annotated[
@@ -237,7 +239,7 @@ def install(
 
 
 @app.command("update")
-def update(
+def deploy_release(
     ssh: SshOptions,
     call: CliContext,
     to: Annotated[str, Option(help="Wheel file or Git commit to install. Default: the code of this CLI.")] = "",
@@ -276,7 +278,7 @@ for _name, _function in maintenance_commands.COMMANDS.items():
 
 
 @app.command("scaling")
-def scaling(
+def show_autoscaling_status(
     call: CliContext,
     retry: Annotated[
         str, Option(help="Try a machine type again whose nodes failed to join, were too small or did not run the work.")
@@ -316,7 +318,7 @@ def _format_autoscaling_status(value: Recommendations) -> Iterable[Printable]:
 
 
 @app.command("terminate")
-def terminate(
+def terminate_cloud_machine(
     call: CliContext, machine: Annotated[str, Argument(help="The machine name.")], reason: Reason = ""
 ) -> None:
     """Terminate a cloud machine through the autoscaler.
@@ -330,10 +332,10 @@ def terminate(
     if refused := apply_inventory_changes(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
     policy = msgspec.json.decode(bytes(call.client.setting("autoscaling").value), type=Autoscaling)
-    call.emit({"ending": machine}, lambda _: [f"{machine} will be terminated {termination_condition(policy)}"])
+    call.emit({"ending": machine}, lambda _: [f"{machine} will be terminated {describe_termination_condition(policy)}"])
 
 
-def termination_condition(policy: Autoscaling) -> str:
+def describe_termination_condition(policy: Autoscaling) -> str:
     """Describe what must happen before the autoscaler terminates a machine."""
     requirements = {
         "enabled=true": policy.enabled,
@@ -365,7 +367,7 @@ def _require_inventory_machine(client: Client, machine: str, *, unless_rented: b
 
 
 @app.command("remove")
-def remove(call: CliContext, machine: Annotated[str, Argument(help="The machine name.")]) -> None:
+def remove_from_inventory(call: CliContext, machine: Annotated[str, Argument(help="The machine name.")]) -> None:
     """Remove a machine from the inventory. Its node is not affected; see `fleet uninstall`."""
     if refused := apply_inventory_changes(
         call.client, [MachineChange(machine, None, _require_inventory_machine(call.client, machine).version)]

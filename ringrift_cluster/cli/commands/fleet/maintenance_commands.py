@@ -18,7 +18,7 @@ Address = Annotated[
 ]
 
 
-def start(
+def start_stopped_nodes(
     ssh: SshOptions,
     call: CliContext,
     hosts: Hosts = None,
@@ -35,7 +35,7 @@ def start(
         raise Exit(EXIT_REFUSED)
 
 
-def stop(
+def stop_running_nodes(
     ssh: SshOptions,
     call: CliContext,
     hosts: Annotated[list[str] | None, Argument(help=f"Machines, each as a {_TARGET}.")] = None,
@@ -116,7 +116,7 @@ def renew_certs(
         raise Exit(EXIT_REFUSED)
 
 
-def restore(
+def restore_cluster_from_backup(
     ssh: SshOptions,
     file: BackupToRead,
     hosts: Annotated[
@@ -152,7 +152,7 @@ def restore(
         )
 
 
-def uninstall(
+def uninstall_node_from_machine(
     ssh: SshOptions,
     call: CliContext,
     host: Annotated[str, Argument(help=f"The machine, as a {_TARGET}.")],
@@ -184,11 +184,11 @@ def uninstall(
 
 
 COMMANDS: dict[str, Callable[..., None]] = {
-    "start": start,
-    "stop": stop,
+    "start": start_stopped_nodes,
+    "stop": stop_running_nodes,
     "add-voter": add_voter,
     "replace-voter": replace_voter,
     "renew-certs": renew_certs,
-    "restore": restore,
-    "uninstall": uninstall,
+    "restore": restore_cluster_from_backup,
+    "uninstall": uninstall_node_from_machine,
 }

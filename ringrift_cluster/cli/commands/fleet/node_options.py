@@ -11,7 +11,7 @@ import msgspec
 from executors.jobs import secrets_file
 from executors.text import files as text_files
 from executors.text.suggestions import find_similar_names
-from ringrift_cluster.cli.core.context import name_and_value
+from ringrift_cluster.cli.core.context import parse_name_value_pair
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
@@ -32,7 +32,7 @@ def parse_node_settings(assignments: Sequence[str], *, validate: bool) -> dict[s
     """
     values: dict[str, Any] = {}
     for assignment in assignments:
-        name, text = name_and_value(assignment, "--set")
+        name, text = parse_name_value_pair(assignment, "--set")
         try:
             values[name] = msgspec.json.decode(text)
         except (msgspec.DecodeError, RecursionError):
@@ -61,7 +61,7 @@ def read_setting_files(assignments: Sequence[str], node: str, ca: Path | None = 
 
     Raises ValueError or OSError, so that a node never receives files that would prevent it from starting.
     """
-    paths = dict(name_and_value(assignment, "--file") for assignment in assignments)
+    paths = dict(parse_name_value_pair(assignment, "--file") for assignment in assignments)
     for name in paths:
         _check_setting_name("--file", name)
     contents = {name: Path(path.replace("{name}", node)).expanduser().read_bytes() for name, path in paths.items()}

@@ -18,9 +18,9 @@ from ringrift_cluster.cli.commands.workload.adoption_output import (
     wait_for_first_job,
 )
 from ringrift_cluster.cli.commands.workload.adoption_trials import TrialGroup, run_trials, upload_initial_models
-from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
+from ringrift_cluster.cli.commands.workload.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
-from ringrift_cluster.cli.core.checks import settled_feature_level
+from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import print_text
@@ -51,7 +51,7 @@ ProjectOption = Annotated[
 ]
 
 
-def adopt(
+def register_project(
     call: CliContext,
     checkout: Annotated[Path, Argument(help="A RingRift checkout, or a project directory with a ringrift.toml.")],
     python: Annotated[
@@ -90,7 +90,7 @@ def adopt(
             wizard.prompt_for_stages(checkout)
         interpreter = manifest.find_python(checkout, python)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
-            adoption = _AdoptionRun(client, checkout, interpreter, gpus, config, of_project)
+            adoption = _ProjectRegistration(client, checkout, interpreter, gpus, config, of_project)
             copy = adoption.found if in_place else adoption.pack(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
             trials = (
                 []
@@ -100,7 +100,7 @@ def adopt(
             stages = code_versions.add_failure_hints(
                 [stage for trial_group in trials for stage in trial_group.stages], adoption.found, copy.checkout
             )
-            jobs = _concurrent_job_capacity(client, adoption.gpus)
+            jobs = _count_cluster_job_slots(client, adoption.gpus)
             notes = adoption.fit(trials, jobs, reset=reset)
             result = adoption.write(stages, trials, notes, reset=reset, dry_run=dry_run)
             call.emit(result, format_adoption_result)
@@ -115,7 +115,7 @@ def adopt(
         shutil.rmtree(trial_result.place, ignore_errors=True)
 
 
-class _AdoptionRun:
+class _ProjectRegistration:
     """The state of one `workload adopt` run. Call the methods in the order in which they are defined."""
 
     def __init__(
@@ -124,7 +124,7 @@ class _AdoptionRun:
         """Read the project and the cluster settings. Raises BadProject."""
         self._client = client
         self._given_python = python
-        self._level = settled_feature_level(client)
+        self._level = wait_for_initial_feature_level(client)
         if self._level < ALL_PROJECT_SETTINGS:
             not_uploaded = ", and the project's files are not uploaded" if self._level < CODE_VERSIONS else ""
             print_text(
@@ -154,7 +154,7 @@ class _AdoptionRun:
         self.found = manifest.make_template_names_unique(project, self._foreign_templates, first_checkout)
         self.configs = {key: manifest.build_game_config(self.found, key) for key in self.keys}
         for key, value in self.configs.items():
-            _refuse_other_models(client, self._current_settings.get(f"config/{key}"), key, value)
+            _reject_config_with_incompatible_models(client, self._current_settings.get(f"config/{key}"), key, value)
         self._packed: PackedVersion | None = None
 
     @property
@@ -166,7 +166,7 @@ class _AdoptionRun:
         if self._level < CODE_VERSIONS:
             return self.found
         self.found = replace(self.found, cluster_project_name=self._name)
-        with trial_observer(quiet=quiet or dry_run) as observer:
+        with start_trial_progress_printer(quiet=quiet or dry_run) as observer:
             observer.on_extra_trial_started("version", "the packed project files")
             if dry_run:
                 return self.found
@@ -265,7 +265,7 @@ class _AdoptionRun:
         )
 
 
-def _concurrent_job_capacity(client: Client, gpus: bool) -> int:
+def _count_cluster_job_slots(client: Client, gpus: bool) -> int:
     """Return the number of jobs that the cluster can run concurrently."""
     if gpus:
         return client.gpus().offered
@@ -295,7 +295,9 @@ def _build_project_settings(
     return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in supported_settings.items()}
 
 
-def _refuse_other_models(client: Client, row: SettingView | None, key: str, new_config: GameConfig) -> None:
+def _reject_config_with_incompatible_models(
+    client: Client, row: SettingView | None, key: str, new_config: GameConfig
+) -> None:
     """Raise BadProject if the config already has models from another template, which the new programs cannot read."""
     if row is None:
         return

@@ -12,7 +12,7 @@ import msgspec
 from executors.storage import directory_archive
 from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError
-from ringrift_cluster.cli.commands.workload.trial_output import trial_observer
+from ringrift_cluster.cli.commands.workload.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
 from ringrift_cluster.client import Client, NotFound
@@ -57,7 +57,7 @@ def run_trials(
         # A RingRift checkout is too large to compare, and its stages are known to work.
         has_manifest = (project.checkout / manifest.FILE).is_file()
         passed = passed_trials.PassedTrials(project, checkout, keys[0], trial_dir) if run and has_manifest else None
-        with catch_termination_signals() as interrupted, trial_observer(quiet=call.as_json) as observer:
+        with catch_termination_signals() as interrupted, start_trial_progress_printer(quiet=call.as_json) as observer:
             if len(player_counts) > 1:
                 observer.on_extra_trial_started(keys[0], f"{players} players")
             stages = []
@@ -65,8 +65,12 @@ def run_trials(
                 project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer, passed=passed
             ):
                 stages.append(stage)
-                if stage.stage == "initial" and stage.file and _uses_trial_model(client, project, keys[0]):
-                    _refuse_known_weights(client, keys[0], _model_file(stage), config_by_digest)
+                if (
+                    stage.stage == "initial"
+                    and stage.file
+                    and _should_trial_model_become_champion(client, project, keys[0])
+                ):
+                    _reject_model_of_other_config(client, keys[0], _pack_model_if_directory(stage), config_by_digest)
             capabilities = None
             if passed and not any(stage.problem for stage in stages):
                 passed.delete_records()
@@ -90,13 +94,13 @@ def upload_initial_models(client: Client, project: Project, trials: list[TrialGr
         if stage.stage == "initial" and stage.file
     }
     return {
-        key: client.upload(_model_file(stage), kind="model", config=key)
+        key: client.upload(_pack_model_if_directory(stage), kind="model", config=key)
         for key, stage in model_files.items()
-        if _uses_trial_model(client, project, key)
+        if _should_trial_model_become_champion(client, project, key)
     }
 
 
-def _model_file(stage: StageResult) -> Path:
+def _pack_model_if_directory(stage: StageResult) -> Path:
     """Return the model of a trial as a file, which for a directory is its archive."""
     model = Path(stage.file)
     if not model.is_dir():
@@ -111,7 +115,7 @@ def _model_file(stage: StageResult) -> Path:
     return archive
 
 
-def _uses_trial_model(client: Client, project: Project, key: str) -> bool:
+def _should_trial_model_become_champion(client: Client, project: Project, key: str) -> bool:
     """Return whether the model from a config's trial run should become its first champion.
 
     It should not if the config has a champion, or if the trial runs a reduced version of the initial stage. Training
@@ -122,7 +126,7 @@ def _uses_trial_model(client: Client, project: Project, key: str) -> bool:
     return not client.models(ModelFilter(config=key, status="champion", limit=1)).models
 
 
-def _refuse_known_weights(client: Client, key: str, file: Path, first: dict[str, str]) -> None:
+def _reject_model_of_other_config(client: Client, key: str, file: Path, first: dict[str, str]) -> None:
     """Raise BadProject if the initial model already belongs to another game config.
 
     `first` maps the model digests of earlier trials to their configs. The check runs before the remaining stages so

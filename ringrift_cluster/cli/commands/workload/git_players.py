@@ -11,7 +11,7 @@ import msgspec
 from executors.engines import version_players
 from executors.engines.version_players import GIT
 from executors.jobs.templates import used_parameter_names
-from ringrift_cluster.cli.commands.workload.adopt import adopt
+from ringrift_cluster.cli.commands.workload.adopt import register_project
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client
@@ -42,9 +42,9 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
     if f"config/{config}" not in settings and project.evaluation_only and config in project.configs:
         if call.as_json:
             raise fail(f"{config} is not registered; run `ringrift-node workload adopt .` first.", EXIT_USAGE)
-        adopt(call, project.checkout)
+        register_project(call, project.checkout)
         settings = _read_settings(call.client)
-    if not (name := _project_with_version_players(settings, config)):
+    if not (name := _find_project_that_compares_code_versions(settings, config)):
         return [*players]
     resolved, packed_commits = [], dict[str, PackedVersion]()
     with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
@@ -67,7 +67,7 @@ def _read_settings(client: Client) -> setting_changes.Settings:
     return {row.name: row for row in client.settings().settings if row.version}
 
 
-def _project_with_version_players(settings: setting_changes.Settings, config: str) -> str:
+def _find_project_that_compares_code_versions(settings: setting_changes.Settings, config: str) -> str:
     """Return the project of a config whose evaluation command plays code versions, or an empty string."""
     if (config_row := settings.get(f"config/{config}")) is None:
         return ""

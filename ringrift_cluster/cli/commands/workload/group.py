@@ -15,10 +15,10 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.project_build import bind_template_to_build
 from executors.text import files as text_files
 from executors.types import Progress, Report
-from ringrift_cluster.cli.commands.init import schema
-from ringrift_cluster.cli.commands.workload.adopt import adopt
-from ringrift_cluster.cli.commands.workload.update import update
-from ringrift_cluster.cli.commands.workload.versions import use, versions
+from ringrift_cluster.cli.commands.init import print_project_file_schema
+from ringrift_cluster.cli.commands.workload.adopt import register_project
+from ringrift_cluster.cli.commands.workload.update import upload_project_code
+from ringrift_cluster.cli.commands.workload.versions import list_code_versions, select_code_version
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
     EXIT_REFUSED,
@@ -26,7 +26,7 @@ from ringrift_cluster.cli.core.context import (
     CliContext,
     Params,
     fail,
-    name_and_value,
+    parse_name_value_pair,
     read_text_argument,
 )
 from ringrift_cluster.cli.core.interrupts import catch_termination_signals
@@ -46,7 +46,7 @@ from statemachine.settings.templates import Template
 app = Group(help="Register projects, manage code versions and test job templates.")
 
 
-class DryRun(msgspec.Struct, frozen=True):
+class TemplateDryRunResult(msgspec.Struct, frozen=True):
     """The command and environment that a trial run would use."""
 
     argv: tuple[str, ...]
@@ -55,11 +55,11 @@ class DryRun(msgspec.Struct, frozen=True):
     result: tuple[str, ...]
 
 
-app.command("adopt")(adopt)
-app.command("update")(update)
-app.command("versions")(versions)
-app.command("use")(use)
-app.command("schema")(schema)
+app.command("adopt")(register_project)
+app.command("update")(upload_project_code)
+app.command("versions")(list_code_versions)
+app.command("use")(select_code_version)
+app.command("schema")(print_project_file_schema)
 
 
 @app.command("try")
@@ -89,8 +89,8 @@ def try_template(
     Prints how the program exited and the results that the cluster would record.
     """
     job_template = _load_job_template(template, call)
-    params = rename_obsolete_params(job_template, dict(name_and_value(text, "--param") for text in param or ()))
-    input_paths = dict(name_and_value(text, "--input") for text in input_file or ())
+    params = rename_obsolete_params(job_template, dict(parse_name_value_pair(text, "--param") for text in param or ()))
+    input_paths = dict(parse_name_value_pair(text, "--input") for text in input_file or ())
     if node:
         if job_template.project:
             raise fail(
@@ -123,7 +123,7 @@ def try_template(
         raise fail(f"cannot run the template {template}: {error}.", EXIT_USAGE) from error
     if dry_run:
         rendered = trial.rendered
-        call.emit(DryRun(rendered.argv, rendered.cwd, trial.env, rendered.result), _dry_run_lines)
+        call.emit(TemplateDryRunResult(rendered.argv, rendered.cwd, trial.env, rendered.result), _format_dry_run)
         return
     if not call.as_json:
         sys.stderr.write(f"running in {trial.folder.path} (Ctrl-C stops it as the cluster would)\n")
@@ -201,7 +201,7 @@ def _bind_template_to_build(template: Template, work_dir: Path, call: CliContext
     return bind_template_to_build(template, version, work_dir / template.project)
 
 
-def _dry_run_lines(run: DryRun) -> Iterable[Printable]:
+def _format_dry_run(run: TemplateDryRunResult) -> Iterable[Printable]:
     yield f"argv   {msgspec.json.encode(run.argv).decode()}"
     yield f"cwd    {run.cwd}"
     if run.result:
@@ -224,4 +224,4 @@ def _format_trial_report(report: Report) -> Iterable[Printable]:
     if report.metrics:
         yield f"metrics      {format_key_values(report.metrics)}"
     if report.outputs:
-        yield Table.of(report.outputs, "output=path kind size=size_bytes:bytes counts")
+        yield Table.from_objects(report.outputs, "output=path kind size=size_bytes:bytes counts")

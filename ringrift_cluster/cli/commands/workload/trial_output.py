@@ -65,7 +65,7 @@ class TrialProgressPrinter(stage_trials.TrialObserver):
 
 
 @contextmanager
-def trial_observer(*, quiet: bool) -> Iterator[stage_trials.TrialObserver]:
+def start_trial_progress_printer(*, quiet: bool) -> Iterator[stage_trials.TrialObserver]:
     """Yield an observer that prints trial progress to stderr, or prints nothing if `quiet` is set."""
     if quiet:
         yield stage_trials.TrialObserver()

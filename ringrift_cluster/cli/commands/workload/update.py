@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, adopt
+from ringrift_cluster.cli.commands.workload.adopt import ProjectOption, register_project
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
@@ -22,7 +22,7 @@ from ringrift_cluster.projects.manifest import BadProject, ProjectNotFound
 from statemachine.settings.projects import ProjectVersion
 
 
-def update(
+def upload_project_code(
     call: CliContext,
     checkout: Annotated[
         Path, Argument(help="A directory in a registered project. Default: the current directory.")
@@ -81,7 +81,7 @@ def update(
         raise fail(f"{error}.", EXIT_USAGE) from error
     if changed and not call.as_json:
         print_text(f"{project.FILE} has changed, so its stages are being registered again", err=True)
-    adopt(
+    register_project(
         call,
         checkout,
         config=setting_changes.list_project_game_configs(current_settings, name) or None,

@@ -43,7 +43,7 @@ def publish_code_version(client: Client, project: Project, packed: PackedVersion
     return True
 
 
-def versions(
+def list_code_versions(
     call: CliContext, project: Annotated[str, Argument(help="Show only this project.", names="project")] = ""
 ) -> None:
     """List code versions and the nodes that have them."""
@@ -62,12 +62,12 @@ def _format_version_list(value: ProjectList) -> Iterable[Printable]:
     for project in value.projects:
         yield f"{project.name}, from {project.checkout}"
         names = ("version", "commit", "packed", "new jobs", "jobs", "ready on")
-        yield Table(names, [_version_table_cells(row) for row in project.versions])
+        yield Table(names, [_format_version_cells(row) for row in project.versions])
         for node, error in {node: error for row in project.versions for node, error in row.failed.items()}.items():
             yield f"{node} cannot run this project: {error}"
 
 
-def _version_table_cells(row: VersionView) -> tuple[object, ...]:
+def _format_version_cells(row: VersionView) -> tuple[object, ...]:
     version = row.version
     packed = format_time_ago(version.packed_at_ms, time.time_ns() // 1_000_000)
     selected, jobs, nodes = (
@@ -84,7 +84,7 @@ def _abbreviate_names(names: Sequence[str], total: int = 0) -> str:
     return ", ".join(names[:MAX_NAMES_PER_CELL]) + (f" and {more} more" if more > 0 else "")
 
 
-def use(
+def select_code_version(
     call: CliContext,
     version: Annotated[
         str,

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Any
 
-from ringrift_cluster.cli.render.lineage import version_labels
+from ringrift_cluster.cli.render.lineage import build_code_version_labels
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob
@@ -67,7 +67,7 @@ def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, vote
 def test_versions_that_would_be_called_alike_have_their_digests() -> None:
     one, other, clean = "1" * 64, "2" * 64, "3" * 64
     commits = {one: f"{'b' * 40}-dirty", other: f"{'b' * 40}-dirty", clean: "b" * 40}
-    labels = version_labels(commits)
+    labels = build_code_version_labels(commits)
     assert labels[clean] == "b" * 12
     assert mentions(labels[one], "b" * 12, one[:12])
     assert mentions(labels[other], "b" * 12, other[:12])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.cli.render.branch_rows import config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import format_config_label, group_under_parents
 from ringrift_cluster.protocol.status import BranchOf
 
 BRANCHES = {name: BranchOf("hex", "x", True) for name in ("hex.x", "hex.y")}
@@ -24,5 +24,5 @@ def test_branches_stand_below_their_parent_and_all_else_stays_in_its_order() -> 
 
 
 def test_branch_row_is_labelled_and_keeps_its_id() -> None:
-    assert [config_label(name, BRANCHES) for name in ("hex", "hex.other")] == ["hex", "hex.other"]
-    assert config_label("hex.x", BRANCHES).startswith("hex.x ")
+    assert [format_config_label(name, BRANCHES) for name in ("hex", "hex.other")] == ["hex", "hex.other"]
+    assert format_config_label("hex.x", BRANCHES).startswith("hex.x ")

@@ -101,13 +101,13 @@ tables = names.flatmap(
 @settings(max_examples=50, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(tables, st.integers(40, 250))
 def test_any_row_fits_any_terminal_and_nothing_of_it_is_lost(table: Table, width: int) -> None:
-    check(table, list(table.lines(width)), width)
+    check(table, list(table.render_lines(width)), width)
 
 
 @settings(max_examples=50, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(tables)
 def test_in_a_pipe_every_row_is_one_whole_line(table: Table) -> None:
-    first, *lines = table.lines()
+    first, *lines = table.render_lines()
     if not table.rows:
         assert first
         assert not lines
@@ -131,13 +131,13 @@ def test_the_first_digits_of_a_model_name_it_as_an_input(url: str) -> None:
 
 def test_wide_characters_take_two_columns():
     table = Table(["node", "note"], [("\u7881\u7881", "x"), ("abcd", "y")])
-    assert list(table.lines()) == ["node  note", "\u7881\u7881  x", "abcd  y"]
+    assert list(table.render_lines()) == ["node  note", "\u7881\u7881  x", "abcd  y"]
 
 
 def test_a_table_shows_fields_formats_and_what_is_made_of_a_row():
     rows = [Table(["x"], []), Table(["x", "y"], [])]
-    table = Table.of(rows, "all=names number_of=names", {"number_of": lambda row: len(row.names)})
-    assert list(table.lines()) == ["all   number of", "x             1", "x, y          2"]
+    table = Table.from_objects(rows, "all=names number_of=names", {"number_of": lambda row: len(row.names)})
+    assert list(table.render_lines()) == ["all   number of", "x             1", "x, y          2"]
 
 
 @pytest.mark.parametrize("words", [*((*path, *words) for path, words in CALLS.items()), *MORE], ids=" ".join)
