@@ -67,13 +67,13 @@ class BackupContents(Struct, frozen=True):
 
 
 class ArchiveWriter:
-    """Writes an archive to an open file: the snapshot first, then `add` for each artifact, then `finish`."""
+    """Writes an archive to an open file: the snapshot first, then `add_artifact` for each artifact, then `finish`."""
 
     def __init__(self, out: BinaryIO, snapshot: Path) -> None:
         self._tar = tarfile.TarFile(fileobj=out, mode="w", format=tarfile.PAX_FORMAT, copybufsize=CHUNK_BYTES)
         self._add_file(STATE, snapshot)
 
-    def add(self, digest: str, path: Path) -> None:
+    def add_artifact(self, digest: str, path: Path) -> None:
         self._add_file(f"{ARTIFACTS}/{digest}", path)
 
     def finish(self, manifest: BackupManifest) -> None:

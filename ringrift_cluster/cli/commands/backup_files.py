@@ -94,7 +94,7 @@ def download_into_archive(
         except (NotFound, Refused, Unavailable) as error:
             missing.append(replace(file, error=str(error)))
         else:
-            archive.add(file.digest, scratch)
+            archive.add_artifact(file.digest, scratch)
             included.append(file)
             scratch.unlink()
     return BackupManifest(files=tuple(included), missing=tuple(missing))

@@ -28,11 +28,11 @@ async def test_stopped_learner_is_restarted_or_reports_why_not(tmp_path: Path) -
 
     first = await beside.start(None)
     assert await beside.start(None) is first
-    first._thread.call(fail)
+    first._thread.enqueue_call(fail)
     assert await asyncio.to_thread(first._thread.ended.wait, 10)
     again = await beside.start(None)
     assert (again.status().halted, again.log_id) == (None, first.log_id)
-    again._thread.call(fail)
+    again._thread.enqueue_call(fail)
     assert await asyncio.to_thread(again._thread.ended.wait, 10)
     DataDir(tmp_path).journal_file.write_bytes(b"this is no journal")
     with pytest.raises(ChangeRefused, match=naming("f1", DataDir(tmp_path).journal_file)):
