@@ -344,7 +344,7 @@ class Agent:
             self.heartbeat.load = self.node.load
             self._check_idle_gpus()
             secrets_error = await self.resources.run_in_disk_pool(
-                secrets_file.validation_error, self.options.program_env_file
+                secrets_file.describe_secrets_file_error, self.options.program_env_file
             )
             leaving_reason = STOPPING if self._start_limits.leaving else ""
             not_ready_reason = (

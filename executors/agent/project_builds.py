@@ -34,7 +34,7 @@ from executors.process.shim_client import ShimOrder
 from executors.storage import packed_tree
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
 from statemachine.settings.projects import ProjectVersion

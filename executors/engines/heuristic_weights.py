@@ -49,7 +49,7 @@ class _WeightsFile(Struct):
 _decode = msgspec.json.Decoder(_WeightsFile).decode
 
 
-def search_space(argv: tuple[str, ...]) -> tuple[Dimension, ...]:
+def find_weight_search_space(argv: tuple[str, ...]) -> tuple[Dimension, ...]:
     """Return the heuristic's search space for a command line, or an empty tuple if the program is unknown."""
     return next((space for suffix, space in SEARCH_SPACES.items() if any(text.endswith(suffix) for text in argv)), ())
 

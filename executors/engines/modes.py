@@ -125,7 +125,7 @@ def effective_engine(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
     return next(iter(program.engines)) if program is not None and len(program.engines) == 1 else ""
 
 
-def weight_arguments(argv: tuple[str, ...], params: Mapping[str, str]) -> tuple[str, ...]:
+def get_heuristic_weight_arguments(argv: tuple[str, ...], params: Mapping[str, str]) -> tuple[str, ...]:
     """Return the arguments that pass heuristic weights to a program, or an empty tuple if it does not use them."""
     program = find_program(argv)
     uses_heuristic = effective_engine(argv, params) in ("heuristic", "mixed", "diverse")

@@ -49,9 +49,9 @@ def load(rules: str) -> Any:
         hint = f"did you mean {similar[0]}?" if similar else f"supported games: {', '.join(supported_names())}."
         raise UnsupportedGameError(f"OpenSpiel has no game named {name!r}; {hint}")
     try:
-        with _discarded_stderr():
+        with _suppress_stderr():
             game = pyspiel.load_game(rules)
-            obstacles = _obstacles(game.get_type(), game.num_players())
+            obstacles = _list_unsupported_properties(game.get_type(), game.num_players())
             if not obstacles:
                 game.new_initial_state()
     except (RuntimeError, ValueError, TypeError, IndexError, MemoryError) as error:
@@ -71,7 +71,7 @@ def inspect(rules: str) -> GameFacts:
     game = load("".join(rules.split()) if "fen=" not in rules else rules)
     generator, plies, most_choices = random.Random(0), 0, 0
     try:
-        with _discarded_stderr():
+        with _suppress_stderr():
             for _ in range(SAMPLE_GAMES):
                 state = game.new_initial_state()
                 while state.move_number() < MAX_PLIES and (actions := state.legal_actions()):
@@ -110,11 +110,11 @@ def supported_names() -> list[str]:
     return sorted(
         game_type.short_name
         for game_type in _import_pyspiel().registered_games()
-        if game_type.default_loadable and not _obstacles(game_type, min(game_type.max_num_players, 2))
+        if game_type.default_loadable and not _list_unsupported_properties(game_type, min(game_type.max_num_players, 2))
     )
 
 
-def _obstacles(game_type: Any, players: int) -> list[str]:
+def _list_unsupported_properties(game_type: Any, players: int) -> list[str]:
     """Return the properties of a game that the search or the network cannot handle."""
     has_property = {
         "chance events": game_type.chance_mode.name != "DETERMINISTIC",
@@ -139,7 +139,7 @@ def _import_pyspiel() -> Any:
 
 
 @contextmanager
-def _discarded_stderr() -> Iterator[None]:
+def _suppress_stderr() -> Iterator[None]:
     """Discard the output of OpenSpiel's C++ code, which prints each error before it raises the exception."""
     original = os.dup(2)
     try:

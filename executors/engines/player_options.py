@@ -47,11 +47,11 @@ def encode_options(options: Mapping[str, str]) -> str:
     return msgspec.json.encode(options, order="sorted").decode()
 
 
-def with_options(player: str, options: Mapping[str, str]) -> str:
+def format_player_with_options(player: str, options: Mapping[str, str]) -> str:
     """Return the full name of a player with options. The order of the options does not matter."""
     digest = hashlib.sha256(encode_options(options).encode()).hexdigest()
     return f"{player}{SEPARATOR}{digest[:12]}" if options else player
 
 
-def without_options(player: str) -> str:
+def strip_player_options(player: str) -> str:
     return player.partition(SEPARATOR)[0]

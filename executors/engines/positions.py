@@ -57,7 +57,7 @@ class Position(Struct, frozen=True, omit_defaults=True):
     ply: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
 
 
-class NoPositions(Exception):  # noqa: N818
+class InvalidGameRecordError(Exception):
     """The output of a `[show]` command is not a valid game. The message gives the reason."""
 
 
@@ -65,12 +65,12 @@ _decode = msgspec.json.Decoder(Position).decode
 
 
 def read(output: bytes) -> tuple[Position, ...]:
-    """Parse the positions of one game. Raises NoPositions."""
+    """Parse the positions of one game. Raises InvalidGameRecordError."""
     lines = [line for line in output.splitlines() if line.strip()]
     if not lines:
-        raise NoPositions("the program printed no positions")
+        raise InvalidGameRecordError("the program printed no positions")
     if len(lines) > MAX_POSITIONS:
-        raise NoPositions(f"the program printed {len(lines)} positions, but the limit is {MAX_POSITIONS}")
+        raise InvalidGameRecordError(f"the program printed {len(lines)} positions, but the limit is {MAX_POSITIONS}")
     positions = []
     for number, line in enumerate(lines, 1):
         try:
@@ -78,7 +78,7 @@ def read(output: bytes) -> tuple[Position, ...]:
         except UNDECODABLE as error:
             excerpt = line[:80].decode("utf-8", "replace")
             problem = decoder_errors.explain(error)
-            raise NoPositions(
+            raise InvalidGameRecordError(
                 f"line {number} of the program's output is not a position: {problem}: {excerpt}"
             ) from None
     return tuple(positions)

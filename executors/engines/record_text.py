@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from pathlib import Path
 
-from executors.engines.positions import NoPositions, Position
+from executors.engines.positions import InvalidGameRecordError, Position
 from executors.text import files as text_files
 
 #: The width and the maximum number of the rows that are shown.
@@ -22,7 +22,7 @@ _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 def read_game(path: Path, number: int) -> Position | None:
     """Return game `number`, counted from 1, as a text position, or None if the file is binary.
 
-    Raises NoPositions and OSError.
+    Raises InvalidGameRecordError and OSError.
     """
     with path.open("rb") as binary:
         head = binary.read(_HEAD_BYTES)
@@ -30,12 +30,16 @@ def read_game(path: Path, number: int) -> Position | None:
     start = head.decode(encoding, "replace").lstrip("\ufeff")
     if "\0" in start:
         return None
-    split = _pgn_games if _PGN_TAG.match(start) else _sgf_games if _SGF_START.match(start) else iter
+    split: Callable[[Iterable[str]], Iterator[str]] = iter  # Other formats have one game per line.
+    if _PGN_TAG.match(start):
+        split = _split_pgn_games
+    elif _SGF_START.match(start):
+        split = _split_sgf_games
     with path.open(encoding=encoding, errors="replace") as file:
         games = (game for game in split(line.lstrip("\ufeff") for line in file) if game.strip())
         text = next(islice(games, number - 1, None), None)
     if text is None:
-        raise NoPositions(f"the file has fewer than {number} games")
+        raise InvalidGameRecordError(f"the file has fewer than {number} games")
     lines = (_CONTROL_CHARACTER.sub(" ", line) for line in text.strip().splitlines())
     wrapped = (line[column : column + COLUMNS] for line in lines for column in range(0, len(line) or 1, COLUMNS))
     rows = tuple(islice(wrapped, MAX_ROWS + 1))
@@ -43,7 +47,7 @@ def read_game(path: Path, number: int) -> Position | None:
     return Position(rows[:MAX_ROWS], grid="text", text=note)
 
 
-def _pgn_games(lines: Iterable[str]) -> Iterator[str]:
+def _split_pgn_games(lines: Iterable[str]) -> Iterator[str]:
     """Yield the games of a PGN file. A game starts at the first tag after the moves of the previous game."""
     game: list[str] = []
     has_moves = False
@@ -57,7 +61,7 @@ def _pgn_games(lines: Iterable[str]) -> Iterator[str]:
     yield "".join(game)
 
 
-def _sgf_games(lines: Iterable[str]) -> Iterator[str]:
+def _split_sgf_games(lines: Iterable[str]) -> Iterator[str]:
     """Yield the top-level game trees of an SGF file. Parentheses inside property values do not count."""
     game: list[str] = []
     depth, in_value = 0, False

@@ -6,7 +6,7 @@ build:1a2b3c4d5e6f            the version itself, whose built directory the eval
 
 from __future__ import annotations
 
-from executors.engines.player_options import without_options
+from executors.engines.player_options import strip_player_options
 from statemachine.models.registry import participant_model_digest
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -38,9 +38,9 @@ def build_player_name(version: str) -> str:
     return f"{BUILD}{version[:DIGEST_PREFIX_LENGTH]}"
 
 
-def build_prefix(participant: str) -> str:
+def extract_build_digest_prefix(participant: str) -> str:
     """Return the digest prefix of a participant that is a code version, or "" for any other participant."""
-    return without_options(participant).removeprefix(BUILD) if participant.startswith(BUILD) else ""
+    return strip_player_options(participant).removeprefix(BUILD) if participant.startswith(BUILD) else ""
 
 
 def version_match_template() -> Template:

@@ -6,7 +6,7 @@
     npz:ARRAY     length of the first axis of an array in an NPZ file, read from its header
     json:KEY      an integer in a JSON object, at any depth; A.B means key B inside key A
 
-The functions raise Uncountable with the reason. They never read a large file into memory in full.
+The functions raise RecordCountError with the reason. They never read a large file into memory in full.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class RecordCountError(Exception):
 
 
 def count_records(path: Path, method: str) -> int:
-    """Count the records in a file with one of the methods in the module docstring. Raises Uncountable and OSError."""
+    """Count a file's records with one of the methods in the module docstring. Raises RecordCountError and OSError."""
     kind, _, argument = method.partition(":")
     match kind:
         case "lines":
@@ -40,7 +40,7 @@ def count_records(path: Path, method: str) -> int:
         case "rows":
             return count_rows(path, argument)
         case "npz":
-            return first_axis_length(path, argument)
+            return count_npz_array_rows(path, argument)
         case "json":
             return read_json_count(path, argument)
     raise RecordCountError(f"unknown count method {method!r}")
@@ -87,7 +87,7 @@ def count_rows(path: Path, spec: str) -> int:
     return int(row_count)
 
 
-def first_axis_length(path: Path, array: str) -> int:
+def count_npz_array_rows(path: Path, array: str) -> int:
     """Return the length of an array's first axis, after verifying the archive's checksums."""
     try:
         with zipfile.ZipFile(path) as archive:
@@ -129,7 +129,7 @@ def read_json_count(path: Path, key: str) -> int:
     try:
         numbers = {
             key_path: n
-            for key_path, n in _nested_integers(json.loads(raw), "")
+            for key_path, n in _find_nested_integers(json.loads(raw), "")
             if key_path == key or key_path.endswith(f".{key}")
         }
     except ValueError as error:
@@ -145,11 +145,11 @@ def read_json_count(path: Path, key: str) -> int:
     return numbers[key if key in numbers else shallowest[0]]
 
 
-def _nested_integers(value: object, key_path: str) -> Iterator[tuple[str, int]]:
+def _find_nested_integers(value: object, key_path: str) -> Iterator[tuple[str, int]]:
     """Yield (dotted path, value) for each non-negative integer in nested JSON objects."""
     if isinstance(value, dict):
         for name, inner in value.items():
-            yield from _nested_integers(inner, f"{key_path}.{name}" if key_path else name)
+            yield from _find_nested_integers(inner, f"{key_path}.{name}" if key_path else name)
     elif isinstance(value, float) and value.is_integer() and value >= 0:
         yield key_path, int(value)
     elif isinstance(value, int) and not isinstance(value, bool) and value >= 0:

@@ -29,11 +29,11 @@ _VOLATILE = re.compile(r"^(?i:id)$|_id$|Id$|(?i:uuid|time)|^date|_at$|At$|_ms$|M
 _TOO_DEEP = "the JSON is nested too deeply"
 
 
-def game_digests(path: Path, moves_location: str) -> Iterator[bytes]:
+def hash_games_in_file(path: Path, moves_location: str) -> Iterator[bytes]:
     """Yield a digest of each game's moves in a file. Raises OSError, ValueError, KeyError and sqlite3.Error."""
     if ":" in moves_location:
         with contextlib.closing(sqlite3.connect(path, timeout=5.0)) as database:
-            yield from database_game_digests(database, moves_location)
+            yield from hash_games_in_database(database, moves_location)
         return
     with path.open("rb") as file:
         for line in file:
@@ -45,7 +45,7 @@ def game_digests(path: Path, moves_location: str) -> Iterator[bytes]:
                 yield digest_moves(game[moves_location])
 
 
-def database_game_digests(database: sqlite3.Connection, moves_location: str, game_query: str = "") -> Iterator[bytes]:
+def hash_games_in_database(database: sqlite3.Connection, moves_location: str, game_query: str = "") -> Iterator[bytes]:
     """Yield a digest of each game's moves in a database. If given, the subquery selects the game IDs to include."""
     table, game, move = map(quote_identifier, moves_location.split(":"))
     where_clause = f"WHERE {game} IN ({game_query})" if game_query else ""

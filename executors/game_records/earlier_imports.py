@@ -31,13 +31,15 @@ def find_imported_prefix(path: Path, earlier: Sequence[ImportedFile]) -> list[Im
         while True:
             offset = file.seek(sum(part.size_bytes for part in parts))
             candidates = [candidate for candidate in earlier if 0 < candidate.size_bytes <= size - offset]
-            part = _longest_match(file, [candidate for candidate in candidates if candidate not in parts])
+            part = _find_longest_matching_import(
+                file, [candidate for candidate in candidates if candidate not in parts]
+            )
             if part is None:
                 return parts
             parts.append(part)
 
 
-def _longest_match(file: BinaryIO, candidates: Sequence[ImportedFile]) -> ImportedFile | None:
+def _find_longest_matching_import(file: BinaryIO, candidates: Sequence[ImportedFile]) -> ImportedFile | None:
     """Compare all candidates with the bytes at the current position, in one pass."""
     hasher, length, match = hashlib.sha256(), 0, None
     for candidate in sorted(candidates, key=lambda candidate: candidate.size_bytes):
@@ -56,8 +58,8 @@ def delete_imported_rows(copy: sqlite3.Connection, table: str, earlier_database:
     """
     try:
         with contextlib.closing(sqlite3.connect(earlier_database)) as database:
-            earlier_rows = {digest for _, digest in _row_digests(database, table)}
-        row_ids = [(row_id,) for row_id, digest in _row_digests(copy, table) if digest in earlier_rows]
+            earlier_rows = {digest for _, digest in _hash_table_rows(database, table)}
+        row_ids = [(row_id,) for row_id, digest in _hash_table_rows(copy, table) if digest in earlier_rows]
     except sqlite3.DatabaseError:  # The earlier file has another format, or the table has no row IDs.
         return 0
     if 2 * len(row_ids) <= len(earlier_rows):
@@ -66,7 +68,7 @@ def delete_imported_rows(copy: sqlite3.Connection, table: str, earlier_database:
         copy.execute("CREATE TEMP TABLE imported_rows (row_id INTEGER PRIMARY KEY)")
         copy.executemany("INSERT INTO imported_rows VALUES (?)", row_ids)
         games = f"FROM {quote_identifier(table)} WHERE rowid IN (SELECT row_id FROM imported_rows)"  # noqa: S608
-        for other_table, column, key in list(_references(copy, table)):
+        for other_table, column, key in list(_find_referencing_columns(copy, table)):
             copy.execute(f"DELETE FROM {other_table} WHERE {column} IN (SELECT {key} {games})")  # noqa: S608 - quoted
         copy.execute(f"DELETE {games}")
         copy.execute("DROP TABLE imported_rows")
@@ -74,12 +76,12 @@ def delete_imported_rows(copy: sqlite3.Connection, table: str, earlier_database:
     return len(row_ids)
 
 
-def _row_digests(database: sqlite3.Connection, table: str) -> Iterator[tuple[int, bytes]]:
+def _hash_table_rows(database: sqlite3.Connection, table: str) -> Iterator[tuple[int, bytes]]:
     for row_id, *values in database.execute(f"SELECT rowid, * FROM {quote_identifier(table)}"):  # noqa: S608 - quoted
         yield row_id, hashlib.blake2b(repr(values).encode(), digest_size=16).digest()
 
 
-def _references(database: sqlite3.Connection, table: str) -> Iterator[tuple[str, ...]]:
+def _find_referencing_columns(database: sqlite3.Connection, table: str) -> Iterator[tuple[str, ...]]:
     """Yield the quoted table, column and referenced column of each foreign key or `game_id` that refers to `table`."""
     columns = dict(database.execute("SELECT name, pk FROM pragma_table_info(?)", (table,)))
     primary_key = next((name for name, position in columns.items() if position), "rowid")

@@ -90,32 +90,32 @@ def check_size(size: int, max_bytes: int, subject: str = "the file") -> None:
         raise GameImportError(f"{subject} exceeds the limit of {max_bytes:,} bytes; split the file")
 
 
-def rule_suffix(rule: OutputRule) -> str:
+def get_rule_file_extension(rule: OutputRule) -> str:
     """Return the extension that all files of a rule have, in lower case, or "" if the pattern leaves it open."""
     suffix = PurePath(rule.glob).suffix.lower()
     return "" if {*"*?[]"} & {*suffix} else suffix
 
 
-def rule_format(rule: OutputRule) -> Format | None:
+def infer_rule_file_format(rule: OutputRule) -> Format | None:
     """Return the format of a rule's files, if its count method or its extension implies one."""
     by_method = {"rows": Format.SQLITE, "npz": Format.ZIP, "json": Format.JSON}
-    return by_method.get(rule.count.partition(":")[0]) or _FORMAT_BY_SUFFIX.get(rule_suffix(rule))
+    return by_method.get(rule.count.partition(":")[0]) or _FORMAT_BY_SUFFIX.get(get_rule_file_extension(rule))
 
 
 def select_rule(name: str, file_format: Format, rules: Sequence[OutputRule]) -> OutputRule | None:
     """Return the rule that describes files like this one, or None. A matching name is preferred."""
 
     def has_suffix(rule: OutputRule) -> bool:
-        return name.lower().endswith(rule_suffix(rule))
+        return name.lower().endswith(get_rule_file_extension(rule))
 
-    def fits(rule: OutputRule) -> bool:
-        expected = rule_format(rule)
+    def matches_file_format(rule: OutputRule) -> bool:
+        expected = infer_rule_file_format(rule)
         if expected is None:
             return has_suffix(rule) and (rule.count != "lines" or file_format in (Format.JSON, Format.TEXT))
         # The content identifies the other formats, but does not distinguish PGN from SGF, for example.
         return expected is file_format and (has_suffix(rule) or expected is not Format.TEXT)
 
-    def rank(rule: OutputRule) -> tuple[bool, bool]:
+    def rank_by_name_match(rule: OutputRule) -> tuple[bool, bool]:
         return PurePath(name).match(PurePath(rule.glob).name or "*"), has_suffix(rule)
 
-    return max(filter(fits, rules), key=rank, default=None)
+    return max(filter(matches_file_format, rules), key=rank_by_name_match, default=None)

@@ -93,14 +93,16 @@ def read(
             raise GameImportError(problem)
         file_format = formats.detect_format(head)
         rule = _select_output_rule(path.name, file_format, rules, is_ringrift=is_ringrift)
-        suffix = formats.rule_suffix(rule) if rule else ""
+        suffix = formats.get_rule_file_extension(rule) if rule else ""
         name = path.name if path.name.endswith(suffix) else path.stem + suffix
         if file_format is Format.SQLITE:
             same_name = [imported for imported in earlier if imported.name == name]
             result = _read_database(path, config, rule, seen, folder, same_name, declared_games)
         else:
             result = _read_flat_file(path, file_format, config, rule, seen, folder, declared_games)
-            result = _skip_imported_prefix(result, folder, earlier, is_stream=_is_stream(name, file_format, rule))
+            result = _skip_imported_prefix(
+                result, folder, earlier, is_stream=_can_split_between_games(name, file_format, rule)
+            )
     except (OSError, UnicodeError) as error:
         raise GameImportError(getattr(error, "strerror", None) or str(error)) from error
     except (file_counts.RecordCountError, sqlite3.Error) as error:
@@ -115,8 +117,8 @@ def _may_be_compressed_by_selfplay(path: Path, rules: Sequence[OutputRule], decl
     """Return whether compression may be part of the config's format, in which case the file must stay compressed."""
     if not rules:
         return declared_games > 0
-    opaque_rules = (rule for rule in rules if not rule.count and formats.rule_format(rule) is None)
-    return any(path.name.lower().endswith(formats.rule_suffix(rule)) for rule in opaque_rules)
+    opaque_rules = (rule for rule in rules if not rule.count and formats.infer_rule_file_format(rule) is None)
+    return any(path.name.lower().endswith(formats.get_rule_file_extension(rule)) for rule in opaque_rules)
 
 
 def _select_output_rule(
@@ -135,15 +137,15 @@ def _select_output_rule(
     )
 
 
-def _count_method(rule: OutputRule | None) -> str:
+def _get_count_method(rule: OutputRule | None) -> str:
     return rule.count if rule else ""
 
 
-def _is_stream(name: str, file_format: Format, rule: OutputRule | None) -> bool:
+def _can_split_between_games(name: str, file_format: Format, rule: OutputRule | None) -> bool:
     """Return whether the end of a file is a valid file without its start."""
     if file_format not in (Format.JSON, Format.TEXT) or name.endswith((".csv", ".tsv")):
         return False
-    return _count_method(rule) == "lines" or name.endswith(formats.STREAM_SUFFIXES)
+    return _get_count_method(rule) == "lines" or name.endswith(formats.STREAM_SUFFIXES)
 
 
 def _read_flat_file(
@@ -156,13 +158,13 @@ def _read_flat_file(
     declared_games: int,
 ) -> GameFile:
     """Count the games in any file other than a database."""
-    method, copy = _count_method(rule), folder / path.name
+    method, copy = _get_count_method(rule), folder / path.name
     if rule is not None and method == "lines":
         if not _PGN_TAG_LINE.match(formats.read_head(path)):
-            is_json = bool(rule.distinct) or formats.rule_format(rule) is Format.JSON
+            is_json = bool(rule.distinct) or formats.infer_rule_file_format(rule) is Format.JSON
             is_json = is_json or path.suffix.lower() in formats.JSON_SUFFIXES
             return _read_lines(path, config, rule.distinct, seen, copy, declared_games, is_json=is_json)
-        if formats.rule_suffix(rule) != ".pgn":
+        if formats.get_rule_file_extension(rule) != ".pgn":
             raise GameImportError("the file is PGN, but the config's files have one game per line")
         method = ""
     if method:
@@ -170,7 +172,7 @@ def _read_flat_file(
     if file_format is Format.ZIP and (shard_info := inspect_npz_shard(path)):
         shard_config, games = shard_info
         return GameFile(path, games, {}) if shard_config == config else GameFile(path, 0, {SKIP_OTHER_CONFIG: games})
-    if file_format is Format.JSON and (rule is None or formats.rule_suffix(rule) != ".json"):
+    if file_format is Format.JSON and (rule is None or formats.get_rule_file_extension(rule) != ".json"):
         # Without a rule, a line is known to be a game only if it has moves. It might otherwise be a position.
         result = _read_lines(path, config, MOVES["lines"], seen, copy, declared_games, is_json=True)
         if result.games or not result.left_out.get(SKIP_NO_MOVES):
@@ -203,7 +205,7 @@ def _skip_imported_prefix(
     return GameFile(remainder, result.games - games, {**result.left_out, SKIP_IMPORTED: games})
 
 
-def _config_field_values(config: str) -> dict[str, str]:
+def _get_fields_identifying_config(config: str) -> dict[str, str]:
     """Return the field values that identify a config's games in RingRift databases and JSON Lines files."""
     board = parse_config_key(config)
     return {"board_type": board["board"], "num_players": board["players"]} if board else {}
@@ -213,7 +215,7 @@ def _read_lines(
     path: Path, config: str, moves_key: str, seen: set[bytes], copy: Path, declared_games: int, *, is_json: bool
 ) -> GameFile:
     """Write the accepted lines to `copy`. Duplicates are skipped if `moves_key` locates the moves."""
-    expected_fields = _config_field_values(config)
+    expected_fields = _get_fields_identifying_config(config)
     encoding = text_files.detect_encoding(formats.read_head(path))
     games, skipped = 0, Counter[str]()
     with path.open(encoding=encoding, errors="replace") as source, copy.open("w", encoding="utf-8") as output:
@@ -226,7 +228,9 @@ def _read_lines(
             if game is None:
                 skip_reason = SKIP_UNREADABLE if is_json else ""
             else:
-                skip_reason = _skip_reason(game if isinstance(game, dict) else {}, expected_fields, moves_key, seen)
+                skip_reason = _find_reason_to_skip_game(
+                    game if isinstance(game, dict) else {}, expected_fields, moves_key, seen
+                )
             if skip_reason:
                 skipped[skip_reason] += 1
             else:
@@ -254,13 +258,15 @@ def _parse_game(line: str) -> dict[str, Any] | list[Any] | None:
     return value if value and isinstance(value, dict | list) else None
 
 
-def _field_text(value: object) -> str:
+def _normalize_field_value(value: object) -> str:
     """Return a field's value for comparison. Table tools export the integer 2 as 2.0."""
     return str(value).strip().lower().removesuffix(".0")
 
 
-def _skip_reason(game: dict[str, Any], expected_fields: Mapping[str, str], moves_key: str, seen: set[bytes]) -> str:
-    if any(_field_text(game.get(name, value)) != value for name, value in expected_fields.items()):
+def _find_reason_to_skip_game(
+    game: dict[str, Any], expected_fields: Mapping[str, str], moves_key: str, seen: set[bytes]
+) -> str:
+    if any(_normalize_field_value(game.get(name, value)) != value for name, value in expected_fields.items()):
         return SKIP_OTHER_CONFIG
     if not moves_key:
         return ""
@@ -312,7 +318,7 @@ def _read_database(
     declared_games: int,
 ) -> GameFile:
     """Count the games in a database, without those of its `earlier` versions."""
-    table, _, condition = (_count_method(rule).removeprefix("rows:") or "games").partition(":")
+    table, _, condition = (_get_count_method(rule).removeprefix("rows:") or "games").partition(":")
     if earlier or _is_in_wal_mode(path):
         _copy_database(path, folder / path.name)
         path = folder / path.name
@@ -324,27 +330,28 @@ def _read_database(
     with contextlib.closing(_open_read_only(path)) as database:
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if table not in tables:
-            if declared_games and not _count_method(rule):
+            if declared_games and not _get_count_method(rule):
                 return GameFile(path, declared_games, {})
             raise GameImportError(
                 f"the database has no table {table!r} (tables: {', '.join(sorted(tables)) or 'none'})"
             )
         columns = {name for _, name, *_ in database.execute(f"PRAGMA table_info({quote_identifier(table)})")}
-        conditions = [_sql_equals(column, value) for column, _, value in [condition.partition("=")] if column]
+        column, _, required_value = condition.partition("=")
+        conditions = [_build_sql_equality_condition(column, required_value)] if column else []
         conditions += [
-            _sql_equals(name, value) for name, value in _config_field_values(config).items() if name in columns
+            _build_sql_equality_condition(name, value)
+            for name, value in _get_fields_identifying_config(config).items()
+            if name in columns
         ]
         from_clause = f"FROM {quote_identifier(table)} WHERE {' AND '.join(conditions) or 'true'}"
-        (total,), (games,) = (
-            database.execute(f"SELECT count(*) {clause}").fetchone()
-            for clause in (f"FROM {quote_identifier(table)}", from_clause)
-        )
+        (total,) = database.execute(f"SELECT count(*) FROM {quote_identifier(table)}").fetchone()  # noqa: S608 - quoted
+        (games,) = database.execute(f"SELECT count(*) {from_clause}").fetchone()
         skipped = {SKIP_OTHER_CONFIG: total - games, SKIP_IMPORTED: imported_games}
         moves_location = rule.distinct if rule and rule.count else MOVES["rows"]
         if moves_location and moves_location.partition(":")[0] in tables:
             game = moves_location.split(":")[1]
             game_query = f"SELECT {quote_identifier(game)} {from_clause}" if game in columns else ""
-            moves = list(duplicates.database_game_digests(database, moves_location, game_query))
+            moves = list(duplicates.hash_games_in_database(database, moves_location, game_query))
             new_games = {*moves} - seen
             skipped |= {SKIP_DUPLICATE: len(moves) - len(new_games), SKIP_NO_MOVES: max(games - len(moves), 0)}
             games = len(new_games)
@@ -352,7 +359,7 @@ def _read_database(
     return GameFile(path, games, {reason: count for reason, count in skipped.items() if count})
 
 
-def _sql_equals(column: str, value: str) -> str:
+def _build_sql_equality_condition(column: str, value: str) -> str:
     text = value.replace("'", "''")
     return f"CAST({quote_identifier(column)} AS TEXT) COLLATE NOCASE IN ('{text}', '{text}.0')"
 
@@ -361,18 +368,17 @@ def inspect_npz_shard(path: Path) -> tuple[str, int] | None:
     """Return the config and game count of a built-in workload's NPZ shard, or None for any other archive."""
     try:
         with zipfile.ZipFile(path) as archive:
-            config, game = (_npy_data(archive.read(f"{name}.npy")) for name in ("config", "game"))
+            config, game = (_strip_npy_header(archive.read(f"{name}.npy")) for name in ("config", "game"))
     # NotImplementedError means that Python does not support the archive's compression method.
     except (KeyError, ValueError, EOFError, NotImplementedError, zipfile.BadZipFile, zlib.error):
         return None
     # The rows of each game are contiguous.
     rows = memoryview(game).cast("q")
-    return config.decode(errors="replace"), bool(rows) + sum(
-        previous != current for previous, current in pairwise(rows)
-    )
+    game_changes = sum(previous != current for previous, current in pairwise(rows))
+    return config.decode(errors="replace"), bool(rows) + game_changes
 
 
-def _npy_data(array: bytes) -> bytes:
+def _strip_npy_header(array: bytes) -> bytes:
     """Return the data that follows the header of a version 1 NPY file."""
     return array[10 + int.from_bytes(array[8:10], "little") :]
 

@@ -34,7 +34,7 @@ def needs_measurement(template: Template) -> bool:
     return MACHINE_SPEED not in template.defaults and MACHINE_SPEED in used_parameter_names(template)
 
 
-def with_speed(template: Template, speed: str) -> Template:
+def add_speed_to_template(template: Template, speed: str) -> Template:
     return replace(template, defaults={**template.defaults, MACHINE_SPEED: speed})
 
 

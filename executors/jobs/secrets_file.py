@@ -55,7 +55,7 @@ def parse(text: str) -> dict[str, str]:
     return variables
 
 
-def validation_error(path: Path | None) -> str:
+def describe_secrets_file_error(path: Path | None) -> str:
     """Return the reason that the secrets file is unusable, or "" if it is valid or `path` is None."""
     try:
         if path is not None:

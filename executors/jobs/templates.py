@@ -174,7 +174,7 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
     return [name for name in required if name not in available]
 
 
-def later_placeholders(template: Template, provided: Collection[str], level: int) -> list[str]:
+def find_placeholders_unsupported_at_level(template: Template, provided: Collection[str], level: int) -> list[str]:
     """Return the placeholders that an older node at this feature level could not fill in, except those `provided`."""
     if level >= AUTOMATIC_PLACEHOLDERS:
         return []
@@ -349,7 +349,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
             raise TemplateError(f"{place} contains a NUL byte after placeholder substitution")
         return filled
 
-    weight_args = engine_modes.weight_arguments(template.argv, {**template.defaults, **work.params})
+    weight_args = engine_modes.get_heuristic_weight_arguments(template.argv, {**template.defaults, **work.params})
     arguments = template.argv
     if WEIGHTS in paths.inputs:
         arguments = (*arguments, *weight_args)

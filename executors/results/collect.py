@@ -118,7 +118,7 @@ def collect_result(
     run_command: Callable[[], bytes],
     needed: Collection[str] = (),
 ) -> bytes | None:
-    """Build the contents of a result.json from the program's files and output. Blocks. Raises NoResult.
+    """Build the contents of a result.json from the program's files and output. Blocks. Raises NoUsableResult.
 
     Return None if the way the program exited rules out a result. `needed` lists the counts that the work item requires.
     """
@@ -127,26 +127,26 @@ def collect_result(
     stopped = outcome.was_stopped(ended, stop_cause)
     completed = outcome.has_succeeded(ended, template) and not stopped
     try:
-        result = (
-            _parse_command_result(template.result[0], run_command()) if completed and template.result else ResultFile()
-        )
-        summary_values, line = _last_summary_match(folder, template)
+        result = ResultFile()
+        if completed and template.result:
+            result = _parse_command_result(template.result[0], run_command())
+        summary_values, line = _parse_last_summary_line(folder, template)
         result = _add_files_to_result(
             folder, template.outputs, _merge_summary_values(result, summary_values), completed
         )
     except OSError as error:
         raise NoUsableResult(f"cannot read the job's output: {error}") from error
-    if completed and (problem := _summary_error(summary_values, result, needed)):
+    if completed and (problem := _describe_invalid_summary(summary_values, result, needed)):
         remedy = "change the template's `summary` pattern or the program's output"
         raise NoUsableResult(f"{problem}, in the line {line[:MAX_QUOTED_CHARS]!r}; {remedy}")
     # A count of zero is a valid measurement from a completed program, but means no result from a stopped program.
     measured = completed and (result.counts or result.metrics)
     if not (result.outputs or any(result.counts.values()) or measured):
-        raise NoUsableResult(_missing_result_message(template))
+        raise NoUsableResult(_describe_missing_result(template))
     return msgspec.json.encode(msgspec.structs.replace(result, stopped=stopped))
 
 
-def _missing_result_message(template: Template) -> str:
+def _describe_missing_result(template: Template) -> str:
     expected = [f"files matching {rule.glob!r}" for rule in template.outputs]
     if template.summary:
         expected.append(f"a line matching {template.summary!r}")
@@ -155,9 +155,9 @@ def _missing_result_message(template: Template) -> str:
     return f"the program exited without producing a result; the template expects {', '.join(expected)}"
 
 
-def _missing_output_message(folder: Path, rule: OutputRule) -> str:
+def _describe_missing_output(folder: Path, rule: OutputRule) -> str:
     """Explain why a required rule matched nothing, including a mix-up of files and directories."""
-    matches = list(islice(_rule_root(folder, rule).glob(rule.glob), MAX_LISTED))
+    matches = list(islice(_get_rule_base_directory(folder, rule).glob(rule.glob), MAX_LISTED))
     if not rule.directory and (directory := next((path for path in matches if path.is_dir()), None)):
         return (
             f"the output {directory.name!r} is a directory, but the pattern {rule.glob!r} matches only files; declare "
@@ -177,14 +177,16 @@ def _add_files_to_result(
     record_counts: Counter[str] = Counter()
     outputs = list(result.outputs)
     seen_games: set[bytes] = set()
-    for rule, files in match_files(folder, rules if completed else tuple(rule for rule in rules if rule.partial)):
+    if not completed:
+        rules = tuple(rule for rule in rules if rule.partial)
+    for rule, files in match_files(folder, rules):
         rule_outputs = _collect_rule_outputs(folder, rule, files, completed, seen_games)
         rule_counts = record_counts if rule.kind == RECORDS else counts
         total = sum(output.counts.get(rule.unit, 0) for output in rule_outputs)
         for output in rule_outputs:
             rule_counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
         if completed and not rule.optional and not rule_outputs:
-            raise NoUsableResult(_missing_output_message(folder, rule))
+            raise NoUsableResult(_describe_missing_output(folder, rule))
         if completed and not rule.optional and rule.unit and not total:
             raise NoUsableResult(
                 f"the output files matching {rule.glob!r} contain no {rule.unit} (files: {len(rule_outputs)})"
@@ -216,7 +218,7 @@ def _collect_rule_outputs(
     """
     outputs = []
     for path in files:
-        if problem := _output_name_error(str(_published_path(folder, path))):
+        if problem := _describe_invalid_output_name(str(_get_path_relative_to_out_dir(folder, path))):
             if completed:
                 raise NoUsableResult(f"cannot publish output file {path.name!a}: {problem}; choose another name")
             continue
@@ -242,10 +244,10 @@ def _collect_rule_outputs(
 
 
 def _count_duplicate_games(path: Path, moves_location: str, seen_games: set[bytes]) -> int:
-    """Return how many games in a file duplicate earlier games from this or other files. Raises Uncountable."""
+    """Return how many games in a file duplicate earlier games from this or other files. Raises RecordCountError."""
     duplicate_count = 0
     try:
-        for game in duplicates.game_digests(path, moves_location):
+        for game in duplicates.hash_games_in_file(path, moves_location):
             duplicate_count += game in seen_games
             seen_games.add(game)
     except (ValueError, KeyError, TypeError, sqlite3.Error) as error:
@@ -258,16 +260,16 @@ def match_files(folder: Path, rules: tuple[OutputRule, ...]) -> list[tuple[Outpu
     matched_paths: set[Path] = set()
     matches = []
     for rule in rules:
-        files = [path for path in _files_matching_rule(folder, rule) if path not in matched_paths]
+        files = [path for path in _find_files_matching_rule(folder, rule) if path not in matched_paths]
         matched_paths.update(files)
         matches.append((rule, files))
     return matches
 
 
-def _files_matching_rule(folder: Path, rule: OutputRule) -> list[Path]:
+def _find_files_matching_rule(folder: Path, rule: OutputRule) -> list[Path]:
     """Return the paths that match a rule in numeric order, excluding links and paths outside the job directory."""
     job_root = folder.resolve()
-    paths = islice(_rule_root(folder, rule).glob(rule.glob), MAX_LISTED)
+    paths = islice(_get_rule_base_directory(folder, rule).glob(rule.glob), MAX_LISTED)
     return [
         path
         for path in sorted(paths, key=lambda path: ([*map(numeric_sort_key, path.parts)], path))
@@ -278,7 +280,7 @@ def _files_matching_rule(folder: Path, rule: OutputRule) -> list[Path]:
     ]
 
 
-def _rule_root(folder: Path, rule: OutputRule) -> Path:
+def _get_rule_base_directory(folder: Path, rule: OutputRule) -> Path:
     return folder if rule.glob.split("/")[0] in OTHER_DIRS else folder / "out"
 
 
@@ -287,13 +289,13 @@ def is_directory_output(path: Path) -> bool:
     return directory_archive.is_archive(path) if path.is_file() else directory_archive.has_files(path)
 
 
-def _published_path(folder: Path, path: Path) -> Path:
+def _get_path_relative_to_out_dir(folder: Path, path: Path) -> Path:
     """Return the path, relative to out/, under which a file is published."""
     out = folder / "out"
     return path.relative_to(out if path.is_relative_to(out) else folder)
 
 
-def _output_name_error(name: str) -> str:
+def _describe_invalid_output_name(name: str) -> str:
     """Return why a path cannot be recorded as an output name in the Raft log, or an empty string if it can."""
     if len(name) > MAX_NAME_CHARS:
         return f"the path has {len(name)} characters, but the limit is {MAX_NAME_CHARS}"
@@ -306,7 +308,7 @@ def _output_name_error(name: str) -> str:
 
 def _move_to_out(folder: Path, path: Path) -> str:
     """Move a file into out/ unless it is already there, and return its path relative to out/."""
-    relative_path = _published_path(folder, path)
+    relative_path = _get_path_relative_to_out_dir(folder, path)
     target = folder / "out" / relative_path
     if path != target:
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -314,7 +316,7 @@ def _move_to_out(folder: Path, path: Path) -> str:
     return str(relative_path)
 
 
-def _last_summary_match(folder: Path, template: Template) -> tuple[SummaryValues, str]:
+def _parse_last_summary_line(folder: Path, template: Template) -> tuple[SummaryValues, str]:
     """Return the values from the last output line that matches the `summary` pattern, and the line itself."""
     if template.summary:
         pattern = regex.compile(template.summary)
@@ -332,7 +334,7 @@ def _merge_summary_values(result: ResultFile, printed: SummaryValues) -> ResultF
     )
 
 
-def _summary_error(summary_values: SummaryValues, result: ResultFile, needed: Collection[str]) -> str:
+def _describe_invalid_summary(summary_values: SummaryValues, result: ResultFile, needed: Collection[str]) -> str:
     """Return an error message if the summary line's values are invalid for this result, or an empty string."""
     for name in sorted(needed):
         if name in summary_values.metrics and name not in result.counts and not result.tally:
@@ -342,7 +344,7 @@ def _summary_error(summary_values: SummaryValues, result: ResultFile, needed: Co
 
 
 def run_result_command(folder: Path, argv: tuple[str, ...]) -> bytes:
-    """Run the template's result command and return its output. Blocks. Raises NoResult."""
+    """Run the template's result command and return its output. Blocks. Raises NoUsableResult."""
     try:
         return process_control.run_result_command(folder, argv, RESULT_COMMAND_TIMEOUT_S, MAX_RESULT_BYTES)
     except process_control.ResultCommandError as error:

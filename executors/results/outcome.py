@@ -151,7 +151,7 @@ class Failure:
     error: str
     exit_code: int = 0
 
-    def command(self, job: Job, at_ms: int) -> FailJob:
+    def build_fail_job_command(self, job: Job, at_ms: int) -> FailJob:
         error = self.error[:MAX_ERROR_CHARS] or "the job failed without an error message"
         return FailJob(job.job, job.fence, self.error_class, error, self.exit_code, at_ms)
 
@@ -174,7 +174,7 @@ def classify_job_outcome(
     `stderr` indicates a `user` error. `absent` is the error message for a missing result. `notice` means that the
     provider is preempting the machine.
     """
-    code = exit_code_of(ended) if ended else 0
+    code = get_exit_code(ended) if ended else 0
     if stop_cause == "timeout":
         return Failure("timeout", summarize("the job exceeded its time limit and was stopped", stderr), code)
     if ended is None:
@@ -185,11 +185,9 @@ def classify_job_outcome(
     failure = _classify_failure(ended, template, stderr, notice)
     if failure.error_class == "user" and stdout:
         # Some programs print hardware errors to stdout, and only library warnings to stderr.
-        failure = min(
-            failure,
-            _classify_failure(ended, template, stdout, notice),
-            key=lambda candidate: candidate.error_class == "user",
-        )
+        stdout_failure = _classify_failure(ended, template, stdout, notice)
+        if stdout_failure.error_class != "user":
+            failure = stdout_failure
     stopped = was_stopped(ended, stop_cause)
     if succeeded or (result is not None and (stopped or code == TERMINATED)):
         checked = _validate_result(result, work, template, code, absent, whole=succeeded and not stopped)
@@ -205,7 +203,7 @@ def classify_job_outcome(
     return failure
 
 
-def class_of_signal(number: int, *, notice: bool, out_of_memory: bool) -> str:
+def classify_terminating_signal(number: int, *, notice: bool, out_of_memory: bool) -> str:
     """Return the error class for a program that neither the agent nor the shim stopped.
 
     `number` is the signal that terminated the program or that its exit code encodes (143 is SIGTERM), or 0 for any
@@ -233,7 +231,7 @@ def is_inside_out_dir(path: str) -> bool:
     return not pure.is_absolute() and ".." not in pure.parts and str(pure) not in ("", ".")
 
 
-def exit_code_of(ended: ExitRecord) -> int:
+def get_exit_code(ended: ExitRecord) -> int:
     """Return the exit code, or 128 + the signal number if a signal terminated the program."""
     return ended.code or (128 + ended.signal if ended.signal else 0)
 
@@ -243,7 +241,7 @@ def may_be_gpu_fault(error_class: str, error: str) -> bool:
     return error_class == "cuda" or (error_class == "user" and _MISUSE.search(error) is not None)
 
 
-def terminating_signal(ended: ExitRecord) -> int:
+def get_terminating_signal(ended: ExitRecord) -> int:
     """Return the signal that terminated a program or that its exit code encodes, or 0 if there is none."""
     encoded_signal = ended.code - 128
     return ended.signal or (encoded_signal if encoded_signal in _EXIT_CODE_SIGNALS else 0)
@@ -261,49 +259,56 @@ def was_stopped(ended: ExitRecord, stop_cause: str) -> bool:
 
 def may_have_result(ended: ExitRecord, template: Template, stop_cause: str) -> bool:
     """Return whether the way the program exited allows its result to be accepted."""
-    return has_succeeded(ended, template) or was_stopped(ended, stop_cause) or exit_code_of(ended) == TERMINATED
+    return has_succeeded(ended, template) or was_stopped(ended, stop_cause) or get_exit_code(ended) == TERMINATED
 
 
 def _validate_result(
     result: bytes | None, work: Work, template: Template, exit_code: int, absent: str, *, whole: bool
 ) -> Success | Failure:
-    def no_output(text: str) -> Failure:
+    def build_no_output_failure(text: str) -> Failure:
         return Failure("no_output", text, exit_code)
 
     if result is None:
-        return no_output(absent)
+        return build_no_output_failure(absent)
     if len(result) > MAX_RESULT_BYTES:
-        return no_output(f"result.json is too large: {len(result)} bytes, but the limit is {MAX_RESULT_BYTES}")
+        return build_no_output_failure(
+            f"result.json is too large: {len(result)} bytes, but the limit is {MAX_RESULT_BYTES}"
+        )
     try:
         result_file = decode_result(result)
     except UNDECODABLE as error:
-        return no_output(f"invalid result.json: {decoder_errors.explain(error)}")
+        return build_no_output_failure(f"invalid result.json: {decoder_errors.explain(error)}")
     for output in result_file.outputs:
         if not is_inside_out_dir(output.path):
-            return no_output(f"result.json lists the output {output.path!r}, which is outside out/")
+            return build_no_output_failure(f"result.json lists the output {output.path!r}, which is outside out/")
     kinds = {output.kind for output in result_file.outputs}
     missing = [kind for kind in template.require_outputs if kind not in kinds]
     if missing:
-        return no_output(f"the job produced no output of kind {', '.join(missing)}, which the template requires")
+        return build_no_output_failure(
+            f"the job produced no output of kind {', '.join(missing)}, which the template requires"
+        )
     if summary.PENTANOMIAL in result_file.metrics and not result_file.tally:
         try:
             result_file = _add_pair_counts(result_file, work)
         except ValueError as error:
-            return no_output(f"{error}; fix the program or the template's `summary` pattern")
+            return build_no_output_failure(f"{error}; fix the program or the template's `summary` pattern")
     missing_counts = [name for name in template.require_counts if not result_file.counts.get(name)]
     if missing_counts:
-        return no_output(f"the job reported no {', '.join(missing_counts)}, but the template requires a nonzero count")
+        return build_no_output_failure(
+            f"the job reported no {', '.join(missing_counts)}, but the template requires a nonzero count"
+        )
     if result_file.counts.get("games") == 0:
-        return no_output("the job reported 0 games; a result must contain at least one game")
+        return build_no_output_failure("the job reported 0 games; a result must contain at least one game")
     # Skip this check if games are deduplicated: duplicates are left out of `games`, but their results still count.
-    if not any(rule.distinct for rule in template.outputs) and (
-        contradiction := _describe_inconsistent_counts(result_file)
-    ):
-        return no_output(f"inconsistent counts: {contradiction}; fix the program or the template's `summary` pattern")
+    is_deduplicated = any(rule.distinct for rule in template.outputs)
+    if not is_deduplicated and (contradiction := _describe_inconsistent_counts(result_file)):
+        return build_no_output_failure(
+            f"inconsistent counts: {contradiction}; fix the program or the template's `summary` pattern"
+        )
     a, b = work.spec.params.get("participant_a", ""), work.spec.params.get("participant_b", "")
     if a and b and not result_file.tally:
         if is_missing_loss_count(result_file.counts):
-            return no_output(
+            return build_no_output_failure(
                 f"the job reported wins ({result_file.counts['wins']}) but not how many games were lost; "
                 f"{MISSING_LOSSES_ADVICE}"
             )
@@ -314,7 +319,7 @@ def _validate_result(
     # A count of zero (such as 0 errors) is a valid result from a completed program, but not from a stopped program.
     has_counts = any(result_file.counts.values()) or (result_file.counts and whole and not result_file.stopped)
     if not (result_file.outputs or result_file.metrics or has_match_games or has_counts):
-        return no_output("result.json contains no outputs, counts or metrics")
+        return build_no_output_failure("result.json contains no outputs, counts or metrics")
     match = None
     if has_match_games:
         if not a or not b:
@@ -375,17 +380,17 @@ def _format_metric(value: str | int | float | bool | None) -> str:
 
 
 def _classify_failure(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> Failure:
-    description, signal_number = _describe_exit(ended), terminating_signal(ended)
-    error_class = _error_class(ended, template, last_output, notice)
+    description, signal_number = _describe_exit(ended), get_terminating_signal(ended)
+    error_class = _determine_error_class(ended, template, last_output, notice)
     if error_class == "user" and signal_number and signal_number not in _CRASH_SIGNALS:
         description += UNKNOWN_SENDER
     error = summarize(description, last_output)
     return Failure(
-        error_class, f"{error}\n{OUT_OF_MEMORY_ADVICE}" if error_class == "oom" else error, exit_code_of(ended)
+        error_class, f"{error}\n{OUT_OF_MEMORY_ADVICE}" if error_class == "oom" else error, get_exit_code(ended)
     )
 
 
-def _error_class(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> str:
+def _determine_error_class(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> str:
     if ended.cause == "spawn":
         # An error without an errno does not come from the OS. It means that a command argument is invalid.
         return "user" if _NO_PROGRAM.search(ended.error) or "[Errno" not in ended.error else "infrastructure"
@@ -393,11 +398,11 @@ def _error_class(ended: ExitRecord, template: Template, last_output: str, notice
         return meaning
     if template.transient and output_patterns.any_line_matches(template.transient, last_output):
         return "infrastructure"
-    signal_class = class_of_signal(terminating_signal(ended), notice=notice, out_of_memory=ended.oom)
-    return _class_of_output(last_output) if signal_class == "user" else signal_class
+    signal_class = classify_terminating_signal(get_terminating_signal(ended), notice=notice, out_of_memory=ended.oom)
+    return _classify_error_from_output(last_output) if signal_class == "user" else signal_class
 
 
-def _class_of_output(last_output: str) -> str:
+def _classify_error_from_output(last_output: str) -> str:
     """Return the error class of a program that failed on its own, based on its last lines of output."""
     if _OOM.search(last_output):
         return "oom"
@@ -415,13 +420,13 @@ def _describe_exit(ended: ExitRecord) -> str:
         return ended.error
     if ended.oom:
         return "the kernel killed the program because memory ran out"
-    number = terminating_signal(ended)
+    number = get_terminating_signal(ended)
     if ended.signal:
-        return f"the program was terminated by signal {number} ({_signal_name(number)})"
-    return f"the program exited with code {ended.code}" + (f" ({_signal_name(number)})" if number else "")
+        return f"the program was terminated by signal {number} ({_get_signal_name(number)})"
+    return f"the program exited with code {ended.code}" + (f" ({_get_signal_name(number)})" if number else "")
 
 
-def _signal_name(number: int) -> str:
+def _get_signal_name(number: int) -> str:
     try:
         return signal.Signals(number).name
     except ValueError:

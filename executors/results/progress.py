@@ -25,7 +25,7 @@ SEARCH_TIMEOUT_S = 0.25
 TARGET = "_total"
 
 
-def _invalid_count_message(name: str, text: str, line: str) -> str:
+def _describe_invalid_count(name: str, text: str, line: str) -> str:
     """Return the error message for a progress value that is not a whole number.
 
     Return an empty string if the value is merely too large, such as a timestamp.
@@ -61,7 +61,7 @@ class ProgressReader:
         self.unread = ""
 
     @classmethod
-    def of(cls, folder: Path, template: Template | None) -> ProgressReader | None:
+    def create_for_template(cls, folder: Path, template: Template | None) -> ProgressReader | None:
         """Return a reader for a job directory, or None if the template defines no source of progress."""
         if template and (template.progress or any(rule.count == "lines" for rule in template.outputs)):
             return cls(folder, template)
@@ -77,16 +77,18 @@ class ProgressReader:
                 line_counts[rule.unit] += sum(self._count_new_lines(path) for path in files)
         counts |= +line_counts
         if self._pattern is not None:
-            for name, value in self._latest_counts(self._pattern).items():
-                is_target = name.endswith(TARGET)
-                (total if is_target else counts)[name.removesuffix(TARGET) if is_target else name] = value
+            for name, value in self._read_latest_printed_counts(self._pattern).items():
+                if name.endswith(TARGET):
+                    total[name.removesuffix(TARGET)] = value
+                else:
+                    counts[name] = value
         progress = Progress(counts, total)
         if not (counts or total) or progress == self._last:
             return None
         self._last = progress
         return progress
 
-    def _latest_counts(self, pattern: regex.Pattern[str]) -> dict[str, int]:
+    def _read_latest_printed_counts(self, pattern: regex.Pattern[str]) -> dict[str, int]:
         for name in ("stdout.log", "stderr.log"):
             lines = output_patterns.split_output_lines(
                 pattern, self._read_new_output(self._folder / name).decode("utf-8", "replace")
@@ -96,7 +98,7 @@ class ProgressReader:
                 counts = {
                     name: count for name, text in groups.items() if (count := numbers.parse_count(text)) is not None
                 }
-                errors = [_invalid_count_message(k, v, match.string) for k, v in groups.items() if k not in counts]
+                errors = [_describe_invalid_count(k, v, match.string) for k, v in groups.items() if k not in counts]
                 if all(name.endswith(TARGET) for name in counts):
                     self.unread = next(filter(None, errors), "")
                 return counts
@@ -104,7 +106,7 @@ class ProgressReader:
 
     def _read_new_output(self, path: Path) -> bytes:
         """Return the most recent new output, up to the last complete line or progress bar update."""
-        data, start = self._tail(path, newest=True)
+        data, start = self._read_appended_bytes(path, newest=True)
         end = terminal.count_bytes_of_complete_lines(data)
         self._read_offsets[path] = start + end
         return data[:end]
@@ -112,14 +114,14 @@ class ProgressReader:
     def _count_new_lines(self, path: Path) -> int:
         """Return the number of complete lines in a file, reading only the bytes added since the last poll."""
         previous_offset = self._read_offsets.get(path, 0)
-        data, start = self._tail(path, newest=False)
+        data, start = self._read_appended_bytes(path, newest=False)
         if start < previous_offset:
             self._lines[path] = 0  # The file was truncated.
         self._lines[path] = self._lines.get(path, 0) + data.count(b"\n")
         self._read_offsets[path] = start + len(data)
         return self._lines[path]
 
-    def _tail(self, path: Path, newest: bool) -> tuple[bytes, int]:
+    def _read_appended_bytes(self, path: Path, newest: bool) -> tuple[bytes, int]:
         """Return the bytes added to a file since the last poll, up to a size limit, and their offset."""
         offset = self._read_offsets.get(path, 0)
         with contextlib.suppress(OSError), path.open("rb") as file:

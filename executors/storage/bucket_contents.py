@@ -35,7 +35,7 @@ class BucketContents:
             return self.has_own_metadata(digest)
         return self.owner == self.cluster_id and not self.inherited
 
-    def metadata_without_file(self, min_age_s: float) -> list[str]:
+    def find_metadata_without_file(self, min_age_s: float) -> list[str]:
         """Return the digests whose file is missing and whose metadata objects are all at least `min_age_s` old."""
         return [
             digest

@@ -30,31 +30,32 @@ def is_loss_name(name: str) -> bool:
     return "loss" in name.lower() and _NO_LOSS.search(name) is None
 
 
-def split_of(text: str) -> str:
+def detect_data_split(text: str) -> str:
     """Return the split that a name or label mentions (train, val, eval or test), or "" unless there is exactly one."""
     splits = {split for word in _SPLIT_WORD.findall(text) for split in _SPLITS if word.lower().startswith(split)}
     return splits.pop() if len(splits) == 1 else ""
 
 
-def split_of_file(path: str) -> str:
+def detect_data_split_from_path(path: str) -> str:
     """Return the split that a metrics file's path identifies, as in metrics_val.json or logs/validation/."""
     file = PurePosixPath(path)
     # Other directory names, and the names of event files, often contain the name of a host or an experiment.
     labels = [part for part in file.parent.parts if _SPLIT_WORD.fullmatch(part) or "loss" in part.lower()]
-    labels += [] if "tfevents" in file.name else [file.stem]
-    return next(filter(None, map(split_of, reversed(labels))), "")
+    if "tfevents" not in file.name:
+        labels.append(file.stem)
+    return next(filter(None, map(detect_data_split, reversed(labels))), "")
 
 
-def with_split(name: str, split: str) -> str:
+def add_data_split_prefix(name: str, split: str) -> str:
     """Prefix a curve name with a split, unless the name has its own. Training losses need no prefix."""
-    return f"{split}_{name}"[:MAX_NAME_CHARS] if split not in ("", TRAIN) and not split_of(name) else name
+    return f"{split}_{name}"[:MAX_NAME_CHARS] if split not in ("", TRAIN) and not detect_data_split(name) else name
 
 
-def base_name(name: str) -> str:
+def strip_data_split(name: str) -> str:
     """Return a curve name without its split, such as `loss` for `Loss/train` and for `val_loss`."""
     return re.sub(r"[_./]+", "_", _SPLIT_WORD.sub("", name)).strip("_")
 
 
-def identity(name: str) -> str:
+def build_canonical_curve_key(name: str) -> str:
     """Return a key that is equal for all spellings of a curve. A loss without a split counts as a training loss."""
-    return f"{split_of(name) or TRAIN}:{base_name(name)}"
+    return f"{detect_data_split(name) or TRAIN}:{strip_data_split(name)}"

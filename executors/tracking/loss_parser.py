@@ -14,7 +14,13 @@ from typing import Any, NamedTuple
 
 from executors.jobs.output_patterns import MAX_LINE_CHARS
 from executors.text import numbers
-from executors.tracking.curve_names import SPLIT_WORDS, is_loss_name, normalize_name, split_of, with_split
+from executors.tracking.curve_names import (
+    SPLIT_WORDS,
+    add_data_split_prefix,
+    detect_data_split,
+    is_loss_name,
+    normalize_name,
+)
 from executors.tracking.steps import COUNTERS
 
 #: The maximum nesting depth searched in a JSON row.
@@ -72,7 +78,7 @@ def mentions_loss(line: str) -> bool:
     return bool(_LOSS_WORD.search(line) or _UNNAMED_LOSSES.match(line))
 
 
-def join_blocks(lines: Iterable[str]) -> Iterator[str]:
+def flatten_multiline_reports(lines: Iterable[str]) -> Iterator[str]:
     """Rewrite reports that span several lines so that each line can be parsed alone.
 
     A two-column table, as printed by Stable-Baselines3, becomes one line. A heading such as `Validation:` is prepended
@@ -82,7 +88,8 @@ def join_blocks(lines: Iterable[str]) -> Iterator[str]:
     heading, labels_next_line = "", False
     for line in lines:
         if row := _TABLE_ROW.fullmatch(line):
-            cells += [f"{row[1].strip()}={row[2]}"] if row[2] else []
+            if row[2]:
+                cells.append(f"{row[1].strip()}={row[2]}")
             continue
         if cells:
             yield " ".join(cells)
@@ -107,24 +114,26 @@ def parse_line(line: str) -> LossReport | None:
     values = [
         (start, name, value)
         for start, name, value in _find_values(_LOSS, line)
-        if is_loss_name(name) and not _counts_lost_games(name, value, match_results)
+        if is_loss_name(name) and not _is_count_of_lost_games(name, value, match_results)
     ]
     # An integer after `value` or `total` is a count, not a loss.
     parts = [(start, name, value) for start, name, value in _find_values(_PART, line) if not value.is_integer()]
     if not values and (split_list := _SPLIT_LIST.search(line)):
         parts += [part for part in _find_values(_SPLIT_VALUE, line) if part[0] >= split_list.end()]
-    labels = [(match.start(), split_of(match[0])) for match in _SPLIT_LABEL.finditer(line)]
+    labels = [(match.start(), detect_data_split(match[0])) for match in _SPLIT_LABEL.finditer(line)]
 
-    def curve_name(start: int, name: str) -> str:
-        return with_split(name, next((split for position, split in reversed(labels) if position < start), ""))
+    def build_curve_name(start: int, name: str) -> str:
+        return add_data_split_prefix(
+            name, next((split for position, split in reversed(labels) if position < start), "")
+        )
 
     losses: dict[str, float] = {}
     for start, name, value in values:
-        name = curve_name(start, name)
+        name = build_curve_name(start, name)
         # Two unlabelled values with the same name are probably of different splits.
         losses.setdefault(f"{name}_2" if name in losses and losses[name] != value else name, value)
     for start, name, value in parts:
-        losses.setdefault(curve_name(start, f"{name}_loss"), value)
+        losses.setdefault(build_curve_name(start, f"{name}_loss"), value)
     if not losses:
         return None
     return LossReport(losses, _find_printed_counters(line, min(start for start, _, _ in values + parts)))
@@ -137,7 +146,7 @@ def _find_values(pattern: re.Pattern[str], line: str) -> Iterator[tuple[int, str
             yield match.start(), normalize_name(match["name"]), value
 
 
-def _counts_lost_games(name: str, value: float, match_results: Mapping[str, float]) -> bool:
+def _is_count_of_lost_games(name: str, value: float, match_results: Mapping[str, float]) -> bool:
     """Return whether a value named `loss` is the number or share of lost games, given the wins and draws beside it."""
     if name != "loss" or not match_results:
         return False
@@ -165,18 +174,18 @@ def parse_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
     tag = next((leaves[key] for key in ("tag", "metric", "name") if isinstance(leaves.get(key), str)), None)
     if tag and "value" in leaves:
         leaves[tag] = leaves.pop("value")
-    split = next(filter(None, (split_of(str(leaves[key])) for key in SPLIT_COLUMNS if key in leaves)), split)
+    split = next(filter(None, (detect_data_split(str(leaves[key])) for key in SPLIT_COLUMNS if key in leaves)), split)
     match_results = {
         key: count
         for key in ("win", "wins", "draw", "draws")
         if (count := parse_loss_value(leaves.get(key))) is not None
     }
     losses = {
-        with_split(normalize_name(name), split): value
+        add_data_split_prefix(normalize_name(name), split): value
         for name, raw_value in leaves.items()
         if is_loss_name(name)
         and (value := parse_loss_value(raw_value)) is not None
-        and not _counts_lost_games(name, value, match_results)
+        and not _is_count_of_lost_games(name, value, match_results)
     }
     return LossReport(losses, _extract_progress_counters(leaves.items())) if losses else None
 
@@ -196,10 +205,10 @@ def _flatten_nested_values(
     for name, value in row.items():
         if isinstance(value, Mapping):
             if depth and name != "total":  # In a progress line, `total` holds target values.
-                yield from _flatten_nested_values(value, name, split_of(name) or split, depth - 1)
+                yield from _flatten_nested_values(value, name, detect_data_split(name) or split, depth - 1)
         elif isinstance(name, str):
             leaf = f"{name}_loss" if _LOSS_WORD.match(parent_name) and not _LOSS_WORD.search(name) else name
-            yield with_split(leaf, split) if _LOSS_WORD.search(leaf) else leaf, value
+            yield add_data_split_prefix(leaf, split) if _LOSS_WORD.search(leaf) else leaf, value
 
 
 def _extract_progress_counters(pairs: Iterable[tuple[str, Any]]) -> dict[str, int]:

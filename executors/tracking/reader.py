@@ -10,7 +10,7 @@ from threading import Lock
 from msgspec import Struct
 
 from executors.tracking import tensorboard
-from executors.tracking.curve_names import base_name
+from executors.tracking.curve_names import strip_data_split
 from executors.tracking.recorder import FOLDER, run_folder
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
@@ -73,7 +73,9 @@ def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[st
     for point in points:
         for name in point.values:
             by_name.setdefault(name, []).append(point)
-    shown = sorted(by_name, key=lambda name: (base_name(name) not in ("loss", "total_loss"), -len(by_name[name])))
+    shown = sorted(
+        by_name, key=lambda name: (strip_data_split(name) not in ("loss", "total_loss"), -len(by_name[name]))
+    )
     return {
         name: _build_curve(name, downsample(by_name[name], max_points), points[0].at_s)
         for name in sorted(shown[:MAX_CURVES])

@@ -89,10 +89,10 @@ class _RecorderState(Struct):
     """The saved state needed to resume recording after a restart."""
 
     file: str = ""
-    looked_at_s: float = 0.0
+    polled_at_s: float = msgspec.field(default=0.0, name="looked_at_s")
     read_to: dict[str, int] = {}
     steps: dict[str, StepCounter] = {}
-    #: The source chosen for each curve, by `curve_names.identity`, so that a loss is not recorded from two sources.
+    #: The source chosen for each canonical curve key, so that a loss is not recorded from two sources.
     sources: dict[str, str] = {}
     #: The number of reports seen for each set of loss names.
     reports: dict[str, int] = {}
@@ -111,17 +111,19 @@ class LossRecorder:
         """Create a recorder that writes to `run`, the work item's run directory."""
         self._job_dir = job_dir
         self._run = run
-        patterns = [regex.compile(text) for text in (template.progress, template.summary) if text] if template else []
+        patterns = []
+        if template:
+            patterns = [regex.compile(text) for text in (template.progress, template.summary) if text]
         self._patterns = [pattern for pattern in patterns if any("loss" in name.lower() for name in pattern.groupindex)]
         self._skipped: dict[str, ScalarPoint] = {}
-        #: The identities of the curves whose recorded points are to be deleted, because they are being read again.
+        #: The keys of the curves whose recorded points are to be deleted, because they are being read again.
         self._superseded: set[str] = set()
         self._state = _RecorderState()
         self._started = False
         self._lock = Lock()
 
     @classmethod
-    def of(cls, data_dir: Path, folder: JobDir, assignment: Assignment) -> LossRecorder | None:
+    def create_for_training_job(cls, data_dir: Path, folder: JobDir, assignment: Assignment) -> LossRecorder | None:
         """Return a recorder for a job, or None if it is not a training job."""
         if assignment.job.work_type != "training":
             return None
@@ -137,7 +139,7 @@ class LossRecorder:
             for source in sources.find_metrics_files(self._job_dir, limit=None):
                 if not source.startswith("checkpoint/"):
                     size = (path := self._job_dir / source).stat().st_size
-                    self._state.inherited[source] = size, sources.checksum_before(path, size)
+                    self._state.inherited[source] = size, sources.checksum_bytes_before_offset(path, size)
             if self._state.inherited:
                 self._save_state()
 
@@ -147,12 +149,14 @@ class LossRecorder:
             if not self._started:
                 self._restore_saved_state()
             points = [
-                point for source in self._loss_source_files() for point in self._read_new_points(source, now_s, ended)
+                point
+                for source in self._list_loss_source_files()
+                for point in self._read_new_points(source, now_s, ended)
             ]
             if ended:
                 points += self._skipped.values()
                 self._skipped.clear()
-            self._state.looked_at_s = now_s
+            self._state.polled_at_s = now_s
             if self._superseded:
                 self._delete_superseded_points(now_s)
             if points:
@@ -169,7 +173,7 @@ class LossRecorder:
             self._state = msgspec.json.decode((self._job_dir / STATE).read_bytes(), type=_RecorderState)
             tensorboard.repair_file(self._run / self._state.file)
 
-    def _loss_source_files(self) -> Iterator[str]:
+    def _list_loss_source_files(self) -> Iterator[str]:
         """Yield the files that may contain losses, most precise source first."""
         yield PROGRESS
         yield from sources.find_metrics_files(self._job_dir)
@@ -178,12 +182,18 @@ class LossRecorder:
     def _read_new_points(self, source: str, now_s: float, ended: bool) -> list[ScalarPoint]:
         """Read the new reports from a source and return the points that remain after downsampling."""
         reports = list(
-            filter(None, (self._deduplicate(source, report) for report in self._read_loss_reports(source, ended)))
+            filter(
+                None,
+                (
+                    self._drop_losses_of_other_sources(source, report)
+                    for report in self._read_loss_reports(source, ended)
+                ),
+            )
         )
         state, points = self._state, []
-        since_s = state.looked_at_s or now_s
+        since_s = state.polled_at_s or now_s
         for number, report in enumerate(reports, 1):
-            step = self._step_of(source, report)
+            step = self._assign_step_number(source, report)
             point = ScalarPoint(step, since_s + (now_s - since_s) * number / len(reports), report.losses)
             names = ",".join(sorted(report.losses))
             report_count = state.reports.get(names, 0)
@@ -195,34 +205,34 @@ class LossRecorder:
                 points.append(point)
         return points
 
-    def _step_of(self, source: str, report: LossReport) -> int:
+    def _assign_step_number(self, source: str, report: LossReport) -> int:
         if sources.is_event_file(source):
             return report.counters["step"]
         # In a file, the rows of each split may have their own step numbers. Printed reports are in time order.
         is_independent = report.counters and source not in (PROGRESS, *OUTPUT_LOGS)
-        split = curve_names.split_of(" ".join(report.losses)) if is_independent else ""
+        split = curve_names.detect_data_split(" ".join(report.losses)) if is_independent else ""
         key = source if split in ("", curve_names.TRAIN) else f"{source}\n{split}"
-        return self._state.steps.setdefault(key, StepCounter()).next(report.counters, report.losses)
+        return self._state.steps.setdefault(key, StepCounter()).assign_next_step(report.counters, report.losses)
 
-    def _deduplicate(self, source: str, report: LossReport) -> LossReport | None:
+    def _drop_losses_of_other_sources(self, source: str, report: LossReport) -> LossReport | None:
         """Remove the losses that are recorded from another source. Return None if no losses remain in the report."""
         # A trainer may continue a curve in a new event file of the same directory.
         source = f"{Path(source).parent}/" if sources.is_event_file(source) else source
         owners, owned_losses = self._state.sources, {}
         for name, value in report.losses.items():
-            curve = curve_names.identity(name)
+            curve = curve_names.build_canonical_curve_key(name)
             if owners.setdefault(curve, source) in OUTPUT_LOGS and source not in OUTPUT_LOGS:
-                self._supersede(curve)
+                self._mark_curve_for_replacement(curve)
                 owners[curve] = source
             if owners[curve] == source:
                 owned_losses[name] = value
         return LossReport(owned_losses, report.counters) if owned_losses else None
 
-    def _supersede(self, curve: str) -> None:
+    def _mark_curve_for_replacement(self, curve: str) -> None:
         """Mark a curve's recorded points for deletion, and restart its downsampling."""
         self._superseded.add(curve)
         for names in list(self._state.reports):
-            if curve in map(curve_names.identity, names.split(",")):
+            if curve in map(curve_names.build_canonical_curve_key, names.split(",")):
                 del self._state.reports[names]
                 self._skipped.pop(names, None)
 
@@ -232,9 +242,9 @@ class LossRecorder:
         if source in self._state.inherited:
             size, checksum = self._state.inherited.pop(source)
             with contextlib.suppress(OSError):
-                if sources.checksum_before(self._job_dir / source, size) == checksum:
+                if sources.checksum_bytes_before_offset(self._job_dir / source, size) == checksum:
                     self._state.read_to[source] = size
-        split = curve_names.split_of_file(source)
+        split = curve_names.detect_data_split_from_path(source)
         if sources.is_event_file(source):
             yield from self._read_event_file(source, split, ended)
             return
@@ -244,7 +254,7 @@ class LossRecorder:
             return
         reports: Iterator[LossReport | None]
         if source in OUTPUT_LOGS:
-            lines = losses.join_blocks(terminal.split_visible_lines(data.decode("utf-8", "replace")))
+            lines = losses.flatten_multiline_reports(terminal.split_visible_lines(data.decode("utf-8", "replace")))
             reports = map(self._parse_printed_line, _sample_lines(list(filter(self._may_contain_loss, lines))))
         else:
             rows = data.decode("utf-8-sig", "replace").splitlines()
@@ -253,16 +263,15 @@ class LossRecorder:
         yield from filter(None, reports)
 
     def _may_contain_loss(self, line: str) -> bool:
-        return bool(self._patterns or losses.mentions_loss(line)) and not line.startswith(
-            output_patterns.PROGRESS_WARNING_PREFIX
-        )
+        if line.startswith(output_patterns.PROGRESS_WARNING_PREFIX):
+            return False
+        return bool(self._patterns) or losses.mentions_loss(line)
 
     def _parse_printed_line(self, line: str) -> LossReport | None:
         """Parse a printed line, trying the template's patterns before the generic loss parser."""
         for pattern in self._patterns:
-            if (match := output_patterns.search_line_with_timeout(pattern, line)) and (
-                report := losses.parse_pattern_groups(match.groupdict())
-            ):
+            match = output_patterns.search_line_with_timeout(pattern, line)
+            if match and (report := losses.parse_pattern_groups(match.groupdict())):
                 return report
         return losses.parse_line(line)
 
@@ -274,10 +283,10 @@ class LossRecorder:
                 self._state.read_to[source] = file.tell()
         except OSError:
             return
-        sample = _sample_by_kind(records, tensorboard.tag_of)
+        sample = _sample_by_kind(records, tensorboard.extract_first_tag)
         for point in tensorboard.decode_points(b"".join(sample))[0]:
             values = {
-                curve_names.with_split(curve_names.normalize_name(tag), split): value
+                curve_names.add_data_split_prefix(curve_names.normalize_name(tag), split): value
                 for tag, value in point.values.items()
                 if curve_names.is_loss_name(tag)
             }
@@ -300,7 +309,7 @@ class LossRecorder:
             state.read_to[source] = 0
             state.steps = {key: steps for key, steps in state.steps.items() if key.partition("\n")[0] != source}
             for curve in [curve for curve, owner in state.sources.items() if owner == source]:
-                self._supersede(curve)
+                self._mark_curve_for_replacement(curve)
         state.headers[source] = header
         return header
 
@@ -334,8 +343,11 @@ class LossRecorder:
         if old_file.is_file():
             points = []
             for point in tensorboard.decode_points(old_file.read_bytes())[0]:
-                names = [name for name in point.values if curve_names.identity(name) not in self._superseded]
-                points += [point._replace(values={name: point.values[name] for name in names})] if names else []
+                names = [
+                    name for name in point.values if curve_names.build_canonical_curve_key(name) not in self._superseded
+                ]
+                if names:
+                    points.append(point._replace(values={name: point.values[name] for name in names}))
             name = f"events.out.tfevents.{int(now_s)}.{self._job_dir.name}.r{state.revision + 1}"
             write_atomically(self._run / name, tensorboard.file_header(now_s) + tensorboard.encode_points(points))
             state.file, state.revision = name, state.revision + 1

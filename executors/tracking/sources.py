@@ -42,11 +42,13 @@ def find_metrics_files(job_dir: Path, limit: int | None = MAX_FILES) -> list[str
         started_ns = (job_dir / "order.json").stat().st_mtime_ns
     except OSError:
         started_ns = 0
-    entries = [entry for name in OUTPUT_DIRECTORIES for entry in islice(_walk(job_dir / name), MAX_ENTRIES)]
+    entries = [
+        entry for name in OUTPUT_DIRECTORIES for entry in islice(_walk_breadth_first(job_dir / name), MAX_ENTRIES)
+    ]
     for working_directory in (job_dir, job_dir / "tree"):
         for entry in islice(_list_directory(working_directory), MAX_ENTRIES):
             is_log_directory = _LOG_DIRECTORY.fullmatch(entry.name) and entry.is_dir(follow_symlinks=False)
-            entries += islice(_walk(Path(entry.path)), MAX_ENTRIES) if is_log_directory else [entry]
+            entries += islice(_walk_breadth_first(Path(entry.path)), MAX_ENTRIES) if is_log_directory else [entry]
     paths = []
     for entry in filter(_has_metrics_format, entries):
         path = os.path.relpath(entry.path, job_dir)
@@ -58,7 +60,7 @@ def find_metrics_files(job_dir: Path, limit: int | None = MAX_FILES) -> list[str
     return sorted(paths, key=lambda path: (not _METRICS_NAME.search(Path(path).name), path))[:limit]
 
 
-def checksum_before(path: Path, offset: int) -> int:
+def checksum_bytes_before_offset(path: Path, offset: int) -> int:
     """Return a checksum of the bytes that precede an offset, by which a rewritten file is detected. Raises OSError."""
     with path.open("rb") as file:
         start = file.seek(max(offset - CHECKSUM_BYTES, 0))
@@ -72,7 +74,7 @@ def _has_metrics_format(entry: os.DirEntry[str]) -> bool:
     return name.endswith(".jsonl") or is_table(name) or is_event_file(name)
 
 
-def _walk(root: Path) -> Iterator[os.DirEntry[str]]:
+def _walk_breadth_first(root: Path) -> Iterator[os.DirEntry[str]]:
     """Yield the entries below a directory, breadth first, without following links to subdirectories."""
     directories = deque([root])
     while directories:

@@ -28,7 +28,7 @@ class StepCounter(Struct):
     #: The losses that were reported at step `last`.
     names: set[str] = set()
 
-    def next(self, counters: Mapping[str, int], names: Collection[str] = ()) -> int:
+    def assign_next_step(self, counters: Mapping[str, int], names: Collection[str] = ()) -> int:
         """Return the step number for the next report, which contains the losses `names`."""
         previous_step, repeats = self.last, not self.names.isdisjoint(names)
         if not self.counter:
@@ -36,7 +36,7 @@ class StepCounter(Struct):
             if self.counter == "epoch" and counters["epoch"] < self.last:
                 self.counter = ""
         if self.counter in counters:
-            self._follow_counter(counters[self.counter], counters.get("epoch", self.epoch))
+            self._update_step_from_counter(counters[self.counter], counters.get("epoch", self.epoch))
         if self.counter == "epoch" and self.last == previous_step and repeats:
             self.counter = ""
         if not self.counter and (repeats or not self.names):
@@ -44,7 +44,7 @@ class StepCounter(Struct):
         self.names = {*names} if self.last != previous_step or repeats else {*self.names, *names}
         return self.last
 
-    def _follow_counter(self, value: int, epoch: int) -> None:
+    def _update_step_from_counter(self, value: int, epoch: int) -> None:
         step = value + self.before
         if step < self.last or (step == self.last and self.counter == "batch" and epoch > self.epoch and self.names):
             self.before = self.last + (value == 0)

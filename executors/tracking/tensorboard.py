@@ -92,7 +92,7 @@ def read_loss_records(file: BinaryIO, max_records: int) -> list[bytes]:
     return records
 
 
-def tag_of(record: bytes) -> bytes:
+def extract_first_tag(record: bytes) -> bytes:
     """Return the tag of a record's first value without decoding the record, or b"" if it is not recognized."""
     match = _FIRST_TAG.search(record, _HEAD.size)
     return record[match.end() : match.end() + match[1][0]] if match else b""

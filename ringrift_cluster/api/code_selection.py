@@ -130,7 +130,7 @@ def _find_code_choices_in_players(
     template = config.gate.stage.template if config is not None else ""
     template = template if state.template(template) is not None else ""  # External workers play the games.
     for player in players:
-        base, digest = player_options.without_options(player), participant_model_digest(player)
+        base, digest = player_options.strip_player_options(player), participant_model_digest(player)
         values = {"participant_": player} | ({} if digest else {"": base})
         if player in options:
             values["options_"] = player_options.encode_options(options[player])
@@ -174,7 +174,7 @@ def _find_code_choices_in_parameter(
 ) -> Iterator[str]:
     """Check one parameter. A value of None stands for any number."""
     if value and name in ("participant_a", "participant_b"):
-        prefix = version_players.build_prefix(value) or version_players.version_prefix(value)
+        prefix = version_players.extract_build_digest_prefix(value) or version_players.version_prefix(value)
         if prefix:
             yield from _find_code_choices_in_version(state, item.config, prefix)
     if item.template == OPTIMIZER_TEMPLATE and name == heuristic_weights.FILE:

@@ -24,7 +24,7 @@ from msgspec import Meta, Struct
 from executors.text import decoder_errors
 from ringrift_cluster.autoscaler.instances import PROVIDER_CALL_TIMEOUT_MS, ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
-from ringrift_cluster.config.prices import cents_rounded_up, price_fields
+from ringrift_cluster.config.prices import cents_rounded_up, convert_price_to_setting_fields
 
 MAX_REASON_CHARS = 100
 QUERY_TIMEOUT_S = 60.0
@@ -112,7 +112,7 @@ class Provider:
                 ),
                 machine_type.max_queued,
                 machine_type.max_running,
-                price_per_hour=price_fields(machine_type.price_per_hour).get("price_per_hour", ""),
+                price_per_hour=convert_price_to_setting_fields(machine_type.price_per_hour).get("price_per_hour", ""),
             )
             for machine_type in by_name.values()
         ]

@@ -1,7 +1,7 @@
 """Resolves a node's settings into its effective configuration.
 
-    flags  >  environment (RINGRIFT_...)  >  TOML file (--config, RINGRIFT_CONFIG)  >  `resolve_shell_fallbacks`  >
-    defaults
+    flags  >  environment (RINGRIFT_...)  >  TOML file (--config-file, RINGRIFT_CONFIG)  >
+    `resolve_shell_fallbacks`  >  defaults
               `Settings` (as given)  --resolve-->  `NodeConfig` (role, addresses, TLS, exposure)
 
 The node configuration applies to a single machine. Settings that all nodes must agree on are replicated cluster
@@ -26,9 +26,9 @@ from executors.agent.artifacts.object_store import Bucket, parse_bucket_url
 from ringrift_cluster.compat.variables import ignored_variable_warnings
 from ringrift_cluster.config.ephemeral import (
     check_ephemeral_settings,
-    ephemeral_defaults,
+    choose_ephemeral_node_defaults,
+    derive_settings_from_join_value,
     is_temporary_dir_from_restart,
-    join_value_settings,
     read_join_value,
 )
 from ringrift_cluster.config.members import (
@@ -37,6 +37,7 @@ from ringrift_cluster.config.members import (
     LOOPBACK,
     Member,
     SettingsError,
+    find_files_readable_by_others,
     format_host_port,
     has_own_token,
     is_loopback,
@@ -46,12 +47,11 @@ from ringrift_cluster.config.members import (
     parse_voter_list,
     read_secret,
     read_stored_node_id,
-    readable_by_others,
     voter_count_warning,
 )
 from ringrift_cluster.config.node_settings import MAX_LABELS, Role, Settings
 from ringrift_cluster.config.settings_loader import load_node_settings
-from ringrift_cluster.config.shell_fallbacks import FromShell, resolve_shell_fallbacks
+from ringrift_cluster.config.shell_fallbacks import CliEnvironmentFallbacks, resolve_shell_fallbacks
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
 from ringrift_cluster.security.trust import extract_certificates
@@ -63,9 +63,8 @@ CA_FILE = "cluster-ca.crt"
 class NodeConfig(Settings):
     """The effective configuration of a node, with defaults resolved and all settings checked for consistency."""
 
-    model_config = SettingsConfigDict(
-        defer_build=True
-    )  # Only `resolve_node_config` builds this, from validated values.
+    # Only `resolve_node_config` builds this, from validated values.
+    model_config = SettingsConfigDict(defer_build=True)
 
     node_id: str
     port: int
@@ -90,7 +89,7 @@ class NodeConfig(Settings):
     #: A CA certificate that was given as text. The node writes it to `tls.ca` when it starts.
     ca_text: str = ""
 
-    def with_port(self, port: int) -> NodeConfig:
+    def copy_with_assigned_port(self, port: int) -> NodeConfig:
         """Return the configuration for the port that the kernel chose, if the setting is 0."""
         if self.port:
             return self
@@ -119,20 +118,20 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
     """Load the settings from all sources and resolve them, without writing any files. Raises SettingsError."""
     settings = load_node_settings(flags, config)
     if (join_value := read_join_value(settings)) is not None:
-        flags = {**flags, **join_value_settings(settings, join_value)}
+        flags = {**flags, **derive_settings_from_join_value(settings, join_value)}
         settings = load_node_settings(flags, config)
     check_ephemeral_settings(settings)
-    if defaults := ephemeral_defaults(settings):
+    if defaults := choose_ephemeral_node_defaults(settings):
         flags = {**flags, **defaults}
         settings = load_node_settings(flags, config)
     data_dir = settings.data_dir
     joined = has_own_token(data_dir)
     # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
     shell = resolve_shell_fallbacks(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
-    ca_text = join_value.ca if join_value is not None else extract_certificates(shell.taken.get("tls_ca", ""))
-    if shell.taken or ca_text:
+    ca_text = join_value.ca if join_value is not None else extract_certificates(shell.settings.get("tls_ca", ""))
+    if shell.settings or ca_text:
         ca_setting = {"tls_ca": data_dir / CA_FILE} if ca_text else {}
-        settings = load_node_settings({**flags, **shell.taken, **ca_setting}, config)
+        settings = load_node_settings({**flags, **shell.settings, **ca_setting}, config)
     auth_token = read_secret(settings.auth_token_file, "auth_token_file")
     cluster_secret = read_secret(settings.cluster_secret_file, "cluster_secret_file", clean_secret)
     join_token = read_secret(settings.join_token_file, JOIN_TOKEN_SETTING)
@@ -154,7 +153,7 @@ def load_node_config(flags: Mapping[str, Any], config: Path | None = None) -> No
         environ=os.environ,
         joined=joined,
         shell=shell,
-        loose=readable_by_others(
+        exposed_secret_files=find_files_readable_by_others(
             settings.auth_token_file,
             settings.cluster_secret_file,
             settings.join_file,
@@ -177,14 +176,14 @@ def resolve_node_config(
     fresh_id: str,
     environ: Mapping[str, str] | None = None,
     joined: bool = False,
-    shell: FromShell = FromShell(),
-    loose: Sequence[Path] = (),
+    shell: CliEnvironmentFallbacks = CliEnvironmentFallbacks(),
+    exposed_secret_files: Sequence[Path] = (),
 ) -> NodeConfig:
     """Determine the node's ID, role, addresses and TLS configuration. This is a pure function. Raises SettingsError.
 
-    `read_stored_node_id` is the node ID stored in the data directory, and `fresh_id` is used if no other source
-    provides an ID. `interfaces` lists the machine's network addresses. `joined` is true if the node has its own token.
-    `shell` is the result of `resolve_shell_fallbacks`. `loose` lists secret files that other users can read.
+    `stored_id` is the node ID stored in the data directory, and `fresh_id` is used if no other source provides an ID.
+    `interfaces` lists the machine's network addresses. `joined` is true if the node has its own token. `shell` is the
+    result of `resolve_shell_fallbacks`. `exposed_secret_files` are the secret files that other users can read.
     """
     if not settings.cluster:
         raise SettingsError(
@@ -192,11 +191,11 @@ def resolve_node_config(
             f" For a single machine, use --cluster 127.0.0.1:{settings.port or DEFAULT_PORT}."
         )
     if settings.node_id and stored_id and settings.node_id != stored_id:
-        raise _data_dir_conflict(settings, stored_id, settings.node_id)
+        raise _build_data_dir_conflict_error(settings, stored_id, settings.node_id)
     _check_gang_settings(settings)
     members = parse_voter_list(settings.cluster)
     requested_id = settings.node_id or stored_id
-    configured_host, configured_port = _advertised_address(settings)
+    configured_host, configured_port = _parse_advertised_address(settings)
     if settings.port == 0:
         # A voter's port is fixed by --cluster, so the voters on this host are other nodes.
         own_entry = next((m for m in members if m.id == requested_id), None)
@@ -209,9 +208,10 @@ def resolve_node_config(
             " and --role."
         )
     if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER and settings.port != 0:
-        own_entry = _find_self_by_interface(settings, members, interfaces)
+        own_entry = _find_own_voter_entry_by_interface(settings, members, interfaces)
     role = _decide_role(settings, own_entry, requested_id, members)
-    port = settings.port if settings.port is not None else own_entry.port if own_entry else DEFAULT_PORT
+    default_port = own_entry.port if own_entry else DEFAULT_PORT
+    port = settings.port if settings.port is not None else default_port
     if own_entry is not None:
         _check_voter_entry(settings, own_entry, requested_id, configured_host, configured_port, port)
         host, advertise_port = own_entry.host, own_entry.port
@@ -227,7 +227,7 @@ def resolve_node_config(
             "This node is a voter, but only followers can use a join token; pass the cluster's root token with"
             " --auth-token-file instead of using --join-token-file."
         )
-    tls = _tls_files(settings, role)
+    tls = _resolve_tls_files(settings, role)
     if tls is not None and not settings.tls_transition:
         members = tuple(replace(m, scheme="https") for m in members)
     requires_token = settings.auth_token is not None or (
@@ -235,8 +235,10 @@ def resolve_node_config(
     )
     encrypted = tls is not None and tls.cert is not None and not settings.tls_transition
     _reject_insecure_bind(settings, role, encrypted, requires_token)
-    exposure = _insecure_exposure_warning(settings, encrypted, requires_token)
-    complaints = [f"the secret file {path} is readable by other users; run chmod 600 {path}" for path in loose]
+    exposure = _describe_insecure_exposure(settings, encrypted, requires_token)
+    complaints = [
+        f"the secret file {path} is readable by other users; run chmod 600 {path}" for path in exposed_secret_files
+    ]
     if settings.tls_transition:
         complaints.append(
             "tls_transition is enabled, so unencrypted connections are accepted; disable it once every node has a"
@@ -248,18 +250,18 @@ def resolve_node_config(
         "node_id": (own_entry.id if own_entry else requested_id) or fresh_id,
         "role": role,
         "port": port,
-        "raft_port": _raft_port(settings, own_entry, role, port),
+        "raft_port": _choose_raft_port(settings, own_entry, role, port),
         "advertise_host": host,
         "advertise_port": advertise_port,
         "voters": members,
-        "bucket": _configured_bucket(settings),
+        "bucket": _build_bucket_from_settings(settings),
         "tls": tls,
         "exposure": exposure,
-        "shell_variable": shell.token,
+        "shell_variable": shell.root_token_variable,
         "warnings": (
             *filter(None, (count_warning, exposure)),
             *complaints,
-            *shell.said,
+            *shell.warnings,
             *ignored_variable_warnings(environ or {}),
         ),
         "complaints": tuple(complaints),
@@ -280,7 +282,7 @@ def _check_gang_settings(settings: Settings) -> None:
         raise SettingsError(f"A node with --gang-network can have at most {MAX_LABELS - 1} labels; remove one.")
 
 
-def _advertised_address(settings: Settings) -> tuple[str | None, int | None]:
+def _parse_advertised_address(settings: Settings) -> tuple[str | None, int | None]:
     """Return the configured advertised host and port. Each is None if it is not set."""
     if settings.advertise is None:
         return None, settings.advertise_port
@@ -342,7 +344,7 @@ def _find_own_voter_entry(
     return by_id or by_address
 
 
-def _find_self_by_interface(
+def _find_own_voter_entry_by_interface(
     settings: Settings, members: tuple[Member, ...], interfaces: Collection[str]
 ) -> Member | None:
     """Return the voter that is listed with this node's port and one of this machine's network addresses, if any.
@@ -373,7 +375,7 @@ def _decide_role(
     return Role.VOTER if own_entry is not None else Role.FOLLOWER
 
 
-def _data_dir_conflict(settings: Settings, stored_id: str, requested_id: str) -> SettingsError:
+def _build_data_dir_conflict_error(settings: Settings, stored_id: str, requested_id: str) -> SettingsError:
     """Build the error for a data directory that belongs to another node, such as one from an earlier trial run."""
     return SettingsError(
         f"The data directory {settings.data_dir} belongs to node {stored_id}, but this node is configured as"
@@ -392,7 +394,7 @@ def _check_voter_entry(
 ) -> None:
     if requested_id is not None and own_entry.id != requested_id:
         if settings.node_id is None:
-            raise _data_dir_conflict(settings, requested_id, own_entry.id)
+            raise _build_data_dir_conflict_error(settings, requested_id, own_entry.id)
         raise SettingsError(
             f"This node's ID is {requested_id}, but --cluster lists its address under the ID {own_entry.id}; use"
             f" {requested_id}={own_entry.address} in the list on every node."
@@ -431,9 +433,9 @@ def _bind_address_covers_host(bind: str, host: str) -> bool:
     return not is_loopback(bind) or is_loopback(host) or normalized_host(bind) == normalized_host(host)
 
 
-def _raft_port(settings: Settings, own_entry: Member | None, role: Role, port: int) -> int:
+def _choose_raft_port(settings: Settings, own_entry: Member | None, role: Role, port: int) -> int:
     if not port:
-        return settings.raft_port or 0  # See `NodeConfig.with_port`.
+        return settings.raft_port or 0  # See `NodeConfig.copy_with_assigned_port`.
     raft_port = settings.raft_port or (own_entry.raft_port if own_entry else port + 1)
     if role is Role.FOLLOWER and raft_port > 65535:
         raft_port = port - 1
@@ -448,7 +450,7 @@ def _raft_port(settings: Settings, own_entry: Member | None, role: Role, port: i
 # Network exposure checks
 
 
-def _tls_files(settings: Settings, role: Role) -> TlsFiles | None:
+def _resolve_tls_files(settings: Settings, role: Role) -> TlsFiles | None:
     """Return the TLS file paths, or None if TLS is not configured. Raises SettingsError if the set is incomplete."""
     cert, key, ca = settings.tls_cert, settings.tls_key, settings.tls_ca
     if (cert is None) != (key is None) or (cert is not None and ca is None):
@@ -471,8 +473,11 @@ def _reject_insecure_bind(settings: Settings, role: Role, encrypted: bool, requi
         return
     if not settings.insecure and not (encrypted and requires_token):
         token_flags = "--auth-token-file" if role is Role.VOTER else "--auth-token-file or --join-token-file"
-        missing = [] if encrypted else ["its traffic is not encrypted (--tls-cert, --tls-key, --tls-ca)"]
-        missing += [] if requires_token else [f"it accepts requests without a token ({token_flags})"]
+        missing = []
+        if not encrypted:
+            missing.append("its traffic is not encrypted (--tls-cert, --tls-key, --tls-ca)")
+        if not requires_token:
+            missing.append(f"it accepts requests without a token ({token_flags})")
         raise SettingsError(
             f"--bind {settings.bind} exposes this node to the network, but {' and '.join(missing)}; set the missing"
             " options, bind to 127.0.0.1, or pass --insecure if you trust everyone on that network."
@@ -484,7 +489,7 @@ def _reject_insecure_bind(settings: Settings, role: Role, encrypted: bool, requi
         )
 
 
-def _insecure_exposure_warning(settings: Settings, encrypted: bool, requires_token: bool) -> str:
+def _describe_insecure_exposure(settings: Settings, encrypted: bool, requires_token: bool) -> str:
     """Return a warning that describes what --insecure exposes to the network, or an empty string."""
     if is_loopback(settings.bind) or (encrypted and requires_token):
         return ""
@@ -498,7 +503,7 @@ def _insecure_exposure_warning(settings: Settings, encrypted: bool, requires_tok
     return f"insecure: no token is required, so anyone who can reach {settings.bind} has full read and write access"
 
 
-def _configured_bucket(settings: Settings) -> Bucket | None:
+def _build_bucket_from_settings(settings: Settings) -> Bucket | None:
     """Return the configured object store bucket, or None. Raises SettingsError."""
     if settings.object_store is None:
         for name in ("endpoint", "region", "credentials_file"):

@@ -34,7 +34,7 @@ def read_join_value(settings: Settings) -> JoinValue | None:
         raise SettingsError(f"Invalid RINGRIFT_JOIN or join_file: {error}.") from None
 
 
-def join_value_settings(settings: Settings, value: JoinValue) -> dict[str, Any]:
+def derive_settings_from_join_value(settings: Settings, value: JoinValue) -> dict[str, Any]:
     """Return the settings that a join value implies, except for the CA. An explicit voter list takes precedence."""
     voters = settings.cluster or tuple(f"{node}={address}" for node, address in value.voters.items())
     return {"cluster": voters, "join_token": value.token, "ephemeral": True}
@@ -59,7 +59,7 @@ def check_ephemeral_settings(settings: Settings) -> None:
         )
 
 
-def ephemeral_defaults(settings: Settings) -> dict[str, Any]:
+def choose_ephemeral_node_defaults(settings: Settings) -> dict[str, Any]:
     """Return the values of the settings that an ephemeral node has not configured. Raises SettingsError."""
     if not settings.ephemeral:
         return {}

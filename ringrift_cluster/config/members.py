@@ -134,9 +134,11 @@ def voter_urls_from_state(state: State | None) -> dict[str, str]:
     The voter list records the URL with which each voter was added. If a voter's agent later reports a different
     address, that address is used only if it is the same URL with https.
     """
+    if state is None:
+        return {}
     urls: dict[str, str] = {}
-    for voter in state.voters.voters if state is not None else ():
-        peer = state.peers.get(voter.node) if state is not None else None
+    for voter in state.voters.voters:
+        peer = state.peers.get(voter.node)
         https_url = voter.url.replace("http://", "https://", 1)
         if voter.url:
             urls[voter.node] = https_url if peer is not None and peer.address == https_url else voter.url
@@ -205,7 +207,7 @@ def has_own_token(data_dir: Path) -> bool:
     return path.exists() and read_secret(path, OWN_TOKEN_FILE) is not None
 
 
-def readable_by_others(*paths: Path | None) -> list[Path]:
+def find_files_readable_by_others(*paths: Path | None) -> list[Path]:
     """Return the files that users other than the owner can access. Root may let the node's group read a file."""
     return [path for path in paths if path is not None and _is_readable_by_others(path)]
 

@@ -69,7 +69,7 @@ class Network(StrEnum):
     WIDE = "wide"
 
 
-def _setting_aliases(setting: str) -> AliasChoices:
+def _build_setting_aliases(setting: str) -> AliasChoices:
     return AliasChoices(setting, f"RINGRIFT_{setting.upper()}", *VARIABLE_ALIASES.get(setting, ()))
 
 
@@ -85,7 +85,7 @@ class Settings(BaseSettings):
         populate_by_name=True,
         env_ignore_empty=True,
         frozen=True,
-        alias_generator=AliasGenerator(validation_alias=_setting_aliases),
+        alias_generator=AliasGenerator(validation_alias=_build_setting_aliases),
     )
 
     cluster: Annotated[tuple[str, ...], NoDecode] = Field(
@@ -445,7 +445,7 @@ class Settings(BaseSettings):
         flags = dict(init_settings())
         file = dict(flags.pop(FILE_VALUES, {}))
         if isinstance(env_settings, EnvSettingsSource):
-            variables = _node_environment_variables(env_settings.env_vars)
+            variables = _select_node_environment_variables(env_settings.env_vars)
             for secret in SECRETS:
                 _drop_overridden_secret(secret, flags, variables, file)
             env_settings.env_vars = variables
@@ -456,7 +456,7 @@ class Settings(BaseSettings):
         )
 
 
-def _node_environment_variables(variables: Mapping[str, str | None]) -> dict[str, str | None]:
+def _select_node_environment_variables(variables: Mapping[str, str | None]) -> dict[str, str | None]:
     """Return the environment variables that configure a node. Variable names are in lower case.
 
     Variables without the RINGRIFT_ prefix, such as PORT and ROLE, belong to other programs. Those in `SHELL_VARIABLES`
@@ -477,7 +477,7 @@ def _drop_overridden_secret(
 ) -> None:
     """Keep a secret and its `..._file` setting only in the highest-precedence source that sets either of them."""
     settings = (secret, f"{secret}_file")
-    names = [str(name).lower() for setting in settings for name in _setting_aliases(setting).choices]
+    names = [str(name).lower() for setting in settings for name in _build_setting_aliases(setting).choices]
     set_by_flag = any(setting in flags for setting in settings)
     if set_by_flag:
         for name in names:
@@ -490,5 +490,8 @@ def _drop_overridden_secret(
 def setting_variable_names() -> frozenset[str]:
     """Return the names of all environment variables that correspond to a node setting."""
     return frozenset(
-        name for field in Settings.model_fields for name in map(str, _setting_aliases(field).choices) if name.isupper()
+        name
+        for field in Settings.model_fields
+        for name in map(str, _build_setting_aliases(field).choices)
+        if name.isupper()
     )

@@ -32,7 +32,7 @@ def pipeline(facts: GameFacts, sizes: Sizes, *, gpu: bool = False) -> GameConfig
     needs = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=8 * GIB) if gpu else Needs(cpu_slots=1)
     config = game_config(sizes, needs, replace(needs, ram_bytes=16 * GIB) if gpu else needs)
 
-    def with_game(stage: Stage) -> Stage:
+    def bind_stage_to_game(stage: Stage) -> Stage:
         return replace(stage, template=f"{OPENSPIEL}-{stage.template}", params={**stage.params, OPENSPIEL: facts.rules})
 
     if not gpu:
@@ -42,20 +42,20 @@ def pipeline(facts: GameFacts, sizes: Sizes, *, gpu: bool = False) -> GameConfig
     parts = {name: getattr(config, name) for name in ("selfplay", "training", "gate")}
     return replace(
         config,
-        initial=with_game(config.initial),
-        **{name: replace(part, stage=with_game(part.stage)) for name, part in parts.items()},
+        initial=bind_stage_to_game(config.initial),
+        **{name: replace(part, stage=bind_stage_to_game(part.stage)) for name, part in parts.items()},
     )
 
 
 def hyperparameters(facts: GameFacts, *, gpu: bool = False) -> Sizes:
     """Return the default hyperparameters. Amounts are chosen in positions and converted with the game's length."""
 
-    def games(positions: int, most: int = 10**7) -> int:
-        return min(max(positions // facts.plies, 8), most)
+    def convert_positions_to_games(positions: int, max_games: int = 10**7) -> int:
+        return min(max(positions // facts.plies, 8), max_games)
 
     group = 2 if facts.players == 2 else 2 * facts.players
-    games_per_job = games(4_000, most=256)
-    groups_per_job = max(games(3_000, most=200) // group, 4)
+    games_per_job = convert_positions_to_games(4_000, max_games=256)
+    groups_per_job = max(convert_positions_to_games(3_000, max_games=200) // group, 4)
     sizes = Sizes(
         players=facts.players,
         weight=10,
@@ -68,7 +68,11 @@ def hyperparameters(facts: GameFacts, *, gpu: bool = False) -> Sizes:
         window_growth=50,
         steps=1000 * facts.plies * SAMPLES_PER_POSITION // 128,
         batch_size=128,
-        learning_rates={0: "0.004", games(150_000): "0.002", games(450_000): "0.001"},
+        learning_rates={
+            0: "0.004",
+            convert_positions_to_games(150_000): "0.002",
+            convert_positions_to_games(450_000): "0.001",
+        },
         groups_per_job=groups_per_job,
         floor_games=groups_per_job * group,
         cap_games=8 * groups_per_job * group,
@@ -95,12 +99,16 @@ def hyperparameters(facts: GameFacts, *, gpu: bool = False) -> Sizes:
         concurrent_games=256,
         job_ms=120_000,
         stock=1,
-        games_between=games(window_positions // 8, most=20_000),
-        window_games=games(window_positions, most=160_000),
+        games_between=convert_positions_to_games(window_positions // 8, max_games=20_000),
+        window_games=convert_positions_to_games(window_positions, max_games=160_000),
         window_growth=0,
         steps=1000 * facts.plies * SAMPLES_PER_POSITION // 512 + 1,
         batch_size=512,
-        learning_rates={0: "0.002", games(5_000_000): "0.001", games(50_000_000): "0.0003"},
+        learning_rates={
+            0: "0.002",
+            convert_positions_to_games(5_000_000): "0.001",
+            convert_positions_to_games(50_000_000): "0.0003",
+        },
         groups_per_job=50,
         floor_games=200,
         cap_games=2_000,

@@ -14,7 +14,7 @@ MAX_PRICE = 1_000_000
 _RESOLUTION = Decimal("1e-8")
 
 
-def price_fields(price_per_hour: float | Decimal) -> dict[str, Any]:
+def convert_price_to_setting_fields(price_per_hour: float | Decimal) -> dict[str, Any]:
     """Return `cents` for a whole number of cents, which every release can read, and `price_per_hour` otherwise."""
     price = Decimal(str(price_per_hour)).quantize(_RESOLUTION)
     if price * 100 == (cents := int(price * 100)):
@@ -35,7 +35,7 @@ def parse_price(field: str, given: object) -> dict[str, Any]:
         raise ValueError(f"{field} {text!r} {error}") from None
     if not 0 <= price <= MAX_PRICE:
         raise ValueError(f"invalid {field} {text!r}; the price must not be negative or above {MAX_PRICE:,} per hour")
-    return price_fields(price)
+    return convert_price_to_setting_fields(price)
 
 
 def normalize_machine_price(machine: dict[str, Any]) -> dict[str, Any]:
@@ -46,4 +46,6 @@ def normalize_machine_price(machine: dict[str, Any]) -> dict[str, Any]:
     others = {field: value for field, value in machine.items() if field not in PRICE_FIELDS}
     if given == ["cents"] and isinstance(machine["cents"], int):
         return others | {"cents": machine["cents"]}
-    return others | parse_price(given[0], machine[given[0]]) if given else others
+    if not given:
+        return others
+    return others | parse_price(given[0], machine[given[0]])

@@ -33,7 +33,7 @@ def parse_time(value: Any) -> datetime:
         raise ValueError("expected Unix seconds, or a time such as 2030-01-31T18:00:00Z") from None
 
 
-def absolute_path(path: Path) -> Path:
+def make_path_absolute(path: Path) -> Path:
     """Make a path absolute, because jobs run in other working directories. Raises ValueError."""
     if "\0" in str(path):
         raise ValueError("a path must not contain a null character")
@@ -60,7 +60,7 @@ def require_path_text(path: Any) -> Any:
     return path
 
 
-AbsolutePath = Annotated[Path, BeforeValidator(require_path_text), AfterValidator(absolute_path)]
+AbsolutePath = Annotated[Path, BeforeValidator(require_path_text), AfterValidator(make_path_absolute)]
 #: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
 Bytes = Annotated[ByteSize, BeforeValidator(parse_size_setting), AfterValidator(int)]
 Seconds = Annotated[float, BeforeValidator(parse_duration_setting)]

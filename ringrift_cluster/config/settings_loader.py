@@ -13,7 +13,7 @@ from executors.storage.disk_errors import diagnose_error
 from executors.text import files as text_files
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import FILE_VALUES, Settings
-from ringrift_cluster.config.setting_values import absolute_path
+from ringrift_cluster.config.setting_values import make_path_absolute
 
 
 def load_node_settings(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
@@ -21,11 +21,13 @@ def load_node_settings(flags: Mapping[str, Any], config: Path | None = None) -> 
 
     Raises SettingsError with the source, the key and the problem.
     """
-    path = config or (Path(p) if (p := os.environ.get("RINGRIFT_CONFIG")) else None)
+    path = config
+    if path is None and (configured_path := os.environ.get("RINGRIFT_CONFIG")):
+        path = Path(configured_path)
     file: dict[str, Any] = {}
     if path is not None:
         try:
-            file = text_files.parse_toml(text_files.read(absolute_path(path)))
+            file = text_files.parse_toml(text_files.read(make_path_absolute(path)))
         except OSError as error:
             raise SettingsError(
                 f"The settings file {path} cannot be read ({diagnose_error(path, error)});"

@@ -9,18 +9,18 @@ from ringrift_cluster.config.node_settings import SHELL_VARIABLES, Settings
 
 
 @dataclass(frozen=True)
-class FromShell:
+class CliEnvironmentFallbacks:
     """The outcome of using the CLI's environment variables as fallbacks for node settings."""
 
     #: Settings taken from CLI variables because no other source sets them.
-    taken: Mapping[str, str] = field(default_factory=dict)
+    settings: Mapping[str, str] = field(default_factory=dict)
     #: Name of the variable that supplied the root token, or empty.
-    token: str = ""
+    root_token_variable: str = ""
     #: Warnings about CLI variables that were used or ignored.
-    said: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
-def resolve_shell_fallbacks(settings: Settings, environ: Mapping[str, str], *, joined: bool) -> FromShell:
+def resolve_shell_fallbacks(settings: Settings, environ: Mapping[str, str], *, joined: bool) -> CliEnvironmentFallbacks:
     """Decide which of the CLI's environment variables the node uses as fallbacks. This is a pure function.
 
     Service units from earlier releases pass the root token in these variables. `joined` is true if the node has
@@ -50,4 +50,4 @@ def resolve_shell_fallbacks(settings: Settings, environ: Mapping[str, str], *, j
             " variable is meant for CLI commands; set the root token in"
             f" {root_variable.replace('RINGRIFT_', 'RINGRIFT_CLUSTER_')} or the settings file instead."
         )
-    return FromShell(fallbacks, root_variable, tuple(warnings))
+    return CliEnvironmentFallbacks(fallbacks, root_variable, tuple(warnings))

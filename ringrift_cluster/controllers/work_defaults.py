@@ -242,7 +242,7 @@ def with_default_inputs(state: State, command: AddWork) -> AddWork:
     if template is None:
         return command
     template_params = templates.used_parameter_names(template)
-    if engine_modes.weight_arguments(template.argv, {**template.defaults, **command.params}):
+    if engine_modes.get_heuristic_weight_arguments(template.argv, {**template.defaults, **command.params}):
         template_params.add(WEIGHTS)
     missing_names = template_params.difference(command.params, template.defaults, input_names(command))
     existing = state.work.get(command.work)

@@ -86,7 +86,9 @@ def _run_with_disk_recovery(config: NodeConfig) -> NodeExitResult:
     try:
         with _lock_data_dir(config), _open_http_socket(config) as listener:
             address_wait.record_bind_result(config, worked=True)
-            return asyncio.run(_run_across_role_changes(config.with_port(listener.getsockname()[1]), listener))
+            return asyncio.run(
+                _run_across_role_changes(config.copy_with_assigned_port(listener.getsockname()[1]), listener)
+            )
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
         disk_error = find_disk_cause(error, config.data_dir)
         if disk_error is None:

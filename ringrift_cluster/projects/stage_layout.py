@@ -118,7 +118,7 @@ def find_feature_requiring_level_4(programs: Mapping[str, Template], gate: Mappi
 
 def warn_about_newer_placeholders(name: str, program: Template, params: Collection[str], level: int) -> Iterator[str]:
     """Yield a warning if a stage relies on placeholders that the nodes of an older release do not fill in."""
-    if later := templates.later_placeholders(program, params, level):
+    if later := templates.find_placeholders_unsupported_at_level(program, params, level):
         placeholders = " and ".join(f"{{{placeholder}}}" for placeholder in later)
         yield (
             f"warning: [{name}] uses {placeholders}, so it fails on nodes that do not support feature level "

@@ -36,7 +36,7 @@ def nested(depth: int) -> str:
 @pytest.mark.parametrize(
     ("parse", "error"),
     [
-        (positions.read, positions.NoPositions),
+        (positions.read, positions.InvalidGameRecordError),
         (engine_protocol.read, engine_protocol.NoTurn),
         (outcome.decode_result, UNDECODABLE),
         (
@@ -71,11 +71,11 @@ def test_nested_moves_are_refused_in_lines_and_compared_as_text_in_a_database(tm
     file = tmp_path / "games.jsonl"
     file.write_text(f'{{"moves": {nested(depth)}}}\n')
     with pytest.raises(ValueError):
-        list(duplicates.game_digests(file, "moves"))
+        list(duplicates.hash_games_in_file(file, "moves"))
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
         database.execute("CREATE TABLE moves (game, move)")
         database.executemany("INSERT INTO moves VALUES (?, ?)", enumerate(map(nested, (depth, depth, depth + 1))))
-        first, same, other = duplicates.database_game_digests(database, "moves:game:move")
+        first, same, other = duplicates.hash_games_in_database(database, "moves:game:move")
     assert first == same != other
 
 

@@ -120,7 +120,7 @@ class BucketAudit:
         expired = [d for d in sorted(unlisted - self._orphans) if contents.files[d].age_s >= UNKNOWN_OBJECT_AGE_S]
         garbage = await self._cluster.register_and_find_unlisted(expired, self.name)
         # Metadata is written before its file, so a failed upload leaves metadata without a file.
-        leftovers = [d for d in contents.metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
+        leftovers = [d for d in contents.find_metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
         await self._delete_objects([*garbage, *leftovers], contents)
         if contents.inherited and not self._orphans:
             await self._object_store.finish_takeover()

@@ -26,7 +26,7 @@ from executors.agent.interactive.stage_programs import (
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.agent.resources import NodeResources
 from executors.engines import positions, record_text
-from executors.engines.positions import MAX_BYTES, NoPositions, Position
+from executors.engines.positions import MAX_BYTES, InvalidGameRecordError, Position
 from statemachine.replica import ReplicaError
 from statemachine.schema.artifacts import RECORDS
 from statemachine.settings.templates import Template
@@ -108,7 +108,7 @@ def _read_game_text_with_error_note(file: Path, number: int, error: str) -> Posi
     """Return the text of a game with the last line of the show program's error, or None if there is no text."""
     try:
         record = record_text.read_game(file, number)
-    except (NoPositions, OSError):
+    except (InvalidGameRecordError, OSError):
         return None
     if record is None:
         return None
@@ -149,7 +149,7 @@ def run(
         if stdout_path.stat().st_size > MAX_BYTES or stdout_path.with_name("stdout.log.1").exists():
             raise GameDisplayError(f"the show program printed more than {MAX_BYTES >> 20} MiB")
         return positions.read(stdout_path.read_bytes())
-    except (TrialError, NoPositions, OSError) as error:
+    except (TrialError, InvalidGameRecordError, OSError) as error:
         raise GameDisplayError(str(error)) from error
     finally:
         shutil.rmtree(place, ignore_errors=True)

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from executors.agent.resources import NodeResources
 from executors.jobs.project_build import BuildFailed, bind_template_to_build
-from executors.storage.packed_tree import TreeArchiveError
 from executors.storage.store import BlobError
+from executors.storage.tar_extraction import TreeArchiveError
 from statemachine import queries
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError

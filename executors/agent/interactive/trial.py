@@ -59,12 +59,12 @@ class Trial:
         program_env_file: Path | None = None,
     ) -> None:
         """Validate the template and prepare the job directory. Raises TrialError."""
-        if problems := templates.validate(template) or output_patterns.slow_pattern_errors(template):
+        if problems := templates.validate(template) or output_patterns.describe_slow_patterns(template):
             raise TrialError("; ".join(problems))
         if engine_error := engine_modes.unsupported_engine_error(template.argv, params.get("engine", "")):
             raise TrialError(engine_error)
         if machine_speed.needs_measurement(template):
-            template = machine_speed.with_speed(template, machine_speed.measure_locally())
+            template = machine_speed.add_speed_to_template(template, machine_speed.measure_locally())
         self._process: ProcessIdentity | None = None
         self._inherited = dict(os.environ if inherited is None else inherited)
         self._template = template
@@ -123,7 +123,7 @@ class Trial:
             raise TrialError(f"cannot start the job's shim process: {error}") from error
         self._process = process
         renewed_s = start_s
-        reader = ProgressReader.of(self.folder.path, self._template)
+        reader = ProgressReader.create_for_template(self.folder.path, self._template)
         last_progress, stop_cause, stop_requested_s = None, "", 0.0
         while process_control.is_process_alive(process, boot_id):
             now = time.monotonic()

@@ -133,7 +133,11 @@ class JobRunner:
         """Switch to the job directory of the latest start. Each restart has its own directory."""
         self.folder = JobDir(self.resources.data_dir, *self.key, self.job.work, self.restarts.begun)
         self.progress = JobProgressTracker(self.folder, self.assignment.template)
-        self.losses = None if self.job.rank else LossRecorder.of(self.resources.data_dir, self.folder, self.assignment)
+        self.losses = (
+            None
+            if self.job.rank
+            else LossRecorder.create_for_training_job(self.resources.data_dir, self.folder, self.assignment)
+        )
 
     @classmethod
     async def adopt(
@@ -336,7 +340,7 @@ class JobRunner:
             log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *self.key, restart_count, reason)
             message = f"the job was not restarted ({reason}): {self.restarts.failure.error}"
             failure = replace(self.restarts.failure, error=with_restart_count(restart_count, message))
-            await self.close(failure.command(self.job, self.resources.clock.wall_ms()))
+            await self.close(failure.build_fail_job_command(self.job, self.resources.clock.wall_ms()))
 
     async def _wait_for_process_exit(self) -> None:
         """Report the job as running, and wait for its shim to exit."""
@@ -405,7 +409,7 @@ class JobRunner:
     def _build_failure_command(self, failure: Failure) -> FailJob:
         """Build the command that reports a failure, including the number of preceding restarts."""
         failure = replace(failure, error=with_restart_count(self.restarts.count, failure.error))
-        return failure.command(self.job, self.resources.clock.wall_ms())
+        return failure.build_fail_job_command(self.job, self.resources.clock.wall_ms())
 
 
 def _is_result_accepted(command: Command | None, result: Result | None) -> bool:

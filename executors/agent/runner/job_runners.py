@@ -18,7 +18,7 @@ from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import tolerate_write_failure
-from executors.engines.version_players import build_prefix
+from executors.engines.version_players import extract_build_digest_prefix
 from executors.results.outcome import Failure
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReleaseJob
@@ -91,7 +91,9 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             command: Command = ReleaseJob(*key, action.reason)
             if action.kind is ActionKind.LOST:
                 error_class = "lost" if assignment.job.desired is Desired.RUN else "stopped"
-                command = Failure(error_class, action.reason).command(assignment.job, self.resources.clock.wall_ms())
+                command = Failure(error_class, action.reason).build_fail_job_command(
+                    assignment.job, self.resources.clock.wall_ms()
+                )
             self._start_runner_task(new_runner, new_runner.close(command))
         elif runner is None:
             return
@@ -118,7 +120,9 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         if not runner.fault_reported:
             runner.fault_reported = True
             fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
-            self._start_runner_task(runner, runner.close(fault.command(runner.job, self.resources.clock.wall_ms())))
+            self._start_runner_task(
+                runner, runner.close(fault.build_fail_job_command(runner.job, self.resources.clock.wall_ms()))
+            )
 
     def remove_finished_runners(self, assigned: Collection[tuple[str, int]]) -> None:
         """Remove the runners of jobs that the cluster state shows as finished."""
@@ -160,7 +164,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         players = (
             runner.assignment.work.spec.params.get(f"participant_{side}", "") for runner in open_jobs for side in "ab"
         )
-        return {*(runner.job.version or "" for runner in open_jobs), *map(build_prefix, players)} - {""}
+        return {*(runner.job.version or "" for runner in open_jobs), *map(extract_build_digest_prefix, players)} - {""}
 
     def stop_all(self, reason: str) -> None:
         for runner in list(self.values()):

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from msgspec import Struct, structs
 
-from executors.engines.version_players import build_prefix
+from executors.engines.version_players import extract_build_digest_prefix
 from executors.text.suggestions import find_similar_names, similar_ids_hint
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.call import RequestContext
@@ -67,7 +67,7 @@ async def start_plan(
         if duplicates := [player for player, count in Counter(players).items() if count > 1]:
             name = roster.short_names(duplicates)[duplicates[0]]
             text = "to enter a model twice, give it different search settings, such as g12@gumbel-mcts:64"
-            if build_prefix(duplicates[0]):
+            if extract_build_digest_prefix(duplicates[0]):
                 text = "both players have the same files and options; commit your changes, or give one an option"
             raise Problem(Code.INVALID, f"duplicate player {name!r}; {text}")
         participants, note = tuple(players), body.description

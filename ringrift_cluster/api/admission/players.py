@@ -100,7 +100,7 @@ class PlayerNameResolver:
         player_inputs.require_template_placeholders(
             self._state, self.require_config(), player_inputs.OPTIONS, word, "its options"
         )
-        full_name = player_options.with_options(player, options)
+        full_name = player_options.format_player_with_options(player, options)
         self.options[full_name] = options
         return full_name
 
@@ -325,10 +325,10 @@ class PlayerNameResolver:
                 generations[digest] = f"{branch}/g{self._state.models[digest].generation}"
         names: dict[str, str] = {}
         for player in players:
-            base = player_options.without_options(player)
+            base = player_options.strip_player_options(player)
             digest = participant_model_digest(base)
             engine = self._engine_display_name(base.partition("@")[2], version_prefix(base))
-            commit = self._find_abbreviated_commit(version_players.build_prefix(base))
+            commit = self._find_abbreviated_commit(version_players.extract_build_digest_prefix(base))
             name = f"{GIT}{commit}" if commit else generations.get(digest, digest[:12]) or base
             name = name if engine in ("", default_engine) else f"{name}@{engine}"
             names[player] = name + (self._describe_options(player) if base != player else "")
@@ -354,7 +354,7 @@ class PlayerNameResolver:
         """Return a player's options as users write them, or their hash if no match plan stores them any more."""
         options = self.options.get(player) or self._stored_options.get(player)
         if options is None:
-            return player.removeprefix(player_options.without_options(player))
+            return player.removeprefix(player_options.strip_player_options(player))
         return "".join(f",{name}={value}" for name, value in sorted(options.items()))
 
 

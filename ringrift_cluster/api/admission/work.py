@@ -184,7 +184,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
             f"template {name!r} requires {placeholders}, which the item does not provide; "
             f"template parameters: {parameter_names}"
         )
-    if later := templates.later_placeholders(template, {*command.params, *input_names}, level):
+    if later := templates.find_placeholders_unsupported_at_level(template, {*command.params, *input_names}, level):
         subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
         return f"{subject} {level_required_message(AUTOMATIC_PLACEHOLDERS, level)}"
     return work_defaults.unsupported_engine_reason(state, name, command.params)

@@ -128,7 +128,7 @@ def _prepare_heuristic_tuning(
         message = f"tuning the weights of a heuristic {level_required_message(HEURISTIC_PLAYERS, level)}"
         raise Problem(Code.INVALID, message)
     template = state.template(config.gate.stage.template)
-    space = space or heuristic_weights.search_space(template.argv if template else ())
+    space = space or heuristic_weights.find_weight_search_space(template.argv if template else ())
     if not space:
         message = f"the heuristic weights of template {config.gate.stage.template!r} are unknown; list them in `space`"
         raise Problem(Code.INVALID, message)

@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.engines import version_players
-from executors.engines.player_options import without_options
+from executors.engines.player_options import strip_player_options
 from executors.jobs.templates import FIRST_OPENING, seed_for_work, used_parameter_names
 from ringrift_cluster.controllers.evaluation import openings
 from ringrift_cluster.controllers.work_items import build_stage_item
@@ -110,7 +110,7 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
         if digest:
             inputs.append(Input(name=side, digest=digest))
         else:
-            params[side] = without_options(player)
+            params[side] = strip_player_options(player)
     params.update(pairing.params)
     return build_stage_item(
         name, "evaluation", pairing.config, stage, params=params, inputs=tuple(inputs), gauntlet=pairing.gauntlet
@@ -121,7 +121,7 @@ def _build_engine_params(pairing: Pairing, default_harness: str) -> dict[str, st
     """Return the `engine` parameter for the two players, or no parameter if both use the default harness."""
     engines = []
     for player in (pairing.a, pairing.b):
-        _, _, harness = without_options(player).partition("@")
+        _, _, harness = strip_player_options(player).partition("@")
         # Heuristic weights imply the heuristic engine, so they need no explicit engine name.
         engines.append(harness.replace(HEURISTIC, "") or default_harness)
     if set(engines) == {default_harness}:

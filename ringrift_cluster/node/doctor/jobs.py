@@ -63,6 +63,6 @@ async def check_test_job(test_job: Awaitable[str], env_file: Path | None) -> Doc
     except ProbeError as error:
         fix = next((fix for phrase, fix in JOB_FIXES.items() if phrase in str(error)), DEFAULT_JOB_FIX)
         return DoctorCheck("job", CheckStatus.FAILED, str(error), fix)
-    if problem := secrets_file.validation_error(env_file):
+    if problem := secrets_file.describe_secrets_file_error(env_file):
         return DoctorCheck("job", CheckStatus.FAILED, problem, f"correct {env_file}; the node needs no restart")
     return DoctorCheck("job", CheckStatus.OK, f"a test job ran with {version}")

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.engines.heuristic_weights import MAX_ABS_WEIGHT, decode_weights, encode_weights, search_space
-from executors.engines.modes import weight_arguments
+from executors.engines.heuristic_weights import MAX_ABS_WEIGHT, decode_weights, encode_weights, find_weight_search_space
+from executors.engines.modes import get_heuristic_weight_arguments
 
 SELFPLAY = ("{python}", "-m", "executors.workloads.selfplay")
 
@@ -41,12 +41,12 @@ def test_anything_else_is_refused_with_one_error(text: bytes | str) -> None:
 def test_a_known_program_is_given_weights_where_it_plays_with_them(
     argv: tuple[str, ...], params: dict[str, str], given_them: bool
 ) -> None:
-    assert bool(weight_arguments(argv, params)) is given_them
+    assert bool(get_heuristic_weight_arguments(argv, params)) is given_them
 
 
 def test_the_weights_of_known_programs_begin_where_their_heuristic_is() -> None:
     for program in ("executors.workloads.evaluation", "{adapters}/compare_models.py"):
-        space = search_space(("python", program))
+        space = find_weight_search_space(("python", program))
         assert len(space) >= 3
         assert all(float(one.low) <= float(one.start) < float(one.high) for one in space)
-    assert search_space(("python", "match.py")) == ()
+    assert find_weight_search_space(("python", "match.py")) == ()

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from executors.engines import positions
-from executors.engines.positions import NoPositions, Position
+from executors.engines.positions import InvalidGameRecordError, Position
 
 
 def test_a_board_of_squares_is_lines_of_cells_with_the_move_in_brackets() -> None:
@@ -36,7 +36,7 @@ def test_lines_of_text_stay_as_they_are() -> None:
     ids=lambda value: str(value)[:20],
 )
 def test_invalid_game_is_rejected_with_a_reason(printed: bytes, why: str | None) -> None:
-    with pytest.raises(NoPositions, match=why):
+    with pytest.raises(InvalidGameRecordError, match=why):
         positions.read(printed)
 
 

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from executors.engines import record_text
-from executors.engines.positions import NoPositions
+from executors.engines.positions import InvalidGameRecordError
 
 GAMES = {
     "pgn": ['[Event "1"]\n[Site "Köln"]\n\n1. e4 {\n[%clk 0:01]} 1-0', '[Event "2"]\n\n1. d4 0-1'],
@@ -26,7 +26,7 @@ def test_each_game_is_found(tmp_path: Path, kind: str, encoding: str) -> None:
         position = record_text.read_game(path, number)
         assert position is not None
         assert "\n".join(position.board) == game
-    with pytest.raises(NoPositions, match="3"):
+    with pytest.raises(InvalidGameRecordError, match="3"):
         record_text.read_game(path, 3)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from executors.game_records.duplicates import MOVES, duplicate_games_error, game_digests
+from executors.game_records.duplicates import MOVES, duplicate_games_error, hash_games_in_file
 from executors.process.shim_client import ExitRecord
 from executors.results.collect import NoUsableResult, collect_result
 from executors.results.outcome import decode_result
@@ -28,7 +28,7 @@ def lines(path: Path, *games: int, day: int = 1) -> None:
 def test_equal_moves_are_equal_games_whatever_their_ids_and_times(tmp_path: Path) -> None:
     lines(tmp_path / "a", 1, 2)
     lines(tmp_path / "b", 1, 3, day=2)
-    ours, theirs = (list(game_digests(tmp_path / name, "moves")) for name in "ab")
+    ours, theirs = (list(hash_games_in_file(tmp_path / name, "moves")) for name in "ab")
     assert (ours[0] == theirs[0], ours[1] == theirs[1]) == (True, False)
 
 
@@ -37,7 +37,7 @@ def test_the_moves_of_a_database_are_rows_of_their_game(tmp_path: Path) -> None:
         database.execute("CREATE TABLE moves (game, move)")
         for game, move in (("x", '{"to": 1}'), ("y", '{"to": 1}'), ("x", "b2"), ("y", "b2"), ("z", None)):
             database.execute("INSERT INTO moves VALUES (?, ?)", (game, move))
-    x, y, z = game_digests(tmp_path / "g.db", "moves:game:move")
+    x, y, z = hash_games_in_file(tmp_path / "g.db", "moves:game:move")
     assert x == y != z
 
 

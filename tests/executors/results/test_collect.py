@@ -195,10 +195,10 @@ def test_lines_of_the_files_it_makes_are_counted_as_they_come(tmp_path: Path) ->
 
 
 def test_a_template_without_anything_to_read_is_left_alone(tmp_path: Path) -> None:
-    assert ProgressReader.of(tmp_path, None) is None
-    assert ProgressReader.of(tmp_path, Template(argv=("p",))) is None
-    assert ProgressReader.of(tmp_path, SAYS)
-    assert ProgressReader.of(tmp_path, MAKES)
+    assert ProgressReader.create_for_template(tmp_path, None) is None
+    assert ProgressReader.create_for_template(tmp_path, Template(argv=("p",))) is None
+    assert ProgressReader.create_for_template(tmp_path, SAYS)
+    assert ProgressReader.create_for_template(tmp_path, MAKES)
 
 
 def test_number_that_is_not_a_valid_count_is_ignored(tmp_path: Path) -> None:
@@ -260,7 +260,7 @@ def test_noninteger_progress_is_reported_and_plain_words_are_ignored(tmp_path: P
     words = (job.path / "stderr.log").read_text()
     assert repr(figure) in words
     assert f"played {figure} of 100 games" in words
-    assert output_patterns.lines(regex.compile(says.progress), words) == [""]
+    assert output_patterns.split_output_lines(regex.compile(says.progress), words) == [""]
 
 
 PLAYS = """

@@ -17,8 +17,8 @@ from executors.results.outcome import (
     UNKNOWN_SENDER,
     Failure,
     Success,
-    class_of_signal,
     classify_job_outcome,
+    classify_terminating_signal,
     is_inside_out_dir,
 )
 from statemachine.commands.work import AddWork
@@ -134,9 +134,11 @@ def test_a_notice_excuses_no_failure_of_the_program_itself(ended: ExitRecord) ->
 
 def test_external_termination_is_excused_only_with_evidence() -> None:
     for number in (0, *signal.valid_signals()):
-        assert class_of_signal(number, notice=False, out_of_memory=False) == "user"
-    assert class_of_signal(signal.SIGKILL, notice=True, out_of_memory=True) == "oom"
-    assert class_of_signal(signal.SIGTERM, notice=False, out_of_memory=True) == "user", "somebody else's memory"
+        assert classify_terminating_signal(number, notice=False, out_of_memory=False) == "user"
+    assert classify_terminating_signal(signal.SIGKILL, notice=True, out_of_memory=True) == "oom"
+    assert classify_terminating_signal(signal.SIGTERM, notice=False, out_of_memory=True) == "user", (
+        "somebody else's memory"
+    )
 
 
 BELOW = "Compile with `TORCH_USE_CUDA_DSA` to enable device-side assertions."

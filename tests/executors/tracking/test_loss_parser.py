@@ -126,10 +126,10 @@ def test_every_number_is_read_before_any_punctuation() -> None:
 def test_steps_only_grow() -> None:
     within_epochs = StepCounter()
     told = [{"step": n, "epoch": epoch} for epoch in (1, 2) for n in (100, 200, 300)]
-    assert [within_epochs.next(one) for one in told] == [100, 200, 300, 400, 500, 600]
-    assert within_epochs.next({"epoch": 2}) == 600
+    assert [within_epochs.assign_next_step(one) for one in told] == [100, 200, 300, 400, 500, 600]
+    assert within_epochs.assign_next_step({"epoch": 2}) == 600
     uncounted = StepCounter()
-    assert [uncounted.next({}) for _ in range(3)] == [1, 2, 3]
+    assert [uncounted.assign_next_step({}) for _ in range(3)] == [1, 2, 3]
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ def test_no_job_starts_in_the_last_tenth_before_the_handover_or_its_last_ten_min
 
 
 def test_a_follower_with_port_0_advertises_the_port_that_it_gets():
-    config = load_node_config({"cluster": CLUSTER, "port": 0}).with_port(40_000)
+    config = load_node_config({"cluster": CLUSTER, "port": 0}).copy_with_assigned_port(40_000)
     assert (config.is_voter, config.url, config.raft_port) == (False, "http://127.0.0.1:40000", 40_001)
 
 

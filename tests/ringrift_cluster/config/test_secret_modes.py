@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.config.members import readable_by_others
+from ringrift_cluster.config.members import find_files_readable_by_others
 
 NODE, OTHER, ROOT = 10001, 10002, 0
 
@@ -36,5 +36,5 @@ def test_only_root_may_let_the_group_of_the_node_read_a_secret(
         patch.setattr(Path, "stat", lambda *_, **__: status)
         patch.setattr(os, "geteuid", lambda: process_id)
         patch.setattr(os, "getegid", lambda: process_id)
-        exposed = readable_by_others(secret)
+        exposed = find_files_readable_by_others(secret)
     assert exposed == ([] if is_private else [secret])

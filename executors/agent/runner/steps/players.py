@@ -23,7 +23,7 @@ from executors.engines import version_players
 from executors.jobs.project_build import BuildFailed
 from executors.jobs.templates import used_parameter_names
 from executors.storage.fetch import FetchFailed
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 from statemachine import queries
 from statemachine.models.registry import participant_model_digest
 from statemachine.replica import ReplicaError
@@ -37,7 +37,9 @@ async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
     if template is None or start.template is None or projects is None or not template.project:
         return
     for side in "ab":
-        prefix = version_players.build_prefix(runner.assignment.work.spec.params.get(f"participant_{side}", ""))
+        prefix = version_players.extract_build_digest_prefix(
+            runner.assignment.work.spec.params.get(f"participant_{side}", "")
+        )
         if not prefix:
             continue
         try:

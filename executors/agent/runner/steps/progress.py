@@ -13,7 +13,7 @@ class JobProgressTracker:
 
     def __init__(self, folder: JobDir, template: Template | None) -> None:
         self._folder = folder
-        self._reader = ProgressReader.of(folder.path, template)
+        self._reader = ProgressReader.create_for_template(folder.path, template)
         self.totals: Progress | None = None
         #: Time at which the totals were last sent, or 0 if they must be sent again.
         self.sent_s = 0.0

@@ -8,7 +8,7 @@ from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
 from executors.jobs.project_build import BuildFailed, bind_template_to_build
 from executors.storage.fetch import FetchFailed
-from executors.storage.packed_tree import TreeArchiveError
+from executors.storage.tar_extraction import TreeArchiveError
 
 
 async def prepare_project(runner: JobContext, start: PreparedJob) -> None:

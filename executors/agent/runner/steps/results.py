@@ -22,8 +22,8 @@ from executors.jobs.job_dir import JobDir
 from executors.results import collect as job_results
 from executors.results.outcome import MAX_METRICS, Failure, ResultOutput, Success
 from executors.storage import directory_archive
-from executors.storage.packed_tree import TreeArchiveError
 from executors.storage.store import BlobStore
+from executors.storage.tar_extraction import TreeArchiveError
 from executors.storage.upload import UploadFailed
 from statemachine.commands import command_problem, encode_command
 from statemachine.commands.jobs import CompleteJob

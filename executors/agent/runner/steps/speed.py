@@ -18,4 +18,4 @@ async def measure_machine_speed(runner: JobContext, start: PreparedJob) -> None:
         speed = await runner.orders.await_interruptible_step(probes.run(machine_speed.SCRIPT, machine_speed.TIMEOUT_S))
     except ProbeError as error:
         raise JobStartError("infrastructure", f"cannot measure the speed of the machine: {error}") from error
-    start.template = machine_speed.with_speed(start.template, speed)
+    start.template = machine_speed.add_speed_to_template(start.template, speed)

@@ -148,7 +148,9 @@ def test_options_survive_any_order_and_spacing() -> None:
         (text, _) = player_options.regroup_players(("base", *texts, "other"))
         player, parsed = player_options.parse_player(text)
         assert (player, parsed) == ("base", options)
-        assert player_options.with_options(player, parsed) == player_options.with_options("base", options)
+        assert player_options.format_player_with_options(player, parsed) == player_options.format_player_with_options(
+            "base", options
+        )
 
 
 @pytest.mark.parametrize("test", [replace(LONG_TEST, games=3_000), replace(GATE, elo1=3, cap_games=3_000)])
