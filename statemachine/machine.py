@@ -31,11 +31,10 @@ import statemachine.work.gang_placement  # noqa: F401
 from statemachine.artifacts import orphans
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import tokens
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL as SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Once, Signed
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
-from statemachine.feature_levels import EARLIER_CLUSTER_IDS
+from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
 from statemachine.jobs import lifecycle as job_lifecycle
 from statemachine.nodes import peers
 from statemachine.schema.cluster import VOTERS_KEY, Voters
@@ -125,7 +124,7 @@ class StateMachine:
             raise Halt(f"this release cannot read entry {index} of term {term}: {error}; upgrade this node") from error
         if decoded.format != ENTRY_FORMAT:
             raise Halt(f"entry {index} has format {decoded.format}, but {ENTRY_FORMAT} is required; upgrade this node")
-        if self.state.cluster.feature_level > cluster_control.SUPPORTED_FEATURE_LEVEL:
+        if self.state.cluster.feature_level > SUPPORTED_FEATURE_LEVEL:
             # A newer release may have accepted a setting that this release would refuse, so continuing would diverge.
             setting_error = cluster_control.undecodable_setting_error(decoded.commands)
             if setting_error:

@@ -311,7 +311,7 @@ class State:
             return
         text = self.settings[f"config/{parent}"].value
         try:
-            self._keyed[name] = branch_settings.branch_settings(parent, text, branch.spec.changes)
+            self._keyed[name] = branch_settings.build_branch_config(parent, text, branch.spec.changes)
         except ValueError:
             self._keyed[name] = branch_settings.build_disabled_branch_config(parent, text)
 

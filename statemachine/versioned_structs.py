@@ -1,9 +1,107 @@
-"""Derives the Struct types of older releases."""
+"""Tracks the feature level at which each field was added, and derives the Struct types of older releases."""
 
-from statemachine.feature_levels import SinceLevel as SinceLevel
-from statemachine.feature_levels import as_known_at as as_known_at
-from statemachine.feature_levels import convert_struct as convert_struct
-from statemachine.feature_levels import first_unsupported_field as first_unsupported_field
-from statemachine.feature_levels import minimum_feature_level as minimum_feature_level
-from statemachine.feature_levels import struct_type_at_level as struct_type_at_level
-from statemachine.feature_levels import without_later_defaults as without_later_defaults
+from __future__ import annotations
+
+from functools import cache
+from itertools import count
+from types import SimpleNamespace, UnionType
+from typing import Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+from msgspec import UNSET, Struct, field
+from msgspec.structs import asdict, fields
+
+from statemachine.feature_levels import BASE_LEVEL
+
+S = TypeVar("S", bound=Struct)
+
+
+class SinceLevel(NamedTuple):
+    """Annotates a field with the rule of `feature_levels` that added it. Fields without it belong to level 1."""
+
+    level: int
+
+
+@cache
+def struct_type_at_level(kind: type[Struct], level: int) -> type[Struct]:
+    """Return a Struct type as it was at a feature level, with later fields removed recursively.
+
+    Return the type itself if no fields were added later.
+    """
+    current_hints = get_type_hints(kind, include_extras=True)
+    hints_at_level = {
+        name: _hint_at_level(hint, level) for name, hint in current_hints.items() if _annotated_level(hint) <= level
+    }
+    if hints_at_level == current_hints:
+        return kind
+    field_specs = [
+        (info.name, hints_at_level[info.name], field(default=info.default, default_factory=info.default_factory))  # type: ignore[call-overload]
+        for info in fields(kind)
+        if info.name in hints_at_level
+    ]
+    config = kind.__struct_config__
+    return msgspec.defstruct(
+        kind.__name__,
+        field_specs,
+        frozen=config.frozen,
+        forbid_unknown_fields=config.forbid_unknown_fields,
+        omit_defaults=config.omit_defaults,
+        tag_field=config.tag_field,
+        tag=config.tag,
+        kw_only=True,
+    )
+
+
+def as_known_at(value: Struct, level: int) -> Struct:
+    """Convert a value to its type at a feature level, dropping the fields that were added later."""
+    return convert_struct(value, struct_type_at_level(type(value), level))
+
+
+def convert_struct(value: Struct, kind: type[S]) -> S:
+    """Convert a value between the types of two feature levels."""
+    if type(value) is kind:
+        return value
+    # msgspec rejects UNSET as the value of an attribute, but accepts a missing attribute.
+    set_fields = {name: field_value for name, field_value in asdict(value).items() if field_value is not UNSET}
+    return msgspec.convert(SimpleNamespace(**set_fields), kind, from_attributes=True)
+
+
+def minimum_feature_level(value: Struct) -> int:
+    """Return the lowest feature level that can represent a value, because all later fields have their defaults."""
+    kind = type(value)
+    levels = count(BASE_LEVEL)
+    return next(n for n in levels if convert_struct(as_known_at(value, n), kind) == value)
+
+
+def first_unsupported_field(value: Struct, level: int) -> str:
+    """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
+    round_tripped = convert_struct(as_known_at(value, level), type(value))
+    for name in value.__struct_fields__:
+        if (field_value := getattr(value, name)) != getattr(round_tripped, name):
+            inner = first_unsupported_field(field_value, level) if isinstance(field_value, Struct) else ""
+            return f"{name}.{inner}" if inner else name
+    return ""
+
+
+def convert_to_lowest_feature_level(value: Struct) -> Struct:
+    """Drop the later fields that have their default values, so that older releases can decode the value."""
+    return as_known_at(value, minimum_feature_level(value))
+
+
+def _annotated_level(hint: Any) -> int:
+    return max(
+        (annotation.level for annotation in getattr(hint, "__metadata__", ()) if isinstance(annotation, SinceLevel)),
+        default=BASE_LEVEL,
+    )
+
+
+def _hint_at_level(hint: Any, level: int) -> Any:
+    """Return a type hint with every Struct type in it replaced by that type at a feature level."""
+    if isinstance(hint, type) and issubclass(hint, Struct):
+        return struct_type_at_level(hint, level)
+    current_args = get_args(hint)
+    args_at_level = tuple(_hint_at_level(part, level) for part in current_args)
+    if args_at_level == current_args:
+        return hint
+    origin: Any = Union if isinstance(hint, UnionType) else get_origin(hint)
+    return origin[args_at_level]

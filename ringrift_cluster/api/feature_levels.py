@@ -7,12 +7,11 @@ from collections.abc import Iterable
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.base import View
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Effect, command_wire_name, required_feature_level, unwrap_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import StartSearch
 from statemachine.commands.work import AddWork, AddWork2
-from statemachine.feature_levels import BASE_LEVEL
+from statemachine.feature_levels import BASE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 

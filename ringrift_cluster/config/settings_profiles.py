@@ -17,8 +17,7 @@ from msgspec.structs import replace
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.feature_levels import LINE_FEATURES
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import LINE_FEATURES, SUPPORTED_FEATURE_LEVEL
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template

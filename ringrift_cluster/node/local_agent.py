@@ -37,7 +37,7 @@ from ringrift_cluster import __version__
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node.ephemeral import last_job_start_ms
 from ringrift_cluster.protocol.status import AgentStatus
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Replica
 from statemachine.schema.peers import PREEMPTED
 from statemachine.types import Beat

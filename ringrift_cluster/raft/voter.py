@@ -69,7 +69,8 @@ from ringrift_cluster.raft.voter_list import (
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.entries import encode_entry
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import StateMachine
 from statemachine.replica import Halted, ReplicaStatus
 from statemachine.types import VoterInfo
 

@@ -14,7 +14,8 @@ from ringrift_cluster.replication.protocol import OTHER_CLUSTER, ReplicatedEntry
 from ringrift_cluster.replication.voter_client import LogPositionRefused, ReceivedBatch, VoterFailed
 from statemachine import replica as rp
 from statemachine.errors import Halt
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
+from statemachine.machine import StateMachine
 
 log = logging.getLogger(__name__)
 

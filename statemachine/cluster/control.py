@@ -20,8 +20,6 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State, Txn
 from statemachine.transitions import handles
 
-#: The newest feature level that this release can apply.
-SUPPORTED_FEATURE_LEVEL = 5
 #: The cluster clock never moves further than this in one entry.
 MAX_STEP_MS = 2_000
 #: Maximum number of nodes listed in an error message.

@@ -113,7 +113,7 @@ def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
     """Return the parent's config text with the branch's overrides applied. Raise Refused if they are invalid."""
     config = txn.settings.require(f"config/{spec.parent}").value
     try:
-        branch_settings.branch_settings(spec.parent, config, spec.changes)
+        branch_settings.build_branch_config(spec.parent, config, spec.changes)
         # An older release refuses a field of a later feature level, so this release must refuse it too.
         changed_config = branch_settings.apply_changes(config, spec.changes)
         settings_codec.decode(f"config/{spec.parent}", changed_config, txn.cluster.feature_level)

@@ -12,6 +12,7 @@ from statemachine.state import State
 #: Maximum number of machines of one type that may be starting or have failed before the first one proves that it works.
 MAX_TRIAL_MACHINES = 2
 #: Name prefix of rented machines, followed by the cluster ID and digits. Release 0.2.0 omits the cluster ID.
+#: Copies of the Slurm provider import this name.
 STEM = RENTED_NAME_PREFIX
 #: Matches the names that the autoscaler generates. Price histories also have the names that operators chose, such as
 #: `rented-vast-21480375`, and the autoscaler must not take charge of those nodes.

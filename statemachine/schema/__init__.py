@@ -1,30 +1,30 @@
 """The schema of the replicated state: one frozen row type per table, and one module per resource.
 
-    table       key                      row           written by
-    cluster     "cluster"                Cluster       every entry (clock), operators
-    peers       peer id                  Peer          joins, heartbeats, the clock
-    work        work id                  Work          clients, controllers, job transitions
-    jobs        work id . number         Job           desired: controllers and transitions; actual: the job's agent
-    artifacts   sha256                   Artifact      completed jobs, holders
-    models      sha256                   Model         completed training jobs, promotions
-    matches     match id                 Match         completed evaluations, operators
-    standings   config a b               PairStanding  sums of the matches that are not voided
-    gauntlets   gauntlet id              Gauntlet      the gauntlet controller, completed evaluations
-    totals      config                   Totals        completed jobs
+    table       key                      row                 written by
+    cluster     "cluster"                Cluster             every entry (clock), operators
+    peers       peer id                  Peer                joins, heartbeats, the clock
+    work        work id                  Work                clients, controllers, job transitions
+    jobs        work id . number         Job                 controllers, transitions, the job's agent
+    artifacts   sha256                   Artifact            completed jobs, holders
+    models      sha256                   Model               completed training jobs, promotions
+    matches     match id                 Match               completed evaluations, operators
+    standings   config a b               PairStanding        sums of the matches that are not voided
+    gauntlets   gauntlet id              Gauntlet            the gauntlet controller, completed evaluations
+    totals      config                   Totals              completed jobs
     paces       type config              ProgressGapHistory  completed jobs
-    plans       plan id                  Plan          clients, the plan controller
-    speeds      type jobs config device  Speed         completed jobs
-    usage       type device config       Usage         finished jobs
-    settings    name                     Setting       operators
-    requests    request id               Request       commands that have a request ID
-    events      sequence number          Event         all of the above
-    tokens      token name               Token         operators, joining nodes, the clock
-    voters      "voters"                 Voters        Raft, in the entry that changes the voters
-    searches    search id                Search        the search controller, reported values
-    derivations sha256                   Derivation    completed training jobs
-    branches    config                   Branch        clients, the branch controller
-    populations config . group           Population    clients, the population-based training controller
-    prices      machine name             PriceHistory  joins, the clock, changes of a price
+    plans       plan id                  Plan                clients, the plan controller
+    speeds      type jobs config device  Speed               completed jobs
+    usage       type device config       Usage               finished jobs
+    settings    name                     Setting             operators
+    requests    request id               Request             commands that have a request ID
+    events      sequence number          Event               all of the above
+    tokens      token name               Token               operators, joining nodes, the clock
+    voters      "voters"                 Voters              Raft, in the entry that changes the voters
+    searches    search id                Search              the search controller, reported values
+    derivations sha256                   Derivation          completed training jobs
+    branches    config                   Branch              clients, the branch controller
+    populations config . group           Population          clients, the population-based training controller
+    prices      machine name             PriceHistory        joins, the clock, changes of a price
 
 Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
 `gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.

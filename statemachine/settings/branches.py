@@ -28,7 +28,7 @@ def apply_changes(config: str, changes: Mapping[str, str]) -> str:
     try:
         return _apply_changes(config, changes)
     except RecursionError as error:
-        # Match the error that `branch_settings` raises on a replica that has enough stack left to decode the change.
+        # Match the error that `build_branch_config` raises on a replica with enough stack left to decode the change.
         message = f"setting config/branch: the value is nested more than {settings_codec.MAX_DEPTH} levels deep"
         raise ValueError(message) from error
 
@@ -62,7 +62,7 @@ def _get_or_create_child(container: Any, step: str) -> Any:
     return container.setdefault(step, {}) if isinstance(container, dict) else None
 
 
-def branch_settings(parent: str, config: str, changes: Mapping[str, str]) -> GameConfig:
+def build_branch_config(parent: str, config: str, changes: Mapping[str, str]) -> GameConfig:
     """Return the settings of a branch of the config `parent`, whose JSON text is `config`.
 
     Raises ValueError if the changes are invalid for that config.
@@ -74,7 +74,7 @@ def branch_settings(parent: str, config: str, changes: Mapping[str, str]) -> Gam
 
 def build_disabled_branch_config(parent: str, config: str) -> GameConfig:
     """Return disabled settings for a branch whose changes are invalid for the parent's current settings."""
-    return replace(branch_settings(parent, config, {}), enabled=False)
+    return replace(build_branch_config(parent, config, {}), enabled=False)
 
 
 def changes_architecture(changes: Iterable[str]) -> bool:

@@ -34,7 +34,7 @@ from statemachine.settings.cluster import (
 from statemachine.settings.game_configs import GameConfig, Gate
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Restart, Template
-from statemachine.versioned_structs import minimum_feature_level, struct_type_at_level, without_later_defaults
+from statemachine.versioned_structs import convert_to_lowest_feature_level, minimum_feature_level, struct_type_at_level
 
 GROUPS: dict[str, type[Struct]] = {
     "timing": Timing,
@@ -141,7 +141,7 @@ def nesting_depth(text: str) -> int:
 
 def encode(value: Struct) -> str:
     """Encode a setting as JSON, omitting default-valued fields that would require a higher feature level."""
-    return encode_all_fields(without_later_defaults(value))
+    return encode_all_fields(convert_to_lowest_feature_level(value))
 
 
 def encode_all_fields(value: Struct) -> str:

@@ -85,7 +85,7 @@ def release(kind: type[Struct] = Now, supports: int = LATER, **groups: type[Stru
         mock.patch.dict(GROUPS, {"controller": kind, **groups}),
         mock.patch("statemachine.settings.codec.GROUP_LEVELS", newer),
         mock.patch("statemachine.settings.codec.KEYED", KEYED | groups.keys()),
-        mock.patch("statemachine.cluster.control.SUPPORTED_FEATURE_LEVEL", supports),
+        mock.patch("statemachine.machine.SUPPORTED_FEATURE_LEVEL", supports),
     ):
         yield
 

@@ -9,15 +9,14 @@ from typing import Annotated, Any
 
 import msgspec
 
-from statemachine import commands, settings
-from statemachine.cluster import control as cluster_control
+from statemachine import commands, feature_levels, settings
 from statemachine.commands.base import BaseCommand
 from statemachine.settings import codec as settings_codec
 from statemachine.transitions import handles
 from statemachine.types import Scope, Short
 from statemachine.versioned_structs import SinceLevel
 
-LEVEL = cluster_control.SUPPORTED_FEATURE_LEVEL + 1
+LEVEL = feature_levels.SUPPORTED_FEATURE_LEVEL + 1
 
 
 class Salute(BaseCommand, frozen=True, tag="test.salute"):
@@ -45,7 +44,7 @@ def install() -> None:
     known.Effect = commands.Effect | Salute
     known.Command = known.Effect | commands.Once | commands.Signed
     known._decoder = msgspec.msgpack.Decoder(known.Command)
-    changed: Any = cluster_control
+    changed: Any = feature_levels
     changed.SUPPORTED_FEATURE_LEVEL = LEVEL
     settings_codec.GROUPS["controller"] = Controller
     # Not a decorator, because tests import this module into processes that do not simulate the next release.

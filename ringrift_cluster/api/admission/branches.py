@@ -25,7 +25,7 @@ from statemachine.commands.branches import BranchSpec
 from statemachine.commands.populations import StartPopulation
 from statemachine.errors import Code
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.branches import branch_settings, changes_architecture
+from statemachine.settings.branches import build_branch_config, changes_architecture
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
@@ -45,7 +45,7 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     if (
         is_new
         and not body.version
-        and branch_settings(body.parent, text, changes) == branch_settings(body.parent, text, {})
+        and build_branch_config(body.parent, text, changes) == build_branch_config(body.parent, text, {})
     ):
         raise Problem(Code.INVALID, f"a branch must differ from its parent, but {body.parent} already has these values")
     from_scratch = changes_architecture(changes)

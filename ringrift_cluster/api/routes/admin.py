@@ -32,10 +32,11 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import NotReady
 from ringrift_cluster.protocol.voters import FeatureLevel, Raise, Transfer, Transferred
 from statemachine.artifacts import last_copies
-from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL, nodes_below_level
+from statemachine.cluster.control import nodes_below_level
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.errors import Code
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.replica import Consistency
 from statemachine.schema.jobs import Actual, Job

@@ -60,7 +60,7 @@ def settings_conflict(state: State, branch: Branch) -> str:
     """Explain why a branch's overrides conflict with its parent's current settings. Return "" if they do not."""
     parent = branch.spec.parent
     try:
-        branch_settings.branch_settings(parent, state.settings[f"config/{parent}"].value, branch.spec.changes)
+        branch_settings.build_branch_config(parent, state.settings[f"config/{parent}"].value, branch.spec.changes)
     except ValueError as error:
         return f"the branch's overrides conflict with the current config/{parent}: {error}"
     return ""

@@ -198,7 +198,7 @@ def _mutated_overrides(state: State, population: Population, strongest: Branch, 
         for path, text in population.spec.vary.items():
             changes[path] = _mutate_value(path, text, changes[path], rng)
         try:
-            branch_settings.branch_settings(parent, config, changes)
+            branch_settings.build_branch_config(parent, config, changes)
         except ValueError:
             continue
         return changes

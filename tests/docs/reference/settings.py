@@ -15,9 +15,9 @@ from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
-from statemachine.feature_levels import SinceLevel
 from statemachine.settings import codec
 from statemachine.settings.game_configs import GameConfig
+from statemachine.versioned_structs import SinceLevel
 from tests.docs.reference.markdown import Row, code, docstring, paragraph, table
 from tests.docs.reference.schemas import Schema, literal, type_name, unit
 from tests.docs.reference.source import field_comments

@@ -14,12 +14,12 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer
-from statemachine.feature_levels import struct_type_at_level
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import STOPPING
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
+from statemachine.versioned_structs import struct_type_at_level
 from tests.executors.agents import GAMES, STUBBORN, UNTIL_GO, WAIT, AgentNode, first_steps, node, strays_of
 from tests.executors.memory import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async

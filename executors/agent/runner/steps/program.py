@@ -19,9 +19,10 @@ from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
-from statemachine.feature_levels import PROGRAM_STATUS, without_later_defaults
+from statemachine.feature_levels import PROGRAM_STATUS
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
+from statemachine.versioned_structs import convert_to_lowest_feature_level
 
 log = logging.getLogger(__name__)
 
@@ -132,5 +133,5 @@ def _encode_assignment(assignment: Assignment) -> bytes:
 
     Earlier releases reject unknown fields.
     """
-    template = assignment.template and without_later_defaults(assignment.template)
+    template = assignment.template and convert_to_lowest_feature_level(assignment.template)
     return _encode(replace(assignment, template=template))

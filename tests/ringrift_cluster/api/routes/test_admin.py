@@ -27,10 +27,11 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Rejected, Result
-from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL, SinceLevel
+from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Proposed
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, Gpu, Scope
+from statemachine.versioned_structs import SinceLevel
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
 from tests.support.endpoints import ENDPOINTS
