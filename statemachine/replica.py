@@ -72,7 +72,7 @@ class Consistency(StrEnum):
     LINEARIZABLE = "linearizable"
 
 
-class Proposed(Struct, frozen=True):
+class CommittedProposal(Struct, frozen=True):
     """The log position at which commands were committed, and the result of each command."""
 
     index: int
@@ -172,7 +172,7 @@ class VoterState:
 class Replica(Protocol):
     """A replica of the cluster state. Its methods can be called from any asyncio event loop in the process."""
 
-    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         """Commit encoded commands together and in order, and return one result per command. Raises ReplicaError."""
         ...
 

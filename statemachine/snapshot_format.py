@@ -2,7 +2,7 @@
 
     magic "RRSNAP1\\n"
     frame*      4-byte big-endian length, then msgpack
-        1st     Header
+        1st     SnapshotHeader
         then    ["table", [row, ...]]   up to FRAME_ROWS rows per frame, tables in schema order
         last    ["end", number of rows]
     SHA-256 digest of all preceding bytes (32 bytes)
@@ -95,7 +95,7 @@ class SnapshotDamaged(Exception):  # noqa: N818 - names a state of the file
     """The snapshot file is corrupt. The message describes the defect."""
 
 
-class Header(Struct, frozen=True):
+class SnapshotHeader(Struct, frozen=True):
     """The metadata of a snapshot. `chain` is the running digest at `index`."""
 
     format: int
@@ -109,7 +109,7 @@ class Header(Struct, frozen=True):
     rows: dict[str, int] = {}
 
 
-_head = msgspec.msgpack.Decoder(Header)
+_head = msgspec.msgpack.Decoder(SnapshotHeader)
 _section = msgspec.msgpack.Decoder(tuple[str, msgspec.Raw])
 _number = msgspec.msgpack.Decoder(int)
 
@@ -148,9 +148,9 @@ def freeze_state(machine: StateMachine) -> FrozenState:
     return FrozenState(machine.index, machine.term, machine.chain, state.cluster.feature_level, tables, copies)
 
 
-def build_header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) -> Header:
+def build_header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) -> SnapshotHeader:
     """Return the header for a frozen view."""
-    return Header(
+    return SnapshotHeader(
         format=FORMAT,
         cluster_id=cluster_id,
         index=frozen.index,
@@ -162,7 +162,7 @@ def build_header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) 
     )
 
 
-def write(frozen: FrozenState, head: Header, out: BinaryIO) -> bytes:
+def write(frozen: FrozenState, head: SnapshotHeader, out: BinaryIO) -> bytes:
     """Write the snapshot to a stream and return its SHA-256 digest. The caller must sync the file to disk."""
     digest = hashlib.sha256()
 
@@ -188,7 +188,7 @@ def write(frozen: FrozenState, head: Header, out: BinaryIO) -> bytes:
     return checksum
 
 
-def read_header(src: BinaryIO) -> Header:
+def read_header(src: BinaryIO) -> SnapshotHeader:
     """Read only the header, without verifying the checksum, for listing snapshots and offering them to other nodes."""
     if src.read(len(MAGIC)) != MAGIC:
         raise SnapshotDamaged("the file does not start with the snapshot signature")
@@ -198,7 +198,7 @@ def read_header(src: BinaryIO) -> Header:
     return _decode_header(src.read(size))
 
 
-def read(src: BinaryIO) -> tuple[Header, StateMachine]:
+def read(src: BinaryIO) -> tuple[SnapshotHeader, StateMachine]:
     """Verify a snapshot and load it into a new state machine. `src` must be seekable, because it is read twice.
 
     Raises SnapshotDamaged. The caller adds the file name to the message.
@@ -243,7 +243,7 @@ def _read_frames(src: BinaryIO, end: int) -> Iterator[bytes]:
         yield src.read(size)
 
 
-def _load_state_machine(head: Header, frames: Iterator[bytes]) -> StateMachine:
+def _load_state_machine(head: SnapshotHeader, frames: Iterator[bytes]) -> StateMachine:
     tables: dict[str, list[Row]] = {name: [] for name in TABLES}
     decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
         name: msgspec.msgpack.Decoder(list[kind])  # type: ignore[valid-type]
@@ -276,7 +276,7 @@ def _load_state_machine(head: Header, frames: Iterator[bytes]) -> StateMachine:
     return machine
 
 
-def _decode_header(body: bytes) -> Header:
+def _decode_header(body: bytes) -> SnapshotHeader:
     head = _decode(_head, body, "the header")
     if head.format != FORMAT:
         raise SnapshotDamaged(

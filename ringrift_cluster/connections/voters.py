@@ -50,7 +50,7 @@ class _HeartbeatResponse(msgspec.Struct):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_proposed = msgspec.msgpack.Decoder(rp.Proposed).decode
+_decode_proposed = msgspec.msgpack.Decoder(rp.CommittedProposal).decode
 _decode_beat = msgspec.json.Decoder(_HeartbeatResponse).decode
 _decode_leader = msgspec.json.Decoder(Transferred).decode
 
@@ -139,7 +139,7 @@ class VoterConnection:
 
     # Requests that any voter can handle
 
-    async def propose(self, commands: Sequence[bytes], timeout_s: float) -> rp.Proposed:
+    async def propose(self, commands: Sequence[bytes], timeout_s: float) -> rp.CommittedProposal:
         """Commit the commands through any voter that accepts them, trying the leader first.
 
         Raises NoLeader, Busy, TooLarge or ReadOnly if the commands were definitely not committed, and OutcomeUnknown if
@@ -147,7 +147,7 @@ class VoterConnection:
         """
         body = _encode([bytes(command) for command in commands])
 
-        async def send_request(voter: str, remaining_s: float) -> rp.Proposed:
+        async def send_request(voter: str, remaining_s: float) -> rp.CommittedProposal:
             wait = {"timeout": min(remaining_s, MAX_WAIT_S)}
             return await self._post_to_voter(voter, PROPOSE, body, _decode_proposed, remaining_s + 1.0, params=wait)
 

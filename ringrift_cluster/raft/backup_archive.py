@@ -26,7 +26,7 @@ from executors.text import decoder_errors
 from statemachine import snapshot_format
 from statemachine.errors import UNDECODABLE
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import Header, SnapshotDamaged
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader
 from statemachine.types import Digest
 
 FORMAT = 1
@@ -61,7 +61,7 @@ class BackupManifest(Struct, frozen=True):
 class BackupContents(Struct, frozen=True):
     """A verified backup. A bare snapshot has no manifest."""
 
-    header: Header
+    header: SnapshotHeader
     machine: StateMachine
     manifest: BackupManifest | None = None
 

@@ -4,8 +4,8 @@ Each proposal's `done` callback is called exactly once, either with the log posi
 an error that indicates whether they may still take effect. Proposals that are queued in the same turn are combined into
 one entry.
 
-    queued -> proposed (leader)  -> Proposed | OutcomeUnknown | queued again (certainly not committed)
-           -> forwarded (others) -> Proposed | OutcomeUnknown | Busy | queued again (not the leader)
+    queued -> proposed (leader)  -> CommittedProposal | OutcomeUnknown | queued again (certainly not committed)
+           -> forwarded (others) -> CommittedProposal | OutcomeUnknown | Busy | queued again (not the leader)
            -> NoLeader | Busy | TooLarge
 """
 
@@ -37,9 +37,9 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import ENTRY_FORMAT, MAX_ENTRY_BYTES, Entry, encode_entry
 from statemachine.errors import Result
 from statemachine.feature_levels import BASE_LEVEL
-from statemachine.replica import Busy, Halted, NoLeader, OutcomeUnknown, Proposed, ReplicaError, TooLarge
+from statemachine.replica import Busy, CommittedProposal, Halted, NoLeader, OutcomeUnknown, ReplicaError, TooLarge
 
-Outcome = Proposed | ReplicaError
+Outcome = CommittedProposal | ReplicaError
 #: Bytes reserved in each entry for its header fields and length prefixes.
 _ENTRY_OVERHEAD = 1024
 _COMMAND_OVERHEAD = 8
@@ -301,7 +301,7 @@ class ProposalQueue:
         start = 0
         for proposal in entry.proposals:
             end = start + len(proposal.commands)
-            proposal.complete(Proposed(index, term, tuple(results[start:end])))
+            proposal.complete(CommittedProposal(index, term, tuple(results[start:end])))
             start = end
 
     def requeue_overwritten_entries(self, applied: int) -> None:
@@ -371,7 +371,7 @@ class ProposalQueue:
 
     def _make_forward_result_callback(self, peer: str, number: int) -> Callable[[Outcome], None]:
         def queue_result(outcome: Outcome) -> None:
-            if isinstance(outcome, Proposed):
+            if isinstance(outcome, CommittedProposal):
                 result = ForwardResult(number, outcome.index, outcome.term, list(outcome.results))
             else:
                 refusal = _REFUSALS.get(type(outcome), "invalid")
@@ -401,7 +401,7 @@ class ProposalQueue:
                 continue
             del self._forwarded[result.number]
             if not result.refusal:
-                proposal.complete(Proposed(result.index, result.term, tuple(result.results)))
+                proposal.complete(CommittedProposal(result.index, result.term, tuple(result.results)))
             elif result.refusal in ("not_leader", "no_leader"):
                 self._queue.append(proposal)
                 self._queue_bytes += proposal.size_bytes

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ringrift_cluster.raft.options import RaftTiming
 from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
 from statemachine.machine import StateMachine
-from statemachine.replica import Busy, Consistency, Halted, NoLeader, Proposed, ReplicaError, Stale
+from statemachine.replica import Busy, CommittedProposal, Consistency, Halted, NoLeader, ReplicaError, Stale
 
 #: Callback that receives the state machine to read from, or the error that prevented the read.
 Reader = Callable[[StateMachine | ReplicaError], None]
@@ -57,7 +57,7 @@ class PendingReads:
         timeout_s = max(r.deadline for r in readers) - now
 
         def done(outcome: Outcome) -> None:
-            if isinstance(outcome, Proposed):
+            if isinstance(outcome, CommittedProposal):
                 for read in readers:
                     read.at_least = max(read.at_least, outcome.index)
                 self._waiting.extend(readers)

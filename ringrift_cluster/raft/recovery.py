@@ -24,7 +24,7 @@ from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
 from ringrift_cluster.raft.verify import VerifyReport, verify_data_dir
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import Header, build_header, freeze_state
+from statemachine.snapshot_format import SnapshotHeader, build_header, freeze_state
 from statemachine.types import VoterInfo
 
 
@@ -134,7 +134,11 @@ def recover_cluster(data_dir: Path, voter: VoterInfo, recovered: RecoveredState)
 
 
 def restore_from_backup(
-    data_dir: Path, voter: VoterInfo, head: Header, machine: StateMachine, add_files: Callable[[], None] = lambda: None
+    data_dir: Path,
+    voter: VoterInfo,
+    head: SnapshotHeader,
+    machine: StateMachine,
+    add_files: Callable[[], None] = lambda: None,
 ) -> RecoveredClusterInfo:
     """Create a new cluster from a backup, in a directory that does not contain a voter's files.
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import FrozenState, Header, read, write
+from statemachine.snapshot_format import FrozenState, SnapshotHeader, read, write
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -39,7 +39,7 @@ class _PeriodicallySyncingWriter(io.BufferedWriter):
         self._unsynced = 0
 
 
-def write_snapshot(path: Path, frozen: FrozenState, header: Header) -> None:
+def write_snapshot(path: Path, frozen: FrozenState, header: SnapshotHeader) -> None:
     """Write and sync a snapshot under a temporary name. Call `rename_snapshot` afterwards. Raises OSError."""
     with _PeriodicallySyncingWriter(path) as out:
         write(frozen, header, out)
@@ -52,7 +52,7 @@ def rename_snapshot(temporary: Path, final: Path) -> None:
     sync_directory(final.parent)
 
 
-def load_snapshot(path: Path) -> tuple[Header, StateMachine]:
+def load_snapshot(path: Path) -> tuple[SnapshotHeader, StateMachine]:
     """Read and verify a snapshot file. Raises SnapshotDamaged or OSError."""
     with path.open("rb") as source:
         return read(source)

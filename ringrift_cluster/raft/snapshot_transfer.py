@@ -18,7 +18,7 @@ from ringrift_cluster.raft.messages import FetchSnapshotPart, Message, OfferSnap
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotFile, load_voter_snapshot
 from ringrift_cluster.raft.voter_list import configuration_from_state
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import Header
+from statemachine.snapshot_format import SnapshotHeader
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -107,7 +107,7 @@ class SnapshotDownloader:
             self._transfer = None
 
 
-def verify_and_load_snapshot(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
+def verify_and_load_snapshot(file: SnapshotFile) -> tuple[SnapshotHeader, StateMachine] | None:
     """Verify, load and sync a downloaded snapshot. Return None if it is corrupt or does not match the offer.
 
     This takes seconds for a large file and may run in any thread. Raises DiskFailed.
@@ -146,7 +146,7 @@ def receive_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
     file = voter.snapshot_downloader.store_chunk(peer, part, voter.clock())
     if file is None:
         return
-    loaded: list[tuple[Header, StateMachine]] = []
+    loaded: list[tuple[SnapshotHeader, StateMachine]] = []
 
     def run() -> None:
         snapshot = verify_and_load_snapshot(file)
@@ -162,7 +162,7 @@ def receive_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
     voter.background.append(BackgroundTask(run, finish))
 
 
-def install_snapshot(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachine) -> None:
+def install_snapshot(voter: Voter, file: SnapshotFile, head: SnapshotHeader, machine: StateMachine) -> None:
     """Replace the log and the state with a verified snapshot, unless this voter has already caught up."""
     raft, membership = voter.raft, voter.membership
     unneeded = file.index <= max(raft.commit, raft.applied) or voter.journal.term_at(file.index) == file.term

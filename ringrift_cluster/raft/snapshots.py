@@ -22,7 +22,7 @@ from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot,
 from ringrift_cluster.raft.voter_list import configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.replica import Stale
-from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, build_header, freeze_state
+from statemachine.snapshot_format import FrozenState, SnapshotDamaged, SnapshotHeader, build_header, freeze_state
 
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
@@ -74,7 +74,7 @@ class SnapshotDir:
         matches = (_NAME.match(p.name) for p in self.directory.iterdir())
         return sorted((int(m[1]), int(m[2])) for m in matches if m)
 
-    def load_latest(self) -> tuple[Header, StateMachine] | None:
+    def load_latest(self) -> tuple[SnapshotHeader, StateMachine] | None:
         """Load the newest snapshot, or return None if there is none. Raises JournalDamaged if it is corrupt."""
         for stray in (*self.directory.glob("*.part"), *self.directory.glob("*.tmp")):
             stray.unlink()
@@ -92,7 +92,7 @@ class SnapshotDir:
         self._latest = SnapshotFile(path, index, term, path.stat().st_size, sha256_of(path))
         return header, machine
 
-    def write(self, frozen: FrozenState, header: Header) -> SnapshotFile:
+    def write(self, frozen: FrozenState, header: SnapshotHeader) -> SnapshotFile:
         """Write and sync a temporary snapshot file for `rename_into_place` to rename. This may run in any thread."""
         path = self.directory / f"{header.index}-{header.term}.tmp"
         try:
@@ -145,7 +145,7 @@ class SnapshotDir:
         self._fetched_at[(file.index, file.term)] = now
 
 
-def load_voter_snapshot(path: Path) -> tuple[Header, StateMachine]:
+def load_voter_snapshot(path: Path) -> tuple[SnapshotHeader, StateMachine]:
     """Read and verify one snapshot file. Raises JournalDamaged with the reason."""
     try:
         return load_snapshot(path)

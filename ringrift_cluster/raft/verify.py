@@ -14,7 +14,7 @@ from ringrift_cluster.raft.messages import LogEntry
 from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import Header, SnapshotDamaged, read
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read
 
 #: Maximum number of problems reported for individual entries. One lost page can corrupt many entries.
 MAX_ENTRY_PROBLEMS = 20
@@ -171,7 +171,7 @@ def _check_terms(report: VerifyReport, log: dict[int, LogEntry]) -> Iterator[str
 
 
 def _check_snapshot_header(
-    path: Path, head: Header, index: int, term: int, cluster_id: str, log: dict[int, LogEntry]
+    path: Path, head: SnapshotHeader, index: int, term: int, cluster_id: str, log: dict[int, LogEntry]
 ) -> Iterator[str]:
     if (head.index, head.term) != (index, term):
         yield (

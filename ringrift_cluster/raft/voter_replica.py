@@ -27,10 +27,10 @@ from ringrift_cluster.raft.voter import Voter
 from statemachine.machine import StateMachine
 from statemachine.replica import (
     Busy,
+    CommittedProposal,
     Consistency,
     Halted,
     NoLeader,
-    Proposed,
     ReadResult,
     ReplicaError,
     ReplicaStatus,
@@ -67,7 +67,7 @@ class RaftReplica:
 
     # The replica protocol
 
-    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         """Commit encoded commands in one entry, in order, and return a result for each. Raises ReplicaError."""
         if self._thread.is_overloaded:
             raise Busy("the consensus thread is overloaded; retry shortly")

@@ -27,7 +27,7 @@ from ringrift_cluster.replication.protocol import ENTRIES_NOT_RETAINED
 from ringrift_cluster.replication.voter_client import LogPositionRefused, TokenNoLongerValid, VoterClient, VoterFailed
 from statemachine import replica as rp
 from statemachine.cluster.tokens import NODE_LEFT
-from statemachine.replica import NEVER_MS, Consistency, Proposed, ReadResult, ReplicaStatus
+from statemachine.replica import NEVER_MS, CommittedProposal, Consistency, ReadResult, ReplicaStatus
 from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.state import State
 from statemachine.types import Beat, VoterInfo
@@ -212,11 +212,11 @@ class FollowerReplica:
 
     # Implementation of `Replica`
 
-    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         """Commit commands through a voter and wait until they are also applied locally. Raises ReplicaError."""
         return await self._run_on_replica_loop(lambda: self._propose_and_wait_until_applied(commands, timeout_s))
 
-    async def _propose_and_wait_until_applied(self, commands: Sequence[bytes], timeout_s: float) -> Proposed:
+    async def _propose_and_wait_until_applied(self, commands: Sequence[bytes], timeout_s: float) -> CommittedProposal:
         applier = self.applier
         if applier.halted is not None:
             raise rp.Halted(applier.halted)

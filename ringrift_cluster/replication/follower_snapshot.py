@@ -10,7 +10,7 @@ from pathlib import Path
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot, write_snapshot
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import FrozenState, Header, SnapshotDamaged, build_header, freeze_state
+from statemachine.snapshot_format import FrozenState, SnapshotDamaged, SnapshotHeader, build_header, freeze_state
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +109,7 @@ class FollowerSnapshot:
             self._write_in_background(frozen, head, self._generation), name="feed-snapshot"
         )
 
-    async def _write_in_background(self, frozen: FrozenState, head: Header, generation: int) -> None:
+    async def _write_in_background(self, frozen: FrozenState, head: SnapshotHeader, generation: int) -> None:
         try:
             await asyncio.to_thread(self._write_file, frozen, head)
         except OSError as error:
@@ -124,7 +124,7 @@ class FollowerSnapshot:
         else:
             self._delete_file()  # The state was discarded while the file was being written.
 
-    def _write_file(self, frozen: FrozenState, head: Header) -> None:
+    def _write_file(self, frozen: FrozenState, head: SnapshotHeader) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)
         temporary = self.path.with_suffix(".tmp")
         write_snapshot(temporary, frozen, head)

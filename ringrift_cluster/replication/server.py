@@ -27,7 +27,7 @@ from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
 from ringrift_cluster.replication.protocol import ReplicationSource
 from statemachine import replica as rp
-from statemachine.snapshot_format import Header, SnapshotDamaged, read_header
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_header
 
 #: Delay for batching entries into one message: the delay added per follower, and the maximum delay.
 _DELAY_PER_FOLLOWER_S = 0.0003
@@ -165,7 +165,7 @@ class _EntryStreamResponse(Response):
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
 
-def _read_snapshot_header(path: Path) -> Header:
+def _read_snapshot_header(path: Path) -> SnapshotHeader:
     with path.open("rb") as source:
         return read_header(source)
 

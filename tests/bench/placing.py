@@ -26,7 +26,7 @@ from ringrift_cluster.controllers.manager import ControllerManager
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork
-from statemachine.replica import Proposed, ReadResult
+from statemachine.replica import CommittedProposal, ReadResult
 from statemachine.state import State
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
 from tests.bench.cluster import voters
@@ -134,7 +134,7 @@ class Timed(MemoryReplica):
     async def read(self, query: Callable[[State], T], **options: Any) -> ReadResult[T]:
         return await self._take(lambda: ReadResult(query(self.machine.state), self.machine.index))
 
-    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         self._elapsed_ms = round(1_000 * self._world.now)
         return await self._take(lambda: self.commit(commands), WRITE_S)
 

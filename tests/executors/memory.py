@@ -12,7 +12,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.errors import Code, Done, Refused, Result
-from statemachine.replica import NoLeader, OutcomeUnknown, Proposed, ReadResult
+from statemachine.replica import CommittedProposal, NoLeader, OutcomeUnknown, ReadResult
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.settings import Timing
@@ -103,7 +103,7 @@ class MemoryCluster(MemoryReplica):
         """Read at any consistency level without an entry, so that simulated faults affect only proposals."""
         return ReadResult(query(self.state), self.machine.index)
 
-    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         await asyncio.sleep(0)
         if self.is_disconnected:
             self.refused_proposals += 1

@@ -21,7 +21,7 @@ from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import CancelWork
 from statemachine.machine import StateMachine
 from statemachine.schema import KEYS
-from statemachine.snapshot_format import MAGIC, Header, SnapshotDamaged
+from statemachine.snapshot_format import MAGIC, SnapshotDamaged, SnapshotHeader
 from statemachine.types import Dimension, Format, Scope, VoterInfo
 from tests.support.messages import mentions
 from tests.support.state_machine import (
@@ -91,7 +91,7 @@ def sealed(*frames: object, magic: bytes = MAGIC) -> bytes:
     return body + hashlib.sha256(body).digest()
 
 
-HEAD = Header(1, "c-1", 7, 2, ("a",), 1, bytes(32))
+HEAD = SnapshotHeader(1, "c-1", 7, 2, ("a",), 1, bytes(32))
 
 
 def damage(data: bytes) -> str:

@@ -23,7 +23,7 @@ from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Rejected
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from tests.support.preloaded import Preloaded
@@ -163,7 +163,9 @@ class NodeProcess:
         headers = {"content-type": "application/msgpack", **self.headers}
         answer = httpx.post(f"{self.url}/propose", content=body, headers=headers, timeout=15.0, verify=self._verify)
         answer.raise_for_status()
-        refused = [r for r in msgspec.msgpack.decode(answer.content, type=Proposed).results if isinstance(r, Rejected)]
+        refused = [
+            r for r in msgspec.msgpack.decode(answer.content, type=CommittedProposal).results if isinstance(r, Rejected)
+        ]
         assert not refused, refused
 
 

@@ -21,7 +21,7 @@ from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.entries import encode_entry
 from statemachine.machine import StateMachine
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.snapshot_format import build_header, freeze_state, write
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
@@ -46,7 +46,7 @@ class Voter(MemoryReplica):
         #: The number of Raft indexes without an application entry, as left by no-ops.
         self.gap = 0
 
-    def commit(self, commands: Sequence[bytes]) -> Proposed:
+    def commit(self, commands: Sequence[bytes]) -> CommittedProposal:
         self.proposed += commands
         index = self.machine.index + 1 + self.gap
         self.gap = 0
@@ -55,7 +55,7 @@ class Voter(MemoryReplica):
         results = self.take(index, entry)
         for other in self.followers:
             other.take(index, entry)
-        return Proposed(index, self.says.term, results)
+        return CommittedProposal(index, self.says.term, results)
 
     def pass_time(self, seconds: int) -> None:
         """Advance the cluster clock, with one entry per second."""

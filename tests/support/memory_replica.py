@@ -15,9 +15,9 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Rejected
 from statemachine.machine import StateMachine
 from statemachine.replica import (
+    CommittedProposal,
     Consistency,
     NoLeader,
-    Proposed,
     ReadResult,
     ReplicaError,
     ReplicaStatus,
@@ -65,14 +65,14 @@ class MemoryReplica:
         self._elapsed_ms = 0
         self._grown: asyncio.Event | None = None
 
-    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         if self.refusing is not None:
             raise self.refusing
         if self.says.leader_id is None:
             raise NoLeader("no leader is known")
         return self.commit(commands)
 
-    def commit(self, commands: Sequence[bytes]) -> Proposed:
+    def commit(self, commands: Sequence[bytes]) -> CommittedProposal:
         """Apply one entry, regardless of the simulated status."""
         self.proposed += commands
         index = self.machine.index + 1
@@ -81,7 +81,7 @@ class MemoryReplica:
         if self._grown is not None:
             self._grown.set()
             self._grown = None
-        return Proposed(index, self.says.term, tuple(results))
+        return CommittedProposal(index, self.says.term, tuple(results))
 
     def run(self, *commands: Command) -> list[object]:
         """Commit commands that must succeed, and return their values."""

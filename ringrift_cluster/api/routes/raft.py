@@ -22,7 +22,7 @@ from ringrift_cluster.replication.broadcast import TOKEN_VALID
 from statemachine.commands import CheckedCommand, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.errors import UNDECODABLE, Code
-from statemachine.replica import Proposed, ReplicaStatus
+from statemachine.replica import CommittedProposal, ReplicaStatus
 
 #: These routes are declared here for the OpenAPI document, but a separate ASGI application serves them.
 feed_router = APIRouter(tags=["feed"], route_class=ApiRoute)
@@ -129,7 +129,7 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposalQuery
             allowed = authorizer.authorize_command(call.caller, checked.command)
             if allowed is not checked.command:
                 commands[number] = encode_command(allowed)
-    proposed: Proposed = await call.services.replica.propose(commands, timeout_s=query.timeout)
+    proposed: CommittedProposal = await call.services.replica.propose(commands, timeout_s=query.timeout)
     call.index = proposed.index
     return Response(_encode(proposed), media_type=MSGPACK)
 

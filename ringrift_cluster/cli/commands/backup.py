@@ -41,7 +41,7 @@ from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, nor
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import Header, SnapshotDamaged, read
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
@@ -165,7 +165,7 @@ def _create_private_file(path: Path) -> Iterator[BinaryIO]:
         sync_descriptor(out.fileno())
 
 
-def _download_and_verify_snapshot(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMachine]:
+def _download_and_verify_snapshot(chunks: Iterator[bytes], draft: Path) -> tuple[SnapshotHeader, StateMachine]:
     with _create_private_file(draft) as out:
         out.writelines(chunks)
     try:

@@ -25,7 +25,7 @@ import msgspec
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.tokens import CreateToken
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Scope
@@ -44,7 +44,7 @@ def run(node: NodeProcess, *commands: Command) -> list[Any]:
     body = msgspec.msgpack.encode([encode_command(command) for command in commands])
     answer = httpx.post(f"{node.url}/propose", content=body, headers={"content-type": "application/msgpack"})
     answer.raise_for_status()
-    return [result.value for result in msgspec.msgpack.decode(answer.content, type=Proposed).results]
+    return [result.value for result in msgspec.msgpack.decode(answer.content, type=CommittedProposal).results]
 
 
 def rows(directory: Path) -> Any:

@@ -46,7 +46,7 @@ from statemachine.commands.peers import (
 from statemachine.commands.tokens import RedeemToken
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Done, Rejected
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Actual
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, JobProgress, PeerFacts, Scope
@@ -119,7 +119,7 @@ async def test_a_node_sends_what_its_agent_sends(door: httpx.AsyncClient, replic
         FailJob("no-such-job", 1, "user", "broken"),
     )
     answer = await proposed(door, "node", *own)
-    results = msgspec.msgpack.decode(answer.content, type=Proposed).results
+    results = msgspec.msgpack.decode(answer.content, type=CommittedProposal).results
     assert [type(result) for result in results] == [Done, Done, Done, Rejected]
     beat = {"peer": "gpu-1", "incarnation": newer}
     assert (await door.post("/heartbeat", json=beat, headers=bearer("node"))).status_code == 200

@@ -28,7 +28,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.work import CancelWork, PlaceWork
-from statemachine.replica import NoLeader, Proposed, ReplicaStatus
+from statemachine.replica import CommittedProposal, NoLeader, ReplicaStatus
 from statemachine.settings import Autoscaling, Timing
 from statemachine.types import Beat
 from tests.simulation.raft.loop import Clock, VirtualLoop
@@ -180,7 +180,7 @@ class Voter:
         leads = self._site.leader == self.name
         return replace(self._site.log.status(), node_id=self.name, role="leader" if leads else "voter")
 
-    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         await asyncio.sleep(0.01)
         if not self._site.leader:
             raise NoLeader("nobody leads")

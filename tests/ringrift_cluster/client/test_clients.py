@@ -14,7 +14,7 @@ from ringrift_cluster.client import AsyncClient, Client, Conflict, NewWork, NotF
 from ringrift_cluster.protocol.jobs import JobFilter
 from ringrift_cluster.protocol.work import WorkFilter
 from ringrift_cluster.raft.options import RaftLimits
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.types import JobProgress
 from tests.support.feeding import Voter, services_of
 from tests.support.served import served
@@ -95,7 +95,7 @@ def test_as_many_items_as_a_call_takes_leave_in_proposals_that_an_entry_holds(ur
     sizes: list[int] = []
     commit = voter.commit
 
-    def counting(commands: Sequence[bytes]) -> Proposed:
+    def counting(commands: Sequence[bytes]) -> CommittedProposal:
         sizes.append(len(commands))
         return commit(commands)
 

@@ -8,7 +8,7 @@ from pysyncobj.node import Node
 from ringrift_cluster.raft import snapshots
 from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, RequestVote, Vote
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 from tests.simulation.raft.disk import Disk
 from tests.support.messages import naming
@@ -70,7 +70,7 @@ class TestAcksAndVotesWaitForTheDisk:
         voter.node.commit()
         assert voter.raft.commit < index
         voter.turn()
-        assert isinstance(answers[0], Proposed)
+        assert isinstance(answers[0], CommittedProposal)
         assert index in voter.disk.entries
 
     def test_pending_changes_are_batched_into_one_write(self, tmp_path):

@@ -15,7 +15,7 @@ from ringrift_cluster.raft.messages import (
     TransferLeadership,
     Vote,
 )
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 
 
@@ -212,7 +212,7 @@ class TestLeadershipIsHandedOver:
             voter.wait(0.025)
             voter.acknowledge("b", voter.node.journal.last_index)
         assert outcomes == [None]
-        assert isinstance(answers[0], Proposed)
+        assert isinstance(answers[0], CommittedProposal)
 
     def test_leadership_transfer_skips_the_pre_vote(self, tmp_path):
         voter = Guarded(tmp_path)

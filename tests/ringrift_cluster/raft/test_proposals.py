@@ -10,7 +10,16 @@ from ringrift_cluster.raft.status import status_with_current_age
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Halt
 from statemachine.machine import HANDLERS, StateMachine
-from statemachine.replica import Busy, Consistency, Halted, NoLeader, OutcomeUnknown, Proposed, ReplicaError, Stale
+from statemachine.replica import (
+    Busy,
+    CommittedProposal,
+    Consistency,
+    Halted,
+    NoLeader,
+    OutcomeUnknown,
+    ReplicaError,
+    Stale,
+)
 from tests.ringrift_cluster.raft.loopback import add
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 from tests.support.messages import naming
@@ -62,7 +71,7 @@ class TestAnExceptionWhileApplying:
         voter.node.submit([add("w")], 5.0, answers.append)
         voter.turn()
         assert type(answers[0]) is ReplicaError
-        assert isinstance(answers[1], Proposed)
+        assert isinstance(answers[1], CommittedProposal)
         assert voter.node.journal.last_index == last + 1
 
 
@@ -130,7 +139,7 @@ class TestOutcomes:
         voter.turn()
         at = voter.node.journal.last_index
         voter.get("b", AppendEntries(term + 1, at + 1, at, term, entries(at + 1, at + 1, term + 1)))
-        assert isinstance(answers[0], Proposed)
+        assert isinstance(answers[0], CommittedProposal)
         assert (answers[0].index, answers[0].term) == (at, term)
 
     def test_proposal_overwritten_by_reelected_leader_is_unknown_and_freed(self, tmp_path):
@@ -156,7 +165,7 @@ class TestOutcomes:
         for _ in range(3):
             voter.acknowledge("b", voter.node.journal.last_index)
         # The two proposals that were definitely overwritten were proposed again.
-        assert {name for name, a in answers.items() if isinstance(a, Proposed)} == {"first", "second", "new"}
+        assert {name for name, a in answers.items() if isinstance(a, CommittedProposal)} == {"first", "second", "new"}
         assert voter.node.proposals._in_flight_commands == 0
 
     def test_full_queue_asks_the_caller_to_retry(self, tmp_path):
@@ -230,7 +239,7 @@ class TestForwarding:
         voter, answers = Guarded(tmp_path), []
         number = self._forwarded(voter, answers)
         voter.get("b", ForwardedResults([ForwardResult(number, 7, 1, [Done("x")])]))
-        assert answers == [Proposed(7, 1, (Done("x"),))]
+        assert answers == [CommittedProposal(7, 1, (Done("x"),))]
 
     def test_a_broken_connection_leaves_it_unknown(self, tmp_path):
         voter, answers = Guarded(tmp_path), []
@@ -262,7 +271,7 @@ class TestForwarding:
         assert not answers
         assert not voter.take(ForwardProposals)
         voter.get("b", ForwardedResults([ForwardResult(number, 8, 1, [Done("its own")])]))
-        assert answers == [Proposed(8, 1, (Done("its own"),))]
+        assert answers == [CommittedProposal(8, 1, (Done("its own"),))]
 
     def test_the_leader_proposes_and_answers(self, tmp_path):
         voter = Guarded(tmp_path)

@@ -12,7 +12,7 @@ from ringrift_cluster.raft.pysyncobj_adapter import private_syncobj
 from statemachine.commands import encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.work import AddWork
-from statemachine.replica import Proposed, TooLarge
+from statemachine.replica import CommittedProposal, TooLarge
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries, entry
 from tests.support.messages import mentions, naming
 
@@ -237,7 +237,7 @@ class TestEntriesTravelWhole:
             voter.node.submit([command], 5.0, answers.append)
         voter.turn()
         voter.turn()
-        assert all(isinstance(a, Proposed) for a in answers)
+        assert all(isinstance(a, CommittedProposal) for a in answers)
         assert len({a.index for a in answers}) == 3
 
     def test_an_entry_of_a_kind_we_do_not_use_is_refused(self, tmp_path):

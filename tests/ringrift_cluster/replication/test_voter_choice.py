@@ -15,7 +15,7 @@ from ringrift_cluster.replication.follower_replica import WARN_AFTER_FAILURES
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.tokens import CreateToken, RevokeToken
-from statemachine.replica import NoLeader, Proposed
+from statemachine.replica import CommittedProposal, NoLeader
 from statemachine.types import Scope, VoterInfo
 from tests.support.feeding import Cluster
 from tests.support.following import caught_up, following, item, wait_within_deadline
@@ -257,7 +257,7 @@ async def test_unreachable_leader_does_not_delay_every_request() -> None:
         asked.append(request.url.host)
         if request.url.host == "private":
             raise httpx.ConnectTimeout("", request=request)
-        return httpx.Response(200, stream=httpx.ByteStream(msgspec.msgpack.encode(Proposed(1, 1, ()))))
+        return httpx.Response(200, stream=httpx.ByteStream(msgspec.msgpack.encode(CommittedProposal(1, 1, ()))))
 
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
         voters = VoterConnection({"a": "http://a", "b": "http://private"}, http, clock=lambda: now)

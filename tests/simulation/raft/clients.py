@@ -10,7 +10,7 @@ from statemachine.commands import Once, encode_command
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done
 from statemachine.machine import StateMachine
-from statemachine.replica import Consistency, OutcomeUnknown, Proposed, ReplicaError
+from statemachine.replica import CommittedProposal, Consistency, OutcomeUnknown, ReplicaError
 from tests.simulation.raft.checks import Checks
 from tests.simulation.raft.voter import VoterMachine
 from tests.simulation.raft.world import Broken, World
@@ -73,7 +73,7 @@ class Client:
             self._double(request, f"{attempt}-double")
 
         def done(outcome: Outcome | None) -> None:
-            if isinstance(outcome, Proposed):
+            if isinstance(outcome, CommittedProposal):
                 if not isinstance(outcome.results[0], Done):
                     raise Broken(f"request {request} was refused: {outcome.results[0]}")
                 self._checks.acknowledged[request] = outcome.index
@@ -93,7 +93,7 @@ class Client:
         command = self._command(request, attempt)
 
         def done(outcome: Outcome | None) -> None:
-            if isinstance(outcome, Proposed) and not isinstance(outcome.results[0], Done):
+            if isinstance(outcome, CommittedProposal) and not isinstance(outcome.results[0], Done):
                 raise Broken(f"the double of request {request} was refused: {outcome.results[0]}")
 
         self._ask(lambda node, answer: node.submit([command], PATIENCE_S, answer), done)

@@ -13,7 +13,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Done
 from statemachine.feature_levels import GANGS, SUPPORTED_FEATURE_LEVEL
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
@@ -117,7 +117,7 @@ class Operator:
 
         def answer(outcome: Outcome) -> None:
             nonlocal done
-            done = isinstance(outcome, Proposed) and isinstance(outcome.results[0], Done)
+            done = isinstance(outcome, CommittedProposal) and isinstance(outcome.results[0], Done)
 
         def again() -> None:
             if not done and rounds > 1:

@@ -33,7 +33,7 @@ from ringrift_cluster.raft.snapshots import SnapshotFile
 from ringrift_cluster.raft.voter import Voter
 from statemachine.machine import StateMachine
 from statemachine.replica import NoLeader, ReplicaError, VoterConfiguration
-from statemachine.snapshot_format import Header
+from statemachine.snapshot_format import SnapshotHeader
 from statemachine.types import VoterInfo
 
 
@@ -142,7 +142,7 @@ def _commit_on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
 # G6
 
 
-def _install_always(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachine) -> None:
+def _install_always(voter: Voter, file: SnapshotFile, head: SnapshotHeader, machine: StateMachine) -> None:
     """Replace the whole log with any fetched snapshot."""
     voter.snapshots.rename_into_place(file)
     voter.snapshot_downloader.discard_download()

@@ -28,7 +28,7 @@ from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Rejected, Result
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, Gpu, Scope
 from statemachine.versioned_structs import SinceLevel
@@ -390,7 +390,7 @@ async def test_commands_are_proposed_as_bytes(client: httpx.AsyncClient, replica
     ]
     answer = await client.post("/propose", content=msgspec.msgpack.encode(commands))
     assert answer.headers["content-type"] == "application/msgpack"
-    proposed = msgspec.msgpack.decode(answer.content, type=Proposed)
+    proposed = msgspec.msgpack.decode(answer.content, type=CommittedProposal)
     assert proposed.index == replica.machine.index == int(answer.headers["ringrift-index"])
     added, refused = proposed.results
     results: tuple[Result, ...] = (added, refused)
@@ -424,7 +424,7 @@ async def test_undecodable_command_is_not_appended_to_the_log(
 async def test_a_proposal_without_commands_is_a_barrier(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     before = replica.machine.index
     answer = await client.post("/propose", content=msgspec.msgpack.encode([]))
-    proposed = msgspec.msgpack.decode(answer.content, type=Proposed)
+    proposed = msgspec.msgpack.decode(answer.content, type=CommittedProposal)
     assert (proposed.index, proposed.results) == (before + 1, ())
 
 

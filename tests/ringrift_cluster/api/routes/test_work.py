@@ -17,7 +17,7 @@ from statemachine.commands import decode_command
 from statemachine.commands.jobs import CompleteJob, RestartJob
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork
-from statemachine.replica import Busy, NoLeader, Proposed, ReplicaError
+from statemachine.replica import Busy, CommittedProposal, NoLeader, ReplicaError
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Evidence, Take
@@ -66,7 +66,7 @@ async def test_the_config_is_its_key_or_its_board_and_seats(client: httpx.AsyncC
 async def test_a_call_that_lost_its_leader_between_two_entries_does_not_say_that_nothing_changed(
     error: type[ReplicaError], client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def only_once(commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+    async def only_once(commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
         if replica.refusing is not None:
             raise replica.refusing
         replica.refusing = error("not now")

@@ -20,7 +20,7 @@ from statemachine.commands import decode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import SaveCheckpoint, StopJob
 from statemachine.commands.peers import DrainPeer
-from statemachine.replica import Proposed
+from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import codec as settings_codec
@@ -216,7 +216,7 @@ async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tm
         blobs, propose = one.agent.resources.store.blobs, one.cluster.propose
         swept: list[str] = []
 
-        async def late(commands: Sequence[bytes]) -> Proposed:
+        async def late(commands: Sequence[bytes]) -> CommittedProposal:
             for command in map(decode_command, commands):
                 if isinstance(command, SaveCheckpoint):
                     swept.extend(blobs.sweep([command.digest], 0.0))
