@@ -90,7 +90,8 @@ class Departure:
     def refusal(self) -> str:
         """Return why the time limit or the owner's schedule blocks new jobs, or an empty string."""
         options = self._resources.options
-        if 0 < options.last_start_ms <= self._resources.clock.wall_ms():
+        has_time_limit = options.last_start_ms > 0
+        if has_time_limit and self._resources.clock.wall_ms() >= options.last_start_ms:
             return f"{STOPPING} soon, because of its time limit"
         return options.notice.refusal()
 
@@ -142,15 +143,16 @@ class Departure:
         if leave and is_connected and not runners.tasks:
             with contextlib.suppress(TimeoutError, ReplicaError):
                 async with asyncio.timeout(ACK_TIMEOUT_S):
-                    if not await self._last_copies():
-                        await self._leave("the node was stopped")
+                    if not await self._list_files_only_on_this_node():
+                        await self._leave_cluster("the node was stopped")
 
     async def hand_over(self, within_s: float) -> None:
         """Stop the jobs, upload the files that only this node has, and leave the cluster, within `within_s` seconds."""
         runners, loop = self._runners, asyncio.get_running_loop()
         if self._runtime.preemption_notice and self._resources.options.notice.left_s is not None:
             within_s = min(within_s, max(self._resources.options.notice.left_s, ACK_TIMEOUT_S))
-        start_s, self._is_handing_over = loop.time(), True
+        start_s = loop.time()
+        self._is_handing_over = True
         # Slurm signals every process of an allocation. With a notice, a job that dies from this is not at fault.
         self._runtime.preemption_notice = self._runtime.preemption_notice or STOPPING
         await self._refuse_new_jobs(min(ACK_TIMEOUT_S, within_s * NOT_READY_BY))
@@ -172,7 +174,7 @@ class Departure:
         if not any(runner.is_alive for runner in runners.values()):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(start_s + within_s * LEAVE_BY):
-                    await self._leave("the node handed over its work")
+                    await self._leave_cluster("the node handed over its work")
                     unfinished.pop()
         self.is_complete = not unfinished
         if unfinished:
@@ -185,11 +187,11 @@ class Departure:
         self._heartbeat.tell(replace(self._heartbeat.facts, not_ready=STOPPING))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                await self._heartbeat.told()
+                await self._heartbeat.wait_until_acknowledged()
                 return True
         return False
 
-    async def _last_copies(self) -> list[Artifact]:
+    async def _list_files_only_on_this_node(self) -> list[Artifact]:
         """Return the files that only this node has, the most valuable and newest first. Raises ReplicaError."""
         query = partial(last_copies.last_copies_on_node, node=self._resources.peer)
         # A lagging replica may not list the checkpoint that this node has just registered.
@@ -202,16 +204,16 @@ class Departure:
         while True:
             are_jobs_reported = not self._runners.tasks
             try:
-                rows = await self._last_copies()
+                rows = await self._list_files_only_on_this_node()
             except ReplicaError as error:
                 log.info("event=handover_waits error=%s", error)
             else:
-                results = [await self._upload(row) for row in rows]
+                results = [await self._try_upload_file(row) for row in rows]
                 if are_jobs_reported and all(results):
                     return
             await asyncio.sleep(RETRY_S)
 
-    async def _upload(self, row: Artifact) -> bool:
+    async def _try_upload_file(self, row: Artifact) -> bool:
         try:
             await upload_to_durable_node(self._resources.store, self._resources.replica, row.digest)
         except (UploadFailed, ReplicaError, OSError) as error:
@@ -220,7 +222,7 @@ class Departure:
         self._uploaded.add(row.digest)
         return True
 
-    async def _leave(self, reason: str) -> None:
+    async def _leave_cluster(self, reason: str) -> None:
         """Leave the cluster, retrying until it responds."""
         self._heartbeat.is_leaving = True
         while True:

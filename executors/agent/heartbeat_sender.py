@@ -88,7 +88,7 @@ class HeartbeatSender:
         """Interrupt the current sleep, which was computed from a heartbeat interval that no longer applies."""
         self._wakeup.set()
 
-    async def told(self) -> None:
+    async def wait_until_acknowledged(self) -> None:
         """Wait until the cluster has acknowledged the current node facts."""
         async with self._sent:
             await self._sent.wait_for(lambda: self.facts == self._facts_sent)

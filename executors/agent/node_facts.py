@@ -41,7 +41,7 @@ CPU_STEP_PERCENT = 20
 
 
 class NodeFactsCollector:
-    """Measures the resources of one agent's machine. The agent calls `facts` and `sweep` every few seconds."""
+    """Measures the resources of one agent's machine. The agent calls it every few seconds."""
 
     def __init__(self, resources: NodeResources, runtime: AgentRuntimeState, gpus: Scanner) -> None:
         self.suspects = SuspectGpuTracker()
@@ -89,7 +89,7 @@ class NodeFactsCollector:
             platform=facts.platform,
             release=options.release,
             cpu_cores=facts.cpu_cores,
-            cpu_slots=self._cpu_slot_count(facts.cpu_cores),
+            cpu_slots=self._count_cpu_slots(facts.cpu_cores),
             ram_bytes=facts.ram_bytes,
             disk_bytes=facts.disk_bytes,
             labels=options.labels,
@@ -102,14 +102,14 @@ class NodeFactsCollector:
             log.log(logging.WARNING if self._scan.gpus else logging.INFO, "event=no_gpus reason=%s", self._scan.absent)
         return self._build_node_facts()
 
-    def _cpu_slot_count(self, cores: int) -> int:
+    def _count_cpu_slots(self, cores: int) -> int:
         options = self._resources.options
         if options.cpu_slots is not None:
             return options.cpu_slots
         # The cores reserved for the node count against its CPU quota.
         return max(cores - options.reserve_cpus, 1) if self._resources.cpus else cores
 
-    async def facts(self, jobs_by_gpu: Mapping[str, Collection[str]]) -> PeerFacts:
+    async def collect_facts(self, jobs_by_gpu: Mapping[str, Collection[str]]) -> PeerFacts:
         """Return the current node facts. Scan the GPUs if a scan is due or a GPU's memory has yet to be freed."""
         now, settling = self._resources.clock.boot_s(), dict(self._settling)
         self._overdue = frozenset(uuid for uuid, since in settling.items() if now - since >= GPU_SETTLE_S)
@@ -123,7 +123,9 @@ class NodeFactsCollector:
             self._settling.setdefault(uuid, self._resources.clock.boot_s())
 
     def _build_node_facts(self) -> PeerFacts:
-        floor, disks, was_low = self._resources.options.disk_floor, self._resources.driver.disks(), bool(self._low_disk)
+        floor = self._resources.options.disk_floor
+        disks = self._resources.driver.disks()
+        was_low = bool(self._low_disk)
         shortages = (floor.low_disk_message(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
         self._low_disk = next(filter(None, shortages), "")
         if bool(self._low_disk) != was_low:
@@ -139,20 +141,23 @@ class NodeFactsCollector:
         )
         return replace(
             self._base,
-            gpus=tuple(self._gpu_with_memory_fault(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus),
+            gpus=tuple(
+                self._add_fault_if_memory_not_freed(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus
+            ),
             gpu_driver=self._scan.driver,
             cuda=self._scan.cuda,
             disk_free_bytes=self._disk_free_bytes,
             not_ready=not_ready,
-            labels=(*self._base.labels, *self._gang_labels()),
+            labels=(*self._base.labels, *self._build_gang_network_labels()),
         )
 
-    def _gang_labels(self) -> tuple[str, ...]:
+    def _build_gang_network_labels(self) -> tuple[str, ...]:
         """Announce the gang network only while its interface has an address. An overlay network may come up late."""
         options = self._resources.options
         if not options.gang_network:
             return ()
-        had_address, self._has_gang_address = self._has_gang_address, bool(interface_address(options.gang_interface))
+        had_address = self._has_gang_address
+        self._has_gang_address = bool(interface_address(options.gang_interface))
         if had_address and not self._has_gang_address:
             log.warning(
                 "event=gang_interface_down interface=%s detail=%s",
@@ -169,18 +174,15 @@ class NodeFactsCollector:
         self._load_measured_s = now
         load = self._resources.driver.load()
         if load is not None:
-            cpu_percent, ram_free_bytes, step = (
-                round(load.cpu_busy_percent),
-                load.ram_free_bytes,
-                max(self._base.ram_bytes // 20, 1),
-            )
+            cpu_percent = round(load.cpu_busy_percent)
+            step = max(self._base.ram_bytes // 20, 1)
             previous_load = self.load or MachineLoad(0, 0)
             self.load = MachineLoad(
                 health.round_to_step(previous_load.cpu_busy_percent, cpu_percent, CPU_STEP_PERCENT),
-                health.round_to_step(previous_load.ram_free_bytes, ram_free_bytes, step, up=False),
+                health.round_to_step(previous_load.ram_free_bytes, load.ram_free_bytes, step, up=False),
             )
 
-    def _gpu_with_memory_fault(self, gpu: Gpu) -> Gpu:
+    def _add_fault_if_memory_not_freed(self, gpu: Gpu) -> Gpu:
         if gpu.fault or not self._is_memory_overdue(gpu.uuid):
             return gpu
         return replace(gpu, fault="memory: GPU memory of a finished job has not been freed")
@@ -196,7 +198,7 @@ class NodeFactsCollector:
         for gpu in scan.gpus:
             reading = readings.get(gpu.uuid)
             busy = held is None or gpu.uuid in held or gpu.uuid in settling
-            foreign_bytes = self._external_gpu_memory_bytes(gpu.uuid, reading, busy) if reading else 0
+            foreign_bytes = self._measure_external_gpu_memory(gpu.uuid, reading, busy) if reading else 0
             self._reported[gpu.uuid] = health.build_gpu_report(
                 gpu, reading, foreign_bytes, self._reported.get(gpu.uuid)
             )
@@ -205,9 +207,10 @@ class NodeFactsCollector:
                 self.suspects.record_clocks(gpu.uuid, reading.slowdown)
             elif gpu.uuid in settling and not gpu.fault:
                 self._settling.pop(gpu.uuid, None)  # Without a memory reading, there is nothing to wait for.
-            memory_by_job = (
-                self._memory_of_jobs(reading, foreign_bytes, (held or {}).get(gpu.uuid, ())) if reading else {}
-            )
+            memory_by_job = {}
+            if reading:
+                job_ids = held.get(gpu.uuid, ()) if held else ()
+                memory_by_job = self._measure_gpu_memory_by_job(reading, foreign_bytes, job_ids)
             telemetry.append(GpuTelemetry(gpu, reading, foreign_bytes, gpu.uuid in self._settling, memory_by_job))
         for device, xid in scan.xids:
             for gpu in scan.gpus:
@@ -219,7 +222,7 @@ class NodeFactsCollector:
         self._reported = {uuid: gpu for uuid, gpu in self._reported.items() if uuid in present_uuids}
         self.telemetry = tuple(telemetry)
 
-    def _memory_of_jobs(self, reading: GpuReading, foreign: int, holders: Collection[str]) -> dict[str, int]:
+    def _measure_gpu_memory_by_job(self, reading: GpuReading, foreign: int, holders: Collection[str]) -> dict[str, int]:
         """Return the GPU memory used by each job. The GPU driver's PIDs are ignored in a container, where they are
         invalid.
         """
@@ -231,7 +234,7 @@ class NodeFactsCollector:
             lambda pid: health.find_job_of_process(pid, jobs_dir) if pids_are_valid and holders else "",
         )
 
-    def _external_gpu_memory_bytes(self, uuid: str, reading: GpuReading, busy: bool) -> int:
+    def _measure_external_gpu_memory(self, uuid: str, reading: GpuReading, busy: bool) -> int:
         """Return the GPU memory used by other processes. `busy` means that a job uses the GPU or has yet to free it."""
         jobs_dir = self._resources.data_dir / "jobs"
         if self._foreign_programs is None:
@@ -292,8 +295,8 @@ class NodeFactsCollector:
             return
         duration_ms = self._runtime.timing.gpu_suspect_ms
         drains = [
-            DrainGpu(self._resources.peer, uuid, True, doubt.reason, 0 if doubt.until_lifted else duration_ms)
-            for uuid, doubt in self.suspects.suspicions.items()
+            DrainGpu(self._resources.peer, uuid, True, suspicion.reason, 0 if suspicion.until_lifted else duration_ms)
+            for uuid, suspicion in self.suspects.suspicions.items()
         ]
         await self._resources.replica.propose(drains)
         for drain in drains:

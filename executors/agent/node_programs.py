@@ -28,24 +28,24 @@ MAX_CHARS = 500
 class ProgramFailure:
     """The reason why a template or code version cannot run on this node, and when to retry it."""
 
-    why: str
+    reason: str
     template: Template | None
     #: The problem is resolved as soon as any of these paths exists.
     paths: Sequence[str]
-    times: int
-    until_s: float
+    earlier_failures: int
+    retry_at_s: float
 
 
 class ProgramFailureTracker:
     """Tracks the programs that cannot run on this node. Use it only from the agent's event loop.
 
-    `tell` is called when a change should be sent to the cluster immediately.
+    `on_failure` is called after each new failure, which should be sent to the cluster immediately.
     """
 
-    def __init__(self, tell: Callable[[], None] = lambda: None) -> None:
-        self._notify = tell
-        #: Failures by template name or version digest. An entry is kept after `until_s`, because it holds the failure
-        #: count.
+    def __init__(self, on_failure: Callable[[], None] = lambda: None) -> None:
+        self._on_failure = on_failure
+        #: Failures by template name or version digest. An entry is kept after `retry_at_s`, because it holds the
+        #: failure count.
         self._program_failures: dict[str, ProgramFailure] = {}
         #: For each version that could not be fetched, by digest: the nodes that were known to store it.
         self._failed_sources: dict[str, set[str]] = {}
@@ -53,21 +53,23 @@ class ProgramFailureTracker:
     def failed(
         self,
         name: str,
-        why: str,
+        reason: str,
         now_s: float,
         template: Template | None = None,
         paths: Sequence[str] = (),
         *,
         lasting: bool = False,
     ) -> None:
-        """Record that a template or version cannot run here. With `lasting`, wait until `look` detects a change."""
+        """Record that a template or version cannot run here. With `lasting`, retry only after a change on the node."""
         previous = self._program_failures.get(name)
-        if previous is not None and now_s < previous.until_s:
+        if previous is not None and now_s < previous.retry_at_s:
             return  # Concurrent jobs that fail for the same reason count as one failure.
-        failure_count = previous.times + 1 if previous is not None else 0
-        until_s = math.inf if lasting else now_s + min(INITIAL_RETRY_DELAY_S * 2**failure_count, MAX_RETRY_DELAY_S)
-        self._program_failures[name] = ProgramFailure(why[:MAX_CHARS], template, paths, failure_count, until_s)
-        self._notify()
+        failure_count = previous.earlier_failures + 1 if previous is not None else 0
+        retry_at_s = math.inf
+        if not lasting:
+            retry_at_s = now_s + min(INITIAL_RETRY_DELAY_S * 2**failure_count, MAX_RETRY_DELAY_S)
+        self._program_failures[name] = ProgramFailure(reason[:MAX_CHARS], template, paths, failure_count, retry_at_s)
+        self._on_failure()
 
     def record_fetch_failure(self, packed: ResolvedInput) -> None:
         """Record that a code version could not be fetched from any of its sources."""
@@ -76,9 +78,8 @@ class ProgramFailureTracker:
     def retry_fetches(self, state: State) -> None:
         """Cancel the retry delay of each code version that has gained a source since its fetch failed."""
         for digest, previous_sources in list(self._failed_sources.items()):
-            current_sources = self._failed_sources[digest] = _list_nodes_with_archive(
-                queries.resolve_input(state, "", digest)
-            )
+            current_sources = _list_nodes_with_archive(queries.resolve_input(state, "", digest))
+            self._failed_sources[digest] = current_sources
             if current_sources - previous_sources:
                 del self._failed_sources[digest]
                 self._program_failures.pop(digest, None)
@@ -86,7 +87,9 @@ class ProgramFailureTracker:
     def told(self, now_s: float) -> dict[str, str]:
         """Return the failure reason of each template and code version that currently cannot run on this node."""
         return {
-            name: failure.why for name, failure in sorted(self._program_failures.items()) if now_s < failure.until_s
+            name: failure.reason
+            for name, failure in sorted(self._program_failures.items())
+            if now_s < failure.retry_at_s
         }
 
     def look(self, templates: Mapping[str, Template]) -> None:

@@ -66,5 +66,5 @@ class AgentOptions:
     #: The source of preemption notices for this machine, and its polling interval.
     notice: PreemptionNoticePoller = field(default_factory=PreemptionNoticePoller)
     notice_every_s: float = 5.0
-    patience: FetchTimeouts = field(default_factory=FetchTimeouts)
+    fetch_timeouts: FetchTimeouts = field(default_factory=FetchTimeouts)
     request_timeout_s: float = 10.0

@@ -123,7 +123,7 @@ def open_node_resources(
         http = owned_http_client = httpx.AsyncClient(timeout=httpx.Timeout(30.0, connect=5.0), trust_env=False)
     limiter = RateLimiter(options.transfer_bytes_per_s)
     transfers = ArtifactDownloader(
-        blobs, http, identity.peer, limiter, object_store=object_store, timeouts=options.patience
+        blobs, http, identity.peer, limiter, object_store=object_store, timeouts=options.fetch_timeouts
     )
     if blobs.pool is None:
         blobs.pool = disk_pool

@@ -65,12 +65,12 @@ class SelfCheck:
     async def _check_if_due(self) -> None:
         if self._is_enabled and (self.refusal or self._failed_jobs != self._runtime.failed_jobs):
             try:
-                await self.check()
+                await self.run_check_now()
             except ProbeError:
-                return  # The reason is stored in `refusal`.
+                return  # The reason is stored in `not_ready_reason`.
 
-    async def check(self) -> str:
-        """Run the test job now, update `refusal`, and return the version of the interpreter. Raises ProbeError."""
+    async def run_check_now(self) -> str:
+        """Run the test job, update `not_ready_reason`, and return the interpreter's version. Raises ProbeError."""
         async with self._lock:
             failed_jobs = self._runtime.failed_jobs
             try:

@@ -32,7 +32,7 @@ from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.agent.state_db import StateDbError
 from executors.drivers.ssh import known_hosts
 from executors.drivers.ssh.address import host_address
-from executors.drivers.ssh.connection import POLL_INTERVAL_S as HOST_LOOK_S
+from executors.drivers.ssh.connection import POLL_INTERVAL_S as HOST_POLL_INTERVAL_S
 from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimits
 from executors.drivers.ssh.driver import SshDriver
 from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
@@ -100,7 +100,7 @@ class Gateway:
         options: AgentOptions,
         keys: SshOptions,
         cluster_id: Callable[[], str],
-        look_s: float = HOST_LOOK_S,
+        host_poll_interval_s: float = HOST_POLL_INTERVAL_S,
     ) -> None:
         """Create the gateway. `cluster_id` returns "" until the cluster is known; `options` are the node's agent
         options.
@@ -116,7 +116,7 @@ class Gateway:
         self._keys = keys
         self._cluster_id = cluster_id
         self.hosts: dict[str, ManagedSshHost] = {}
-        self._poll_interval_s = look_s
+        self._poll_interval_s = host_poll_interval_s
 
     async def run(self) -> None:
         """Apply the host settings until cancelled. Jobs then keep running, and the next run reattaches to them."""
@@ -245,7 +245,7 @@ class Gateway:
         entry = self.hosts[name]
         driver = await SshDriver.open(name, self._build_ssh_target(name, setting), data_dir, limits)
         try:
-            agent = self._agent(name, setting, data_dir, driver)
+            agent = self._create_host_agent(name, setting, data_dir, driver)
         except BaseException:
             await driver.close_connection()
             raise
@@ -262,7 +262,7 @@ class Gateway:
             polling.cancel()
             await asyncio.gather(running, polling, return_exceptions=True)
 
-    def _agent(self, name: str, setting: Host, data_dir: Path, driver: SshDriver) -> Agent:
+    def _create_host_agent(self, name: str, setting: Host, data_dir: Path, driver: SshDriver) -> Agent:
         identity = NodeIdentity(name, self._address, SSH, self._cluster_id(), store_peer=self._node)
         options = replace(
             self._options,

@@ -121,19 +121,19 @@ class StateDb:
                 f"the state database {path} has schema version {schema_version}, expected {SCHEMA}; "
                 "run the release that wrote the file until its jobs have finished, or move the file away"
             )
-        self._write("insert or ignore into meta values ('schema', ?)", SCHEMA)
+        self._execute_write("insert or ignore into meta values ('schema', ?)", SCHEMA)
 
     def close(self) -> None:
         with self._lock:
             self._db.close()
 
     @property
-    def index(self) -> int:
+    def last_acted_log_index(self) -> int:
         """The highest Raft log index that the agent has acted on."""
         return self._read_meta_value("index")
 
     def record_log_index(self, index: int) -> None:
-        self._write(
+        self._execute_write(
             "insert into meta values ('index', ?) on conflict (name) do update set value = max(value, excluded.value)",
             index,
         )
@@ -147,13 +147,13 @@ class StateDb:
     def set_cluster(self, cluster_id: str) -> None:
         """Record the node's cluster. If the cluster has changed, reset the cluster-specific log index."""
         if self.cluster_id != cluster_id:
-            self._write("insert or replace into meta values ('cluster', ?)", cluster_id)
-            self._write("delete from meta where name = ?", "index")
+            self._execute_write("insert or replace into meta values ('cluster', ?)", cluster_id)
+            self._execute_write("delete from meta where name = ?", "index")
 
     def next_incarnation(self, wall_ms: int) -> int:
         """Return an incarnation number greater than all earlier ones, even if the wall clock has gone backwards."""
         incarnation = max(self._read_meta_value("incarnation") + 1, wall_ms)
-        self._write("insert or replace into meta values ('incarnation', ?)", incarnation)
+        self._execute_write("insert or replace into meta values ('incarnation', ?)", incarnation)
         return incarnation
 
     def record_start_intent(
@@ -163,7 +163,7 @@ class StateDb:
 
         A restart preserves the time of the first start and the last failure.
         """
-        self._write(
+        self._execute_write(
             "insert into attempt (job, fence, assignment, folder, boot_id, started_at_s) values (?, ?, ?, ?, ?, ?) "
             "on conflict (job, fence) do update set assignment = excluded.assignment, folder = excluded.folder, "
             "boot_id = excluded.boot_id, pid = 0, ticks = 0, stop_cause = '', reported = 0, due_s = 0",
@@ -172,26 +172,26 @@ class StateDb:
 
     def handle(self, job: str, fence: int, process: ProcessIdentity) -> None:
         """Record the shim's process after the job has started."""
-        self._write(
+        self._execute_write(
             "update attempt set pid = ?, ticks = ? where job = ? and fence = ?", process.pid, process.ticks, job, fence
         )
 
-    def waits(self, job: str, fence: int, restarts: int, due_s: float, failure: bytes) -> None:
+    def record_pending_restart(self, job: str, fence: int, restarts: int, due_s: float, failure: bytes) -> None:
         """Record that the job process failed and will restart at `due_s`."""
-        self._write(
+        self._execute_write(
             "update attempt set restarts = ?, due_s = ?, failure = ? where job = ? and fence = ?",
             restarts, due_s, failure, job, fence,
         )  # fmt: skip
 
     def stopping(self, job: str, fence: int, cause: str) -> None:
         """Record why a job is being stopped, so that a later node process reports the same reason."""
-        self._write("update attempt set stop_cause = ? where job = ? and fence = ?", cause, job, fence)
+        self._execute_write("update attempt set stop_cause = ? where job = ? and fence = ?", cause, job, fence)
 
     def mark_job_reported(self, job: str, fence: int) -> None:
-        self._write("update attempt set reported = 1 where job = ? and fence = ?", job, fence)
+        self._execute_write("update attempt set reported = 1 where job = ? and fence = ?", job, fence)
 
     def forget(self, job: str, fence: int) -> None:
-        self._write("delete from attempt where job = ? and fence = ?", job, fence)
+        self._execute_write("delete from attempt where job = ? and fence = ?", job, fence)
 
     def entries(self) -> list[JobRecord]:
         rows = self._query_rows(
@@ -211,7 +211,7 @@ class StateDb:
             except sqlite3.Error as error:
                 self._raise_database_error("read", error)
 
-    def _write(self, statement: str, *values: object) -> None:
+    def _execute_write(self, statement: str, *values: object) -> None:
         with self._lock:
             try:
                 self._db.execute(statement, values)

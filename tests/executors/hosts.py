@@ -77,7 +77,7 @@ class Site:
             options=OPTIONS,
             keys=self.keys,
             cluster_id=lambda: "c1",
-            look_s=0.05,
+            host_poll_interval_s=0.05,
         )
         self.task = asyncio.create_task(self.gateway.run())
 

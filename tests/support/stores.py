@@ -42,7 +42,7 @@ EAGER = AgentOptions(
     scrub_bytes_per_s=0.0,
     blob_min_age_s=3600.0,
     evict_min_age_s=0.0,
-    patience=FetchTimeouts(unreachable_s=5.0, busy_s=140.0, pause_s=0.02),
+    fetch_timeouts=FetchTimeouts(unreachable_s=5.0, busy_s=140.0, pause_s=0.02),
 )
 
 
@@ -109,7 +109,7 @@ class StorageNode:
             site.http,
             name,
             object_store=object_store,
-            timeouts=options.patience,
+            timeouts=options.fetch_timeouts,
             rng=random.Random(f"transfers of {name}"),
         )
         self.replica_client = ReplicaClient(site.cluster)

@@ -18,7 +18,7 @@ from statemachine.replica import ReplicaError
 log = logging.getLogger(__name__)
 
 #: Total pause between failed uploads of a job's outputs after which the job fails. Transfer time does not count.
-STAGING_PATIENCE_S = 600.0
+MAX_STAGING_WAIT_S = 600.0
 
 
 async def upload_to_durable_node(
@@ -60,7 +60,7 @@ async def stage_outputs(store: NodeStore, replica: ReplicaClient, digests: Seque
                 await upload_to_durable_node(store, replica, digest, staged=True)
             return
         except (UploadFailed, ReplicaError, OSError) as error:
-            if waited_s >= STAGING_PATIENCE_S:
+            if waited_s >= MAX_STAGING_WAIT_S:
                 raise UploadFailed(str(error)) from error
             log.info("event=send_waits digest=%s error=%s", digest, error)
         await asyncio.sleep(pause_s)

@@ -184,12 +184,12 @@ class SshHostStorage:
         self._store = store
         self._replica = replica
         self._store_peer = store_peer
-        self._made: set[str] = set()
+        self._produced_digests: set[str] = set()
         self._has_new_files = store.transfers.to_report
 
     def made(self, digests: Iterable[str]) -> None:
         """Queue files that the cluster has registered under the SSH host's name for transfer to the gateway."""
-        self._made.update(digests)
+        self._produced_digests.update(digests)
         self._has_new_files.set()
 
     def replicate_now(self) -> None:
@@ -217,10 +217,13 @@ class SshHostStorage:
 
     async def _move_registrations_to_gateway(self) -> None:
         arrived = self._store.transfers.arrived
-        while self._made or arrived:
-            produced, fetched = sorted(self._made)[:MAX_PROPOSAL_COMMANDS], sorted(arrived)[:MAX_PROPOSAL_COMMANDS]
+        while self._produced_digests or arrived:
+            produced, fetched = (
+                sorted(self._produced_digests)[:MAX_PROPOSAL_COMMANDS],
+                sorted(arrived)[:MAX_PROPOSAL_COMMANDS],
+            )
             commands: list[Command] = [AddHolder(digest, self._store_peer) for digest in (*produced, *fetched)]
             commands += [DropHolder(digest, self._store.peer) for digest in produced]
             await self._replica.propose(commands)
-            self._made.difference_update(produced)
+            self._produced_digests.difference_update(produced)
             arrived.difference_update(fetched)

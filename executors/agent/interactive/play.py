@@ -75,7 +75,9 @@ class PlayEnginePool:
         if request_key not in self._answers and self._answers.waiting >= MAX_PENDING_REQUESTS:
             raise TooManyPlayRequests(f"too many pending move requests on this node (limit {MAX_PENDING_REQUESTS})")
         turns = await self._answers.get(request_key, partial(self._request_engine_turn, *request_key), within_s)
-        self._answers.forget(request_key)  # Do not cache: a different engine may serve the next identical request.
+        self._answers.discard_result(
+            request_key
+        )  # Do not cache: a different engine may serve the next identical request.
         return turns
 
     async def _request_engine_turn(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:

@@ -39,12 +39,12 @@ class SingleFlightCache(Generic[K, V]):
                 return await asyncio.shield(task)
         finally:
             if task.done() and (task.cancelled() or task.exception() is not None):
-                self.forget(question)  # The cause of the failure may be fixed before the next request.
+                self.discard_result(question)  # The cause of the failure may be fixed before the next request.
             finished_keys = [key for key, cached_task in self._answers.items() if cached_task.done()]
             for expired_key in finished_keys[: max(len(finished_keys) - self._max_cached, 0)]:
                 del self._answers[expired_key]
 
-    def forget(self, question: K) -> None:
+    def discard_result(self, question: K) -> None:
         self._answers.pop(question, None)
 
     def _start_shared_task(self, question: K, work: Callable[[], Coroutine[Any, Any, V]]) -> asyncio.Task[V]:

@@ -100,7 +100,7 @@ async def _check_agent(agent: Agent) -> list[DoctorCheck]:
         return [
             DoctorCheck(name, CheckStatus.SKIPPED, "the node offers no slots and no GPUs") for name in ("job", "gpu")
         ]
-    return await _check_jobs(agent.self_check.check(), agent.self_check.probes, facts)
+    return await _check_jobs(agent.self_check.run_check_now(), agent.self_check.probes, facts)
 
 
 async def _check_jobs(test_job: Awaitable[str], probes: ProbeRunner, facts: PeerFacts) -> list[DoctorCheck]:

@@ -41,7 +41,7 @@ async def ephemeral_node(folder: Path) -> AsyncIterator[AgentNode]:
 def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(durable_copies, "STAGING_PATIENCE_S", 0.01)
+    monkeypatch.setattr(durable_copies, "MAX_STAGING_WAIT_S", 0.01)
 
     async def test() -> None:
         async with ephemeral_node(tmp_path) as node:

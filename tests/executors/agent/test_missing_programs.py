@@ -59,10 +59,10 @@ async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
 
 def test_unverifiable_program_is_retried_with_exponential_backoff() -> None:
     programs = ProgramFailureTracker()
-    programs.failed("v", "its build failed", 0.0)
-    programs.failed("v", "duplicate", 1.0)
+    programs.record_failure("v", "its build failed", 0.0)
+    programs.record_failure("v", "duplicate", 1.0)
     assert programs.told(INITIAL_RETRY_DELAY_S - 1) == {"v": "its build failed"}
     assert not programs.told(INITIAL_RETRY_DELAY_S)
-    programs.failed("v", "again", INITIAL_RETRY_DELAY_S)
+    programs.record_failure("v", "again", INITIAL_RETRY_DELAY_S)
     assert programs.told(3 * INITIAL_RETRY_DELAY_S - 1) == {"v": "again"}
     assert not programs.told(3 * INITIAL_RETRY_DELAY_S)

@@ -260,7 +260,7 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
                 one.cluster.place_work(work, "n1", gpus=("GPU-0",))
                 await wait_until_async(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
                 await wait_until_async(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
-            (gpu,) = (await one.agent.node.facts()).gpus
+            (gpu,) = (await one.agent.node.collect_facts(one.agent.runners.job_ids_by_gpu())).gpus
             assert (gpu.fault, gpu.foreign_bytes) == ("", 0)
 
     run(go)
@@ -291,7 +291,7 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
                 await wait_until_async(lambda: not one.agent.runners and not one.agent.node.unavailable_gpus)
                 # The cluster may have received a report from before the GPU was free.
                 await wait_until_async(lambda: not one.cluster.state.peers["n1"].facts.gpus[0].fault)
-            facts = await one.agent.node.facts()
+            facts = await one.agent.node.collect_facts(one.agent.runners.job_ids_by_gpu())
             assert [(gpu.uuid, gpu.fault) for gpu in facts.gpus] == [("MPS-0", "")]
 
     run(go)

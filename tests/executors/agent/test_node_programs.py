@@ -15,7 +15,7 @@ def test_a_new_holder_ends_the_pause_after_a_failed_fetch_but_not_after_a_failed
     programs = ProgramFailureTracker()
     programs.record_fetch_failure(queries.resolve_input(cluster.state, "project", LOST))
     for digest in (LOST, BROKEN):
-        programs.failed(digest, "failure", 0.0)
+        programs.record_failure(digest, "failure", 0.0)
 
     def paused() -> set[str]:
         programs.retry_fetches(cluster.state)

@@ -97,7 +97,7 @@ async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) 
         job = one.assign_job("w1", program(WAIT))
         await one.says(job.job, "up")
         post = one.gateway.hosts["h1"]
-        post.agent.resources.state_db._write("update attempt set boot_id = 'before'")
+        post.agent.resources.state_db._execute_write("update attempt set boot_id = 'before'")
         post.driver._connection.boot_id = "before"
         one.proxy.cut()
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -143,7 +143,7 @@ async def test_a_host_whose_agent_cannot_be_made_keeps_no_connection(
 ) -> None:
     monkeypatch.setattr("executors.agent.ssh_gateway.RETRY_S", 0.1)
     drivers: list[Any] = []
-    made = Gateway._agent
+    made = Gateway._create_host_agent
 
     def fails(gateway: Gateway, name: str, setting: settings.Host, data_dir: Path, driver: Any) -> Any:
         drivers.append(driver)
@@ -151,7 +151,7 @@ async def test_a_host_whose_agent_cannot_be_made_keeps_no_connection(
             raise StateDbError("failure")
         return made(gateway, name, setting, data_dir, driver)
 
-    monkeypatch.setattr(Gateway, "_agent", fails)
+    monkeypatch.setattr(Gateway, "_create_host_agent", fails)
 
     async with site(server, tmp_path):
         assert [bool(driver._connection._link.broken) for driver in drivers] == [True, False]
@@ -173,13 +173,13 @@ async def test_a_defect_in_serving_a_host_is_logged_and_the_host_is_served_again
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("executors.agent.ssh_gateway.RETRY_S", 0.1)
-    made = Gateway._agent
+    made = Gateway._create_host_agent
 
     def fails_once(gateway: Gateway, *parts: Any) -> Any:
-        monkeypatch.setattr(Gateway, "_agent", made)
+        monkeypatch.setattr(Gateway, "_create_host_agent", made)
         raise LookupError("a defect")
 
-    monkeypatch.setattr(Gateway, "_agent", fails_once)
+    monkeypatch.setattr(Gateway, "_create_host_agent", fails_once)
 
     async with site(server, tmp_path):
         assert "event=host_fault host=h1" in caplog.text

@@ -71,32 +71,34 @@ class CheckpointReplicator:
         attempted_s = failing_since_s = self._runner.started_at_s
         failures, reported = 0, False
         while not self._runner.orders.disowned:
-            await self._wait(attempted_s, RETRY_S * 2 ** min(failures - 1, 20) if failures else float("inf"))
+            retry_delay_s = RETRY_S * 2 ** min(failures - 1, 20) if failures else float("inf")
+            await self._wait_until_checkpoint_is_due(attempted_s, retry_delay_s)
             attempted_s = self._resources.clock.boot_s()
             try:
                 await self._store_changed_checkpoint()
                 await self._upload_last_checkpoint()
             except (BadCheckpoint, UploadFailed, ReplicaError, OSError) as error:
-                failing_since_s = failing_since_s if failures else attempted_s
+                if not failures:
+                    failing_since_s = attempted_s
                 failures += 1
-                if (
-                    not reported
-                    and failures >= FAILURES_BEFORE_REPORT
-                    and attempted_s - failing_since_s >= self._interval_s
-                ):
+                is_persistent = failures >= FAILURES_BEFORE_REPORT and attempted_s - failing_since_s >= self._interval_s
+                if is_persistent and not reported:
                     reported = True
                     await report_not_saved(self._runner, str(error))
             else:
                 failures, reported = 0, False
 
-    async def _wait(self, since_s: float, limit_s: float) -> None:
+    async def _wait_until_checkpoint_is_due(self, since_s: float, limit_s: float) -> None:
         """Wait for the checkpoint interval or `limit_s`, whichever is shorter, applying any change to the interval."""
         poll_s = self._resources.options.upkeep_every_s
         while True:
             interval_s = self._interval_s
-            remaining_s = since_s + min(interval_s, limit_s) - self._resources.clock.boot_s() if interval_s else poll_s
+            if not interval_s:
+                await asyncio.sleep(poll_s)
+                continue
+            remaining_s = since_s + min(interval_s, limit_s) - self._resources.clock.boot_s()
             await asyncio.sleep(max(min(remaining_s, poll_s), 0.0))
-            if interval_s and remaining_s <= poll_s:
+            if remaining_s <= poll_s:
                 return
 
     async def _store_changed_checkpoint(self) -> None:

@@ -61,14 +61,10 @@ async def _list_restorable_checkpoints(runner: JobContext, newest: ResolvedInput
 
 def _resolve_retained_checkpoints(state: State, work_id: str) -> list[ResolvedInput]:
     work = state.work.get(work_id)
-    return (
-        [
-            queries.resolve_input(state, checkpoint.name, checkpoint.digest)
-            for checkpoint in checkpoints.retained_checkpoints(state, work)
-        ]
-        if work
-        else []
-    )
+    if work is None:
+        return []
+    retained = checkpoints.retained_checkpoints(state, work)
+    return [queries.resolve_input(state, checkpoint.name, checkpoint.digest) for checkpoint in retained]
 
 
 async def _fetch_and_unpack_checkpoint(runner: JobContext, saved: ResolvedInput) -> None:

@@ -87,7 +87,7 @@ async def _report_restart(runner: JobContext, failure: Failure, due_s: float) ->
     command = RestartJob(*runner.key, count, failure.error_class, error, runner.resources.clock.wall_ms())
     if obstacle := _extract_denial_reason(await runner.report(command)):
         raise RestartDenied(obstacle)
-    runner.resources.state_db.waits(*runner.key, count, due_s, _encode(failure))
+    runner.resources.state_db.record_pending_restart(*runner.key, count, due_s, _encode(failure))
     runner.restarts = LocalRestartState(count, failure, due_s)
 
 

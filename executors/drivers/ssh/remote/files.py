@@ -59,7 +59,7 @@ class HostDir:
 
     def claim(self, incarnation: int) -> None:
         """Take exclusive ownership of the host. Raises HostClaimedByOtherAgent if a newer agent has claimed it."""
-        with self.alone("owner"):
+        with self.hold_file_lock("owner"):
             owner = self._read_owner_incarnation()
             if owner > incarnation:
                 raise HostClaimedByOtherAgent(
@@ -71,7 +71,7 @@ class HostDir:
     @contextlib.contextmanager
     def hold_ownership_lock(self) -> Iterator[None]:
         """Keep other agents from claiming the host during the block. Raises HostClaimedByOtherAgent if one has."""
-        with self.alone("owner"):
+        with self.hold_file_lock("owner"):
             if self._read_owner_incarnation() != self._incarnation:
                 raise HostClaimedByOtherAgent("another agent has claimed this host")
             yield
@@ -81,7 +81,7 @@ class HostDir:
         return int(owner.get("incarnation", -1))
 
     @contextlib.contextmanager
-    def alone(self, name: str) -> Iterator[None]:
+    def hold_file_lock(self, name: str) -> Iterator[None]:
         """Hold an exclusive file lock, because the server program of a lost connection may still be running.
 
         Always acquire a job's lock before the owner lock.

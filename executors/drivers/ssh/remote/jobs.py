@@ -48,7 +48,7 @@ class JobRequestHandler:
     ) -> dict[str, Any]:
         """Create a job directory, write its small text files, and link its inputs."""
         folder = self._root.job(name)
-        with self._root.alone(folder.name):
+        with self._root.hold_file_lock(folder.name):
             if (folder / "order.json").exists():
                 # This is a duplicate request that was delayed in a dead connection.
                 raise ValueError(f"job {folder.name} has already started")
@@ -70,7 +70,7 @@ class JobRequestHandler:
     ) -> dict[str, Any]:
         """Start a job's shim. A retried request returns the shim that the first request started."""
         folder = self._root.job(name)
-        with self._root.alone(folder.name), self._root.hold_ownership_lock():
+        with self._root.hold_file_lock(folder.name), self._root.hold_ownership_lock():
             if (folder / "order.json").exists():
                 time.sleep(shim.EXEC_DELAY_S)  # A new shim cannot be found by its environment until it has called exec.
                 if running_shim := process_control.find_shim(folder, self._boot_id):
@@ -141,7 +141,7 @@ class JobRequestHandler:
     def do_drop(self, name: str, checkpoint: str = "") -> dict[str, Any]:
         """Kill a job's remaining processes and delete its directory."""
         folder = self._root.job(name)
-        with self._root.alone(folder.name):  # Wait until the job is not being created or started.
+        with self._root.hold_file_lock(folder.name):  # Wait until the job is not being created or started.
             if folder.exists():
                 if running_shim := process_control.find_shim(folder, self._boot_id):
                     process_control.kill_shim_and_job(running_shim, folder, self._boot_id)
@@ -153,13 +153,13 @@ class JobRequestHandler:
 
     def do_pack(self, name: str) -> dict[str, Any]:
         """Archive a finished job's checkpoint into its directory. The size is 0 if there is no checkpoint."""
-        with self._root.alone(self._root.job(name).name):
+        with self._root.hold_file_lock(self._root.job(name).name):
             return {"size": pack_checkpoint(self._root.job(name))}
 
     def do_snapshot(self, name: str, work: str, previous: str) -> dict[str, Any]:
         """Archive a running job's checkpoint into its directory, if it has changed and is fully written."""
         folder = self._root.job(name)
-        with self._root.alone(folder.name):
+        with self._root.hold_file_lock(folder.name):
             return checkpoint_snapshot.take_snapshot(folder, work, previous)._asdict()
 
     def do_manifest(self, name: str, globs: list[str]) -> dict[str, Any]:
@@ -182,7 +182,7 @@ class JobRequestHandler:
         folder = self._root.job(name)
         archives: dict[str, tuple[str, int]] = {}
         job_root = folder.resolve()
-        with self._root.alone(folder.name):
+        with self._root.hold_file_lock(folder.name):
             for path in sorted({path for pattern in globs for path in folder.glob(pattern)})[:MAX_OUTPUT_FILES]:
                 if job_root in path.resolve().parents and directory_archive.has_files(path):
                     archive = f"out/.ringrift-directory-{len(archives)}"

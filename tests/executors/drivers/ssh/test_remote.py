@@ -283,7 +283,7 @@ def test_poll_and_start_respond_while_all_slow_threads_are_busy(
 def test_two_connections_do_not_make_one_folder_at_the_same_time(post: HostServer, tmp_path: Path) -> None:
     made = tmp_path / "root/jobs/w-1/spec.json"
     with ThreadPoolExecutor(1) as other:
-        with post.root.alone("w-1"):
+        with post.root.hold_file_lock("w-1"):
             furnished = other.submit(post.jobs.do_populate, "w-1", [], "", "w", "", {"spec.json": "{}"}, {})
             with pytest.raises(TimeoutError):
                 furnished.result(0.1)
