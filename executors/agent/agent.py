@@ -32,7 +32,7 @@ from executors.agent.artifacts.replication import SshHostStorage
 from executors.agent.artifacts.service import StorageService
 from executors.agent.clones import check_data_directory
 from executors.agent.concurrency import run_until_first_done
-from executors.agent.departure import Departure, require_ephemeral_support
+from executors.agent.departure import NodeShutdownCoordinator, require_ephemeral_support
 from executors.agent.events import AgentEvents
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
 from executors.agent.node_facts import NodeFactsCollector
@@ -119,7 +119,7 @@ class Agent:
         self._adopted = asyncio.Event()
         self._ended = asyncio.Event()
         self._started = False
-        self._index = resources.state_db.index
+        self._index = resources.state_db.last_acted_log_index
         self._last_pass_at_ms = 0
         self._start_limits = JobStartLimiter(resources, runtime)
         self.node = NodeFactsCollector(resources, runtime, self.gpus)
@@ -127,7 +127,9 @@ class Agent:
         self.runners = JobRunnerRegistry(resources, runtime, events, self.node, self._start_limits, self._halt)
         self.heartbeat = HeartbeatSender(resources, runtime, self.runners.runners_with_renewable_leases, send_heartbeat)
         self.storage = _create_storage_service(resources)
-        self.departure = Departure(resources, runtime, self.heartbeat, self.runners, self.storage, self._start_limits)
+        self.departure = NodeShutdownCoordinator(
+            resources, runtime, self.heartbeat, self.runners, self.storage, self._start_limits
+        )
         self._subscribe_to_events()
         if resources.store.projects is not None:
             resources.store.projects.protect_versions_in_use(self.runners.versions)
@@ -137,7 +139,7 @@ class Agent:
         self.events.gpus_freed.subscribe(self.runners.freed)
         self.events.program_failed.subscribe(self._report_program_status)
         if isinstance(self.storage, SshHostStorage):
-            self.events.files_registered.subscribe(self.storage.made)
+            self.events.files_registered.subscribe(self.storage.queue_registered_files)
 
     # --- Lifecycle ---
 
@@ -150,15 +152,15 @@ class Agent:
         try:
             facts = await self.resources.run_in_disk_pool(self.node.measure_initial_facts)
             if self.resources.store.projects is not None:
-                await self.resources.run_in_disk_pool(self.resources.store.projects.find)
-            self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.departure.refusal())
+                await self.resources.run_in_disk_pool(self.resources.store.projects.load_completed_builds)
+            self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.departure.find_not_ready_reason())
             self.heartbeat.incarnation = self.resources.state_db.next_incarnation(self._clock.wall_ms())
             await run_until_first_done(check_data_directory(self.resources), self._halt.wait())
             if self._halt.is_set():
                 return
             await self.runners.adopt()
             self._adopted.set()
-            await run_until_first_done(self._serve(), self._halt.wait())
+            await run_until_first_done(self._join_cluster_and_run_tasks(), self._halt.wait())
         finally:
             self._halt.set()
             tasks = list(self.runners.tasks.values())
@@ -167,19 +169,19 @@ class Agent:
             await asyncio.gather(*tasks, return_exceptions=True)
             if self.resources.store.projects is not None:
                 await self.resources.store.projects.close()
-            await self._close_in_thread()
+            await self._close_resources_in_thread()
             if self.resources.owned_http_client is not None:
                 await self.resources.owned_http_client.aclose()
             self._ended.set()
 
-    async def _close_in_thread(self) -> None:
-        """Run `_close` in a thread. After a cancellation, use a timeout, because no second cancellation will arrive."""
+    async def _close_resources_in_thread(self) -> None:
+        """Close the resources in a thread. A cancelled task uses a timeout, because it gets no second cancellation."""
         task = asyncio.current_task()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CANCELLED_CLOSE_S if task and task.cancelling() else None):
-                await asyncio.to_thread(self._close)
+                await asyncio.to_thread(self._close_resources)
 
-    def _close(self) -> None:
+    def _close_resources(self) -> None:
         """Wait for the thread pools to finish, then close open files. Blocking."""
         self.heartbeat.close()
         self.resources.shut_down_thread_pools()
@@ -194,7 +196,7 @@ class Agent:
         """
         self._start_limits.leaving = True
         if not self._started:
-            self._close()
+            self._close_resources()
             return True
         if stop_jobs:
             # Also stop the jobs of an earlier agent. A new data directory has none, but its check may take minutes.
@@ -225,20 +227,20 @@ class Agent:
             not_ready=self.heartbeat.facts.not_ready,
         )
 
-    async def _serve(self) -> None:
+    async def _join_cluster_and_run_tasks(self) -> None:
         if self.options.ephemeral:
             await require_ephemeral_support(self.resources)
-        await self.heartbeat.join()
+        await self.heartbeat.join_cluster()
         await self._kill_leftover_processes()
         self._start_limits.record_assignments_read()
         await run_until_first_done(
             self._watch_cluster_state(),
-            self._check_and_reconcile(),
+            self._run_self_check_and_reconcile_loop(),
             self.heartbeat.run(),
             self._run_maintenance_loop(),
             self.storage.run(),
-            self.departure.watch_notice(),
-            self._record_losses(),
+            self.departure.watch_for_preemption(),
+            self._record_training_losses(),
         )
 
     async def _kill_leftover_processes(self) -> None:
@@ -246,9 +248,7 @@ class Agent:
         records = await self.resources.run_in_disk_pool(self.resources.state_db.entries)
         boot_id = self.resources.boot_id
         active_dirs = [
-            Path(record.folder)
-            for record in records
-            if not record.mark_job_reported and record.process.boot_id == boot_id
+            Path(record.folder) for record in records if not record.is_reported and record.process.boot_id == boot_id
         ]
         await self.resources.driver.claim(self.heartbeat.incarnation, active_dirs)
 
@@ -267,10 +267,12 @@ class Agent:
                 index = applied_index
                 self.events.reconcile_requested.set()
 
-    async def _check_and_reconcile(self) -> None:
-        await self.self_check.first(self.heartbeat.facts)
-        if refusal := self.self_check.refusal:
-            self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=self.heartbeat.facts.not_ready or refusal))
+    async def _run_self_check_and_reconcile_loop(self) -> None:
+        await self.self_check.run_first_check(self.heartbeat.facts)
+        if refusal := self.self_check.not_ready_reason:
+            self.heartbeat.update_facts(
+                replace(self.heartbeat.facts, not_ready=self.heartbeat.facts.not_ready or refusal)
+            )
         await run_until_first_done(self._run_reconcile_loop(), self.self_check.run())
 
     async def _run_reconcile_loop(self) -> None:
@@ -316,7 +318,7 @@ class Agent:
             [a.job for a in view.assignments],
             [a.local_job_state() for a in self.runners.values()],
             self._clock.boot_s(),
-            self._start_limits.capacity(self.heartbeat.facts, self.node.unavailable_gpus, view),
+            self._start_limits.compute_start_capacity(self.heartbeat.facts, self.node.unavailable_gpus, view),
         )
         if is_stale:
             # A stale view must not start or stop jobs, but releasing new assignments is always safe.
@@ -340,7 +342,7 @@ class Agent:
     async def _run_maintenance_loop(self) -> None:
         while True:
             await asyncio.sleep(self.options.upkeep_every_s)
-            facts = await self.node.facts(self.runners.job_ids_by_gpu())
+            facts = await self.node.collect_facts(self.runners.job_ids_by_gpu())
             self.heartbeat.load = self.node.load
             self._check_idle_gpus()
             secrets_error = await self.resources.run_in_disk_pool(
@@ -351,18 +353,23 @@ class Agent:
                 leaving_reason
                 or self.runtime.preemption_notice
                 or facts.not_ready
-                or self.departure.refusal()
+                or self.departure.find_not_ready_reason()
                 or secrets_error[:256]
             )
             reported_facts = replace(
-                facts, not_ready=not_ready_reason or self.self_check.refusal or self._start_limits.stale_view_reason()
+                facts,
+                not_ready=not_ready_reason
+                or self.self_check.not_ready_reason
+                or self._start_limits.stale_view_reason(),
             )
             if (state := self._replica.live_state()) is not None:
-                self.runtime.program_failures.retry_fetches(state)
-                await self.resources.run_in_disk_pool(self.runtime.program_failures.look, state.templates())
-            self.heartbeat.tell(reported_facts, self._program_status())
+                self.runtime.program_failures.unblock_versions_with_new_sources(state)
+                await self.resources.run_in_disk_pool(
+                    self.runtime.program_failures.clear_resolved_failures, state.templates()
+                )
+            self.heartbeat.update_facts(reported_facts, self._build_program_status())
             active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
-            await self.node.sweep(self.logs, active_jobs)
+            await self.node.drain_suspect_gpus_and_delete_old_files(self.logs, active_jobs)
             self.events.reconcile_requested.set()
 
     def _check_idle_gpus(self) -> None:
@@ -374,7 +381,7 @@ class Agent:
         if self._replica.feature_level >= IDLE_GPU_REPORTS:  # Earlier releases cannot decode this report.
             self.heartbeat.idle_gpus = self._idle_gpus.overdue
 
-    async def _record_losses(self) -> None:
+    async def _record_training_losses(self) -> None:
         """Record the loss values of running training jobs, and repair old loss files one at a time."""
         last_repair_s = self._clock.boot_s()
         repair_steps = recorder.repair_idle_files(self.resources.data_dir / recorder.FOLDER, self._clock.wall_ms)
@@ -387,15 +394,17 @@ class Agent:
                 await self.resources.run_in_disk_pool(next, repair_steps)
 
     def _report_program_status(self) -> None:
-        self.heartbeat.tell(self.heartbeat.facts, self._program_status())
+        self.heartbeat.update_facts(self.heartbeat.facts, self._build_program_status())
 
-    def _program_status(self) -> dict[str, str]:
+    def _build_program_status(self) -> dict[str, str]:
         """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
         if self._replica.feature_level < PROGRAM_STATUS:
             return {}
         projects = self.resources.store.projects
-        ready = projects.ready if projects is not None else ()
-        return self.runtime.program_failures.told(self._clock.boot_s()) | dict.fromkeys(sorted(ready), "")
+        ready = projects.built_version_digests if projects is not None else ()
+        return self.runtime.program_failures.list_current_failures(self._clock.boot_s()) | dict.fromkeys(
+            sorted(ready), ""
+        )
 
 
 def _create_storage_service(resources: NodeResources) -> StorageService | SshHostStorage:

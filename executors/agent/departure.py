@@ -62,7 +62,7 @@ async def require_ephemeral_support(resources: NodeResources) -> None:
         await asyncio.sleep(RETRY_S)
 
 
-class Departure:
+class NodeShutdownCoordinator:
     """Stops an agent's jobs and saves their files elsewhere. Use it only from the agent's event loop."""
 
     def __init__(
@@ -87,7 +87,7 @@ class Departure:
         #: Whether a handover has reported every job, uploaded every file and left the cluster.
         self.is_complete = False
 
-    def refusal(self) -> str:
+    def find_not_ready_reason(self) -> str:
         """Return why the time limit or the owner's schedule blocks new jobs, or an empty string."""
         options = self._resources.options
         has_time_limit = options.last_start_ms > 0
@@ -95,7 +95,7 @@ class Departure:
             return f"{STOPPING} soon, because of its time limit"
         return options.notice.refusal()
 
-    async def watch_notice(self) -> None:
+    async def watch_for_preemption(self) -> None:
         """Poll for a preemption notice until cancelled. On notice, stop the jobs and copy artifacts to other nodes."""
         resources, notice = self._resources, self._resources.options.notice
         while notice.has_sources:
@@ -107,7 +107,7 @@ class Departure:
                 self._runtime.preemption_notice = notice_text
                 # After a withdrawal, the maintenance loop updates `not_ready`, since other reasons may apply.
                 if notice_text:
-                    self._heartbeat.tell(replace(self._heartbeat.facts, not_ready=notice_text))
+                    self._heartbeat.update_facts(replace(self._heartbeat.facts, not_ready=notice_text))
             if notice_text:
                 self._runners.stop_all(notice_text)
                 self._storage.replicate_now()
@@ -184,7 +184,7 @@ class Departure:
 
     async def _refuse_new_jobs(self, within_s: float) -> bool:
         """Report the node as not ready, so that requeued items do not return. Return whether the cluster confirmed."""
-        self._heartbeat.tell(replace(self._heartbeat.facts, not_ready=STOPPING))
+        self._heartbeat.update_facts(replace(self._heartbeat.facts, not_ready=STOPPING))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 await self._heartbeat.wait_until_acknowledged()

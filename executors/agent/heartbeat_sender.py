@@ -76,7 +76,7 @@ class HeartbeatSender:
         """Wait for the heartbeat thread to finish its work, then shut it down. Blocking."""
         self._thread.shutdown()
 
-    def tell(self, facts: PeerFacts, programs: dict[str, str] | None = None) -> None:
+    def update_facts(self, facts: PeerFacts, programs: dict[str, str] | None = None) -> None:
         """Update the node facts, and trigger an early heartbeat if they have changed."""
         self.facts = facts
         if programs is not None:
@@ -93,7 +93,7 @@ class HeartbeatSender:
         async with self._sent:
             await self._sent.wait_for(lambda: self.facts == self._facts_sent)
 
-    async def join(self) -> None:
+    async def join_cluster(self) -> None:
         """Register this process with the cluster. Raises AgentRefused if another process uses its node name."""
         resources, clock = self._resources, self._resources.clock
         join_command = JoinEphemeralPeer if resources.options.ephemeral else JoinPeer
@@ -176,7 +176,7 @@ class HeartbeatSender:
             if self.is_leaving:
                 return False
             log.warning("event=heartbeat_refused peer=%s error=%s", resources.peer, error)
-            await self.join()
+            await self.join_cluster()
         except (ReplicaError, TimeoutError) as error:
             log.info("event=heartbeat_unanswered peer=%s error=%s", resources.peer, error)
             for runner in reported:

@@ -117,7 +117,7 @@ class NodeFactsCollector:
             await self._resources.run_in_disk_pool(self._scan_gpus, frozenset(settling), jobs_by_gpu)
         return await self._resources.run_in_disk_pool(self._build_node_facts)
 
-    def ended(self, gpus: Collection[str]) -> None:
+    def record_job_ended_on_gpus(self, gpus: Collection[str]) -> None:
         """Record that the last job on these GPUs has finished. The GPUs are reused once their memory is free."""
         for uuid in gpus:
             self._settling.setdefault(uuid, self._resources.clock.boot_s())
@@ -257,7 +257,9 @@ class NodeFactsCollector:
         elif used_bytes <= self._idle_bytes.get(uuid, 0) + GPU_SLACK_BYTES:
             self._settling.pop(uuid, None)
 
-    async def sweep(self, logs: JobLogReader, held: Sequence[tuple[str, Path]]) -> None:
+    async def drain_suspect_gpus_and_delete_old_files(
+        self, logs: JobLogReader, held: Sequence[tuple[str, Path]]
+    ) -> None:
         """Ask the cluster to drain suspect GPUs, and periodically delete old job directories and checkpoints.
 
         `held` lists the work ID and directory of each unfinished job.

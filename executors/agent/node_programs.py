@@ -50,7 +50,7 @@ class ProgramFailureTracker:
         #: For each version that could not be fetched, by digest: the nodes that were known to store it.
         self._failed_sources: dict[str, set[str]] = {}
 
-    def failed(
+    def record_failure(
         self,
         name: str,
         reason: str,
@@ -75,7 +75,7 @@ class ProgramFailureTracker:
         """Record that a code version could not be fetched from any of its sources."""
         self._failed_sources[packed.digest] = _list_nodes_with_archive(packed)
 
-    def retry_fetches(self, state: State) -> None:
+    def unblock_versions_with_new_sources(self, state: State) -> None:
         """Cancel the retry delay of each code version that has gained a source since its fetch failed."""
         for digest, previous_sources in list(self._failed_sources.items()):
             current_sources = _list_nodes_with_archive(queries.resolve_input(state, "", digest))
@@ -84,7 +84,7 @@ class ProgramFailureTracker:
                 del self._failed_sources[digest]
                 self._program_failures.pop(digest, None)
 
-    def told(self, now_s: float) -> dict[str, str]:
+    def list_current_failures(self, now_s: float) -> dict[str, str]:
         """Return the failure reason of each template and code version that currently cannot run on this node."""
         return {
             name: failure.reason
@@ -92,7 +92,7 @@ class ProgramFailureTracker:
             if now_s < failure.retry_at_s
         }
 
-    def look(self, templates: Mapping[str, Template]) -> None:
+    def clear_resolved_failures(self, templates: Mapping[str, Template]) -> None:
         """Clear failures whose missing path now exists or whose template has changed. Blocking and thread-safe."""
         for name, failure in list(self._program_failures.items()):
             changed = failure.template is not None and templates.get(name) != failure.template

@@ -50,7 +50,7 @@ DELETED_SUFFIX = ".gone"
 MIN_SECRET_CHARS = 6
 
 
-class ReadyMarker(Struct, frozen=True):
+class CompletedBuildMarker(Struct, frozen=True):
     """The contents of the `ready` file, which marks a completed build."""
 
     digest: str
@@ -80,10 +80,10 @@ class ProjectBuildCache:
         self._build_lock = asyncio.Lock()
         self._build_tasks: dict[str, asyncio.Task[Path]] = {}
         #: Completed builds, by directory name.
-        self._ready: dict[str, ReadyMarker] = {}
+        self._ready: dict[str, CompletedBuildMarker] = {}
 
     @property
-    def ready(self) -> set[str]:
+    def built_version_digests(self) -> set[str]:
         """The digests of the code versions that are built and ready for jobs."""
         return {build.digest for build in self._ready.values()}
 
@@ -95,14 +95,16 @@ class ProjectBuildCache:
         """Never delete the versions whose digests, or digest prefixes, `list_versions` returns."""
         self._list_versions_in_use = list_versions
 
-    def find(self) -> None:
+    def load_completed_builds(self) -> None:
         """Load the builds that earlier processes of this node completed. Blocking."""
         process_control.ensure_private_dir(self._root)
         for path in self._root.glob("*/ready"):
             with contextlib.suppress(OSError, msgspec.MsgspecError):
-                self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=ReadyMarker)
+                self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=CompletedBuildMarker)
 
-    async def tree(self, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]], python: str = "") -> Path:
+    async def get_or_build_version(
+        self, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]], python: str = ""
+    ) -> Path:
         """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.
 
         `fetch` returns the path of the version's archive. `python` is the jobs' interpreter, if the build creates none
@@ -240,12 +242,12 @@ class ProjectBuildCache:
         await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
-def _validate_and_mark_ready(folder: Path, version: ProjectVersion) -> ReadyMarker:
+def _validate_and_mark_ready(folder: Path, version: ProjectVersion) -> CompletedBuildMarker:
     """Validate a build, measure its size and write its `ready` file. Blocking. Raises BuildFailed and OSError."""
     tree = folder / "tree"
     if version.python and not os.access(tree / version.python, os.X_OK):
         raise BuildFailed(f"the build did not create the executable {version.python}")
     sizes = (Path(root, name).lstat().st_size for root, _, names in os.walk(tree) for name in names)
-    marker = ReadyMarker(version.digest, sum(sizes))
+    marker = CompletedBuildMarker(version.digest, sum(sizes))
     write_atomically(folder / "ready", msgspec.json.encode(marker))
     return marker

@@ -268,7 +268,7 @@ class JobStartLimiter:
         """Record that a reconciliation pass has just read this node's assignments."""
         self._seen_s = self._resources.clock.boot_s()
 
-    def started(self) -> None:
+    def record_job_start(self) -> None:
         self._allowance -= 1
 
     def stale_view_reason(self) -> str:
@@ -279,7 +279,9 @@ class JobStartLimiter:
             return STALE_VIEW
         return resources.replica.status().unschedulable_reason[:MAX_REASON_CHARS]
 
-    def capacity(self, facts: PeerFacts, unsettled: frozenset[str], view: AgentClusterView) -> StartCapacity:
+    def compute_start_capacity(
+        self, facts: PeerFacts, unsettled: frozenset[str], view: AgentClusterView
+    ) -> StartCapacity:
         """Return the start limits for one pass. `unsettled` lists the GPUs whose memory has not been freed yet."""
         resources, options, now = self._resources, self._resources.options, self._resources.clock.boot_s()
         rate = options.starts_per_s

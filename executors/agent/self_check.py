@@ -41,7 +41,7 @@ class SelfCheck:
             resources.driver, resources.data_dir, resources.cpus, resources.options.program_env_file
         )
         #: Reason why the node accepts no jobs, or empty unless the last check failed.
-        self.refusal = ""
+        self.not_ready_reason = ""
         self._resources = resources
         self._runtime = runtime
         self._is_enabled = False
@@ -49,7 +49,7 @@ class SelfCheck:
         self._failed_jobs: int | None = None
         self._lock = asyncio.Lock()
 
-    async def first(self, facts: PeerFacts) -> None:
+    async def run_first_check(self, facts: PeerFacts) -> None:
         """Run the first check, unless the node offers neither slots nor GPUs and therefore runs no jobs."""
         self._is_enabled = self._resources.options.self_check_every_s > 0 and bool(facts.cpu_slots or facts.gpus)
         await self._check_if_due()
@@ -63,7 +63,7 @@ class SelfCheck:
             await self._check_if_due()
 
     async def _check_if_due(self) -> None:
-        if self._is_enabled and (self.refusal or self._failed_jobs != self._runtime.failed_jobs):
+        if self._is_enabled and (self.not_ready_reason or self._failed_jobs != self._runtime.failed_jobs):
             try:
                 await self.run_check_now()
             except ProbeError:
@@ -90,8 +90,8 @@ class SelfCheck:
         if cause:
             advice = f"; run `ringrift-node doctor {peer}`"
             refusal = f"{FAILURE_PREFIX}: {cause}"[: MAX_REASON_CHARS - len(advice)] + advice
-        if cause and refusal != self.refusal:
+        if cause and refusal != self.not_ready_reason:
             log.error("event=self_check_failed peer=%s error=%s", peer, cause)
-        elif self.refusal and not cause:
+        elif self.not_ready_reason and not cause:
             log.info("event=self_check_passed peer=%s", peer)
-        self.refusal = refusal
+        self.not_ready_reason = refusal

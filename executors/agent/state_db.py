@@ -75,7 +75,7 @@ class JobRecord:
     process: ProcessIdentity
     started_at_s: float
     stop_cause: str
-    mark_job_reported: bool
+    is_reported: bool
     #: Number of restarts of the job process, including a pending restart.
     restarts: int
     #: Time at which the pending restart is due, or 0 if no restart is pending.
@@ -183,14 +183,14 @@ class StateDb:
             restarts, due_s, failure, job, fence,
         )  # fmt: skip
 
-    def stopping(self, job: str, fence: int, cause: str) -> None:
+    def record_stop_cause(self, job: str, fence: int, cause: str) -> None:
         """Record why a job is being stopped, so that a later node process reports the same reason."""
         self._execute_write("update attempt set stop_cause = ? where job = ? and fence = ?", cause, job, fence)
 
     def mark_job_reported(self, job: str, fence: int) -> None:
         self._execute_write("update attempt set reported = 1 where job = ? and fence = ?", job, fence)
 
-    def forget(self, job: str, fence: int) -> None:
+    def delete_job_record(self, job: str, fence: int) -> None:
         self._execute_write("delete from attempt where job = ? and fence = ?", job, fence)
 
     def entries(self) -> list[JobRecord]:

@@ -61,7 +61,7 @@ class BucketAudit:
         #: Whether `run_if_due` has work that should not wait for the next replication plan.
         self.is_requested = False
         #: Error message of the last audit, or empty if the audit succeeded.
-        self.trouble = ""
+        self.last_error = ""
         #: The last bucket listing. None before the first audit and on nodes that do not audit.
         self.contents: BucketContents | None = None
         self._orphans: set[str] = set()
@@ -79,7 +79,7 @@ class BucketAudit:
         if not await self._cluster.read(self._is_auditing_node):
             self.contents = None
             self._orphans = set()
-            self.trouble = ""
+            self.last_error = ""
             self._audited_s = float("-inf")
             return
         if self._retries.remaining_backoff_s(self.name):
@@ -91,12 +91,12 @@ class BucketAudit:
             await self._update_metadata()
         except (BlobError, ReplicaError, OSError) as error:
             self._retries.failed(self.name)
-            self.trouble = f"the audit of bucket {self.name} failed and will be retried within an hour: {error}"
+            self.last_error = f"the audit of bucket {self.name} failed and will be retried within an hour: {error}"
             retry_s = self._retries.remaining_backoff_s(self.name)
             log.warning("event=audit_waits store=%s retry_s=%.0f error=%s", self.name, retry_s, error)
             return
         self._retries.answered(self.name)
-        self.trouble = ""
+        self.last_error = ""
 
     def _is_auditing_node(self, state: State) -> bool:
         nodes = [peer for peer in availability.nodes_with_store(state, self.name) if not peer.draining]

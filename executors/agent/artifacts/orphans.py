@@ -87,7 +87,7 @@ class NodeOrphanTracker:
             await self._report_states(orphans)
 
     def _has_listed_all_holders(self) -> bool:
-        has_bucket_failed = self.bucket is not None and self.bucket.contents is None and bool(self.bucket.trouble)
+        has_bucket_failed = self.bucket is not None and self.bucket.contents is None and bool(self.bucket.last_error)
         return self._inventory.is_owned and not has_bucket_failed
 
     async def _report_states(self, orphans: Mapping[OrphanHolder, set[str]]) -> None:

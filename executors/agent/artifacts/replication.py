@@ -187,7 +187,7 @@ class SshHostStorage:
         self._produced_digests: set[str] = set()
         self._has_new_files = store.transfers.to_report
 
-    def made(self, digests: Iterable[str]) -> None:
+    def queue_registered_files(self, digests: Iterable[str]) -> None:
         """Queue files that the cluster has registered under the SSH host's name for transfer to the gateway."""
         self._produced_digests.update(digests)
         self._has_new_files.set()
@@ -206,7 +206,7 @@ class SshHostStorage:
                 if leftover is None:
                     digests = await self._replica.read(lambda state: artifact_digests(state, self._store.peer))
                     leftover = digests.held
-                    self.made(leftover)
+                    self.queue_registered_files(leftover)
                 await self._move_registrations_to_gateway()
             except ReplicaError as error:
                 log.info("event=holders_not_moved peer=%s error=%s", self._store.peer, error)

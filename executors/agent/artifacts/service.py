@@ -121,7 +121,7 @@ class StorageService:
                 Fetching(d, f.size_bytes, f.arrived_bytes) for d, f in sorted(transfers.active_downloads.items())
             ),
             waiting=self.replicator.waiting,
-            last_error=self._last_error or (self.audit.trouble if self.audit else ""),
+            last_error=self._last_error or (self.audit.last_error if self.audit else ""),
             orphans=self.orphans.counts,
         )
 

@@ -119,7 +119,7 @@ async def _prepare_stage_template(resources: NodeResources, stage_program: Stage
         )
     resolve_holders = partial(resources.replica.resolve_file_holders, packed.digest)
     fetch = partial(resources.store.transfers.fetch, packed, resolve_holders)
-    tree = await projects.tree(stage_program.version, fetch, program.defaults.get("python", ""))
+    tree = await projects.get_or_build_version(stage_program.version, fetch, program.defaults.get("python", ""))
     return bind_template_to_build(program, stage_program.version, tree)
 
 

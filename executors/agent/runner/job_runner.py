@@ -152,8 +152,8 @@ class JobRunner:
         failure = _decode_failure(record.failure) if record.failure else None
         runner.restarts = LocalRestartState(record.restarts, failure, record.due_s)
         runner.use_job_dir()
-        if record.mark_job_reported or record.due_s:
-            runner.phase = LocalJobPhase.REPORTED if record.mark_job_reported else LocalJobPhase.WAITING
+        if record.is_reported or record.due_s:
+            runner.phase = LocalJobPhase.REPORTED if record.is_reported else LocalJobPhase.WAITING
             return runner
         driver, path = resources.driver, runner.folder.path
         runner.process = await driver.find(path, record.process)
@@ -226,7 +226,7 @@ class JobRunner:
         self.phase = LocalJobPhase.STOPPING
         self.orders.stop_by_s = self.resources.clock.boot_s() + self.grace_s
         with tolerate_write_failure(*self.key):
-            self.resources.state_db.stopping(*self.key, cause)
+            self.resources.state_db.record_stop_cause(*self.key, cause)
         if self.process is not None:
             self.resources.driver.stop(self.folder.path, self.process)
 
@@ -302,7 +302,7 @@ class JobRunner:
             async with extending_lease_for_downloads(self):
                 for step in PRE_RUN_STEPS:
                     await step(self, prepared)
-                    self.orders.check()
+                    self.orders.raise_if_cancelled()
         except OSError as error:
             raise JobStartError("infrastructure", f"cannot store the job's inputs: {error}") from error
         await start_program(self, prepared)

@@ -65,7 +65,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                     log.error("event=not_adopted job=%s error=%s", record.job, error)
                     await resources.driver.end(Path(record.folder), record.process)
             if runner is None:
-                resources.state_db.forget(record.job, record.fence)
+                resources.state_db.delete_job_record(record.job, record.fence)
                 continue
             self[runner.key] = runner
         for runner in self.values():
@@ -78,11 +78,11 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         key = (action.job, action.fence)
         runner = self.get(key)
         if action.kind is ActionKind.START and assignment is not None:
-            self._start_limits.started()
+            self._start_limits.record_job_start()
             new_runner = self[key] = JobRunner(self.resources, self.runtime, self.events, assignment)
             self._start_runner_task(new_runner, new_runner.run())
         elif action.kind is ActionKind.RESTART and runner is not None:
-            self._start_limits.started()
+            self._start_limits.record_job_start()
             runner.restart()
         elif action.kind in (ActionKind.RELEASE, ActionKind.GIVE_UP) and runner is not None:
             runner.release(action.reason)
@@ -134,13 +134,13 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                     runner.job, template, succeeded=succeeded, over_cuda=runner.failed_with_cuda_error
                 )
                 with tolerate_write_failure(*key):
-                    self.resources.state_db.forget(*key)
+                    self.resources.state_db.delete_job_record(*key)
                 self.freed(runner.job.gpus)
 
     def freed(self, gpus: Collection[str]) -> None:
         """Record that a job on these GPUs has finished. GPUs that another running job shares remain in use."""
         shared = {uuid for other in self.values() if other.is_alive for uuid in other.job.gpus}
-        self.node.ended(set(gpus) - shared)
+        self.node.record_job_ended_on_gpus(set(gpus) - shared)
 
     def job_ids_by_gpu(self) -> dict[str, list[str]]:
         """Return the IDs of the jobs on each GPU that is in use."""

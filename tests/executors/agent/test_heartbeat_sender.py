@@ -24,7 +24,7 @@ async def test_a_shorter_heartbeat_interval_applies_without_waiting_for_the_long
         await wait_until_async(lambda: runtime.timing == slow)
         # After this heartbeat, the agent sleeps for the long interval.
         heartbeat = worker.agent.heartbeat
-        heartbeat.tell(replace(heartbeat.facts, not_ready="maintenance"))
+        heartbeat.update_facts(replace(heartbeat.facts, not_ready="maintenance"))
         await heartbeat.wait_until_acknowledged()
         worker.cluster.setting("timing", QUICK)
         for _ in range(3):

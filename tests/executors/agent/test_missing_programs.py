@@ -39,7 +39,7 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
         assert missing in row.reason
         assert missing in one.cluster.state.peers["n1"].lacking["t"]
         assert not one.cluster.state.peers["n1"].failures
-        assert "t" in one.agent.runtime.program_failures.told(2.0**60), "it is not tried again in vain"
+        assert "t" in one.agent.runtime.program_failures.list_current_failures(2.0**60), "it is not tried again in vain"
         one.cluster.setting("template/t", program(GAMES))
         await wait_until_async(lambda: not one.cluster.state.index.lacking)
 
@@ -61,8 +61,8 @@ def test_unverifiable_program_is_retried_with_exponential_backoff() -> None:
     programs = ProgramFailureTracker()
     programs.record_failure("v", "its build failed", 0.0)
     programs.record_failure("v", "duplicate", 1.0)
-    assert programs.told(INITIAL_RETRY_DELAY_S - 1) == {"v": "its build failed"}
-    assert not programs.told(INITIAL_RETRY_DELAY_S)
+    assert programs.list_current_failures(INITIAL_RETRY_DELAY_S - 1) == {"v": "its build failed"}
+    assert not programs.list_current_failures(INITIAL_RETRY_DELAY_S)
     programs.record_failure("v", "again", INITIAL_RETRY_DELAY_S)
-    assert programs.told(3 * INITIAL_RETRY_DELAY_S - 1) == {"v": "again"}
-    assert not programs.told(3 * INITIAL_RETRY_DELAY_S)
+    assert programs.list_current_failures(3 * INITIAL_RETRY_DELAY_S - 1) == {"v": "again"}
+    assert not programs.list_current_failures(3 * INITIAL_RETRY_DELAY_S)

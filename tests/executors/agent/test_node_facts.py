@@ -235,10 +235,10 @@ def test_job_ending_during_a_slow_scan_causes_no_gpu_fault(
             facts.measure_initial_facts()
             scan = scanner.scan
             with monkeypatch.context() as patch:
-                patch.setattr(scanner, "scan", lambda: facts.ended(["GPU-0"]) or scan())
-                assert [gpu.fault for gpu in (await facts.facts({})).gpus] == [""]
+                patch.setattr(scanner, "scan", lambda: facts.record_job_ended_on_gpus(["GPU-0"]) or scan())
+                assert [gpu.fault for gpu in (await facts.collect_facts({})).gpus] == [""]
             assert facts.unavailable_gpus == {"GPU-0"}
-            await facts.facts({})
+            await facts.collect_facts({})
             assert not facts.unavailable_gpus
 
     run(go)

@@ -18,8 +18,8 @@ def test_a_new_holder_ends_the_pause_after_a_failed_fetch_but_not_after_a_failed
         programs.record_failure(digest, "failure", 0.0)
 
     def paused() -> set[str]:
-        programs.retry_fetches(cluster.state)
-        return set(programs.told(1.0))
+        programs.unblock_versions_with_new_sources(cluster.state)
+        return set(programs.list_current_failures(1.0))
 
     assert paused() == {LOST, BROKEN}
     cluster.apply_steps(DropHolder(LOST, "a"), DropHolder(BROKEN, "a"))

@@ -227,13 +227,13 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
         assert await projects.delete_unused(3600.0) == 0
         assert await projects.delete_unused() == 1
         (tmp_path / "go").touch()
-        await wait_until_async(lambda: projects.ready == {used.digest})
+        await wait_until_async(lambda: projects.built_version_digests == {used.digest})
         one.one.agent.resources.store.blobs.quota_bytes = 1
         await one.one.agent.storage.inventory.evict()
         await one.completed("b")
         await wait_until_async(lambda: not one.one.agent.runners)
         await one.one.agent.storage.inventory.evict()
-        assert not projects.ready
+        assert not projects.built_version_digests
         assert not list((one.one.data_dir / "projects").iterdir())
 
     fleet(go)
@@ -246,7 +246,9 @@ def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any) -> None:
         one.begin("a")
         assert "othello" in await one.lacks(version)
         assert one.builds == 0
-        assert version.digest in one.one.agent.runtime.program_failures.told(2.0**60), "it is never retried"
+        assert version.digest in one.one.agent.runtime.program_failures.list_current_failures(2.0**60), (
+            "it is never retried"
+        )
 
     fleet(go)
 

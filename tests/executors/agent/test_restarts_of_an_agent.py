@@ -149,7 +149,7 @@ async def test_pending_restart_survives_a_killed_node_process(
     assert not strays_of(tmp_path), "nothing runs while it waits"
     state_db = StateDb(tmp_path / "ledger.sqlite")
     (entry,) = state_db.entries()
-    assert (entry.restarts, entry.mark_job_reported) == (1, False)
+    assert (entry.restarts, entry.is_reported) == (1, False)
     # Shorten the 10-minute delay; the test checks that the delay is read from the state database.
     state_db.record_pending_restart(
         entry.job, entry.fence, entry.restarts, host.HostClock().boot_s() + 0.2, entry.failure

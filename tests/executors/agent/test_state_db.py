@@ -15,11 +15,11 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
     state_db.record_start_intent("a.1", 5, b"assignment", "/j/a", "boot", 12.5)
     state_db.record_start_intent("b.1", 6, b"other", "/j/b", "boot", 13.5)
     state_db.handle("a.1", 5, ProcessIdentity("boot", 99, 1234))
-    state_db.stopping("a.1", 5, "timeout")
+    state_db.record_stop_cause("a.1", 5, "timeout")
     again = StateDb(tmp_path / "l")  # The first database is left open, as if its process had been killed.
     a, b = again.entries()
     assert (a.job, a.fence, a.assignment, a.folder) == ("a.1", 5, b"assignment", "/j/a")
-    assert (a.process, a.started_at_s, a.stop_cause, a.mark_job_reported) == (
+    assert (a.process, a.started_at_s, a.stop_cause, a.is_reported) == (
         ProcessIdentity("boot", 99, 1234),
         12.5,
         "timeout",
@@ -27,18 +27,18 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
     )
     assert b.process == ProcessIdentity("boot", 0, 0)
     again.mark_job_reported("a.1", 5)
-    again.forget("b.1", 6)
-    assert [(e.job, e.mark_job_reported) for e in again.entries()] == [("a.1", True)]
+    again.delete_job_record("b.1", 6)
+    assert [(e.job, e.is_reported) for e in again.entries()] == [("a.1", True)]
     again.close()
     state_db.close()
 
 
 def test_the_index_acted_on_never_goes_back(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
-    assert state_db.index == 0
+    assert state_db.last_acted_log_index == 0
     state_db.record_log_index(40)
     state_db.record_log_index(30)
-    assert state_db.index == 40
+    assert state_db.last_acted_log_index == 40
     state_db.close()
 
 
@@ -47,9 +47,9 @@ def test_index_is_reset_in_another_cluster(tmp_path: Path) -> None:
     state_db.set_cluster("one")
     state_db.record_log_index(40)
     state_db.set_cluster("one")
-    assert state_db.index == 40
+    assert state_db.last_acted_log_index == 40
     state_db.set_cluster("two")
-    assert state_db.index == 0
+    assert state_db.last_acted_log_index == 0
     state_db.close()
 
 

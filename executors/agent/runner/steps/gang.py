@@ -49,7 +49,7 @@ async def wait_at_barrier(runner: JobContext, start: PreparedJob) -> None:
                 raise JobStartError("infrastructure", f"cannot reserve a port on {address}: {error}") from error
             command = replace(command, address=address, port=port_holder.getsockname()[1])
         response = await runner.orders.await_interruptible_step(runner.report(command))
-        runner.orders.check()
+        runner.orders.raise_if_cancelled()
         if isinstance(response, Rejected):
             raise JobStartError("infrastructure", f"cannot join the start barrier: {response.detail}")
         runner.job = await runner.orders.await_interruptible_step(_wait_for_other_members(runner))
@@ -78,7 +78,7 @@ async def apply_member_outcome(runner: JobContext, end: JobOutcome) -> None:
     if not runner.job.gang:
         return
     if end.success is not None and end.success.stopped:
-        end.failed(Failure("stopped", "the job was stopped before it finished", end.success.exit_code))
+        end.record_failure(Failure("stopped", "the job was stopped before it finished", end.success.exit_code))
     elif runner.job.rank and (end.failure is None or _is_missing_result(end.failure)):
         end.success, end.failure = Success({}, {}, (), None, stopped=False, exit_code=0), None
 

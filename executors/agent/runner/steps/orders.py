@@ -33,7 +33,7 @@ class JobStopRequests:
         """The reason why the job process must not start, or empty if it may start."""
         return self.release_reason or ("the job is no longer assigned to this node" if self.disowned else "")
 
-    def check(self) -> None:
+    def raise_if_cancelled(self) -> None:
         """Raise JobPreparationCancelled if the job process must not start."""
         if self.cancel_reason:
             raise JobPreparationCancelled(self.cancel_reason)

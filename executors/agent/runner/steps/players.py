@@ -50,7 +50,7 @@ async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
             )
             fetch = partial(fetch_input_file, runner, archive)
             tree = await runner.orders.await_interruptible_step(
-                projects.tree(version, fetch, template.defaults.get("python", ""))
+                projects.get_or_build_version(version, fetch, template.defaults.get("python", ""))
             )
         except (FetchFailed, ReplicaError, OSError) as error:
             raise JobStartError("infrastructure", f"cannot fetch the code of player {side}: {error}") from error

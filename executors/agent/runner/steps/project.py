@@ -26,7 +26,9 @@ async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
     runner.report_starting()
     try:
         tree = await runner.orders.await_interruptible_step(
-            projects.tree(version, partial(fetch_input_file, runner, packed), template.defaults.get("python", ""))
+            projects.get_or_build_version(
+                version, partial(fetch_input_file, runner, packed), template.defaults.get("python", "")
+            )
         )
     except (FetchFailed, BuildFailed, TreeArchiveError, OSError) as error:
         advice = "fix the project and run `ringrift-node workload update`, or roll back with `workload use previous`"

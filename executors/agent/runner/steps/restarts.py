@@ -107,7 +107,7 @@ async def confirm_restart(runner: JobContext, start: PreparedJob) -> None:
     denial_reason = await orders.await_interruptible_step(_check_restart_with_cluster(runner))
     if denial_reason:
         orders.release_reason = denial_reason
-    orders.check()
+    orders.raise_if_cancelled()
     previous_dir = runner.folder
     runner.restarts.due_s = 0.0
     runner.use_job_dir()

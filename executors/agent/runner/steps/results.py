@@ -46,7 +46,7 @@ async def collect_job_outputs(runner: JobContext, end: JobOutcome) -> None:
         except JobPreparationCancelled:
             pass
         except OSError as error:
-            end.failed(Failure("infrastructure", f"cannot fetch the job's outputs: {error}"))
+            end.record_failure(Failure("infrastructure", f"cannot fetch the job's outputs: {error}"))
             end.collected = False
     if runner.orders.disowned:
         await driver.end_leftovers(path)
@@ -57,7 +57,7 @@ async def set_job_outcome(runner: JobContext, end: JobOutcome) -> None:
     if end.collected:
         verdict = await runner.resources.run_in_disk_pool(determine_outcome, runner)
         if isinstance(verdict, Failure):
-            end.failed(verdict)
+            end.record_failure(verdict)
         else:
             end.success = verdict
 
@@ -77,14 +77,17 @@ def determine_outcome(runner: JobContext) -> Success | Failure:
 
 async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
     """Fail a job whose games duplicate the games of another work item."""
-    moves, work = end.success.metrics.get(duplicates.MOVES) if end.success else None, runner.assignment.work
-    if end.success is None or not moves:
+    if end.success is None:
         return
+    moves = end.success.metrics.get(duplicates.MOVES)
+    if not moves:
+        return
+    work = runner.assignment.work
     with contextlib.suppress(ReplicaError):
         if duplicate_error := await runner.resources.replica.read(
             lambda state: duplicates.duplicate_games_error(state, work, moves)
         ):
-            end.failed(Failure("no_output", duplicate_error, end.success.exit_code))
+            end.record_failure(Failure("no_output", duplicate_error, end.success.exit_code))
 
 
 async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
@@ -100,7 +103,7 @@ async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
             _store_outputs, end.success, runner.job, runner.folder, resources.store.blobs, now_ms, has_state
         )
         if isinstance(report, Failure):
-            end.failed(report)
+            end.record_failure(report)
         else:
             end.report = report
 
@@ -118,7 +121,7 @@ async def upload_ephemeral_outputs(runner: JobContext, end: JobOutcome) -> None:
                 await runner.orders.await_interruptible_step(stage_outputs(resources.store, resources.replica, digests))
             except UploadFailed as error:
                 log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
-                end.failed(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
+                end.record_failure(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
 
 
 def _store_outputs(

@@ -21,7 +21,7 @@ from statemachine.types import JobProgress
 async def require_full_lease(runner: JobContext, start: PreparedJob) -> None:
     """Obtain the job's full lease. Raises JobStartError, or JobPreparationCancelled if the job is being stopped."""
     if runner.job.full_lease_ms and not await runner.orders.await_interruptible_step(_extend_lease(runner)):
-        runner.orders.check()
+        runner.orders.raise_if_cancelled()
         raise JobStartError("infrastructure", "the cluster did not extend the job's start lease")
 
 

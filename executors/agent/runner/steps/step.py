@@ -97,7 +97,9 @@ def release_unrunnable_job(
     template = assignment.template if name == assignment.work.spec.template else None
     if paths and not any(path.startswith(str(runner.folder.path)) for path in paths):
         lasting = True  # Wait until one of the paths exists. A path inside the job's own directory would never appear.
-    runner.runtime.program_failures.failed(name, reason, resources.clock.boot_s(), template, paths, lasting=lasting)
+    runner.runtime.program_failures.record_failure(
+        name, reason, resources.clock.boot_s(), template, paths, lasting=lasting
+    )
     runner.release(reason)
     raise JobPreparationCancelled(runner.orders.cancel_reason)
 
@@ -126,5 +128,5 @@ class JobOutcome:
     #: Whether to skip the remaining steps.
     over: bool = False
 
-    def failed(self, failure: Failure) -> None:
+    def record_failure(self, failure: Failure) -> None:
         self.success, self.failure = None, failure
