@@ -18,7 +18,7 @@ from starlette.types import Message, Receive, Scope, Send
 from ringrift_cluster.api import openapi, reference_page
 from ringrift_cluster.api import routes as route_files
 from ringrift_cluster.api.call import RequestContext, format_route_name
-from ringrift_cluster.api.compression import negotiated_response
+from ringrift_cluster.api.compression import build_compressible_response
 from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.errors import build_cluster_response_headers, build_problem_response, exception_to_problem
@@ -111,7 +111,7 @@ def openapi_document_json(version: str) -> bytes:
 async def serve_openapi_document(call: CurrentCall) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
     document = await asyncio.to_thread(openapi_document_json, call.services.process.version)
-    return await negotiated_response(call, document, "application/json")
+    return await build_compressible_response(call, document, "application/json")
 
 
 @cache
@@ -127,7 +127,7 @@ _reference_builder = ThreadPoolExecutor(1, "api-reference")
 async def serve_reference_page(call: CurrentCall) -> Response:
     """Serve the API reference. It needs no token, because a browser sends none and the page has no cluster data."""
     page = await asyncio.wrap_future(_reference_builder.submit(_build_reference_html, call.services.process.version))
-    response = await negotiated_response(call, page, "text/html")
+    response = await build_compressible_response(call, page, "text/html")
     response.headers["content-security-policy"] = reference_page.CONTENT_SECURITY_POLICY
     return response
 

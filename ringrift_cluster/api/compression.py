@@ -34,7 +34,9 @@ def accepts_gzip(call: RequestContext) -> bool:
     return not _ZERO_WEIGHT.fullmatch(weights.get("gzip", weights.get("*", "q=0")))
 
 
-async def negotiated_response(call: RequestContext, body: bytes, media_type: str, status: int = 200) -> Response:
+async def build_compressible_response(
+    call: RequestContext, body: bytes, media_type: str, status: int = 200
+) -> Response:
     """Return a response with the body, which is compressed if it is large and the client accepts gzip."""
     if len(body) < MIN_BYTES:
         return Response(body, status, media_type=media_type)

@@ -109,7 +109,7 @@ class NodeProcessControl:
     #: A description of what --insecure exposes to the network.
     exposure: str = ""
     #: Messages about problems on this machine that need an operator's attention.
-    complaints: Callable[[], tuple[str, ...]] = tuple
+    collect_warnings: Callable[[], tuple[str, ...]] = tuple
     version: str = __version__
     started_s: float = field(default_factory=time.monotonic)
 
@@ -210,7 +210,7 @@ class Services:
     #: Returns the alerts that are predicted from trends in the metrics history.
     trends: Callable[[], tuple[Alarm, ...]] = tuple
     ratings: RatingCache = field(default_factory=RatingCache, init=False)
-    worries: AlertSummaryCache = field(default_factory=AlertSummaryCache, init=False)
+    alert_summary: AlertSummaryCache = field(default_factory=AlertSummaryCache, init=False)
     node_table: NodeTableCache = field(default_factory=NodeTableCache, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
     pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(times=4), init=False)

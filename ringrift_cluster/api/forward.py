@@ -205,7 +205,7 @@ async def _send_to_own_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
 
 
 async def _send_via_voters(call: RequestContext, node: str, request: ForwardedRequest) -> NodeResponse:
-    """Forward the request through another voter. Raises Problem, or NotForwarded if no voter can reach the node."""
+    """Forward the request through another voter. Raises Problem, or RetryableForwardError if none can."""
     services, voters = call.services, voter_addresses(call)
     status = services.replica.status()
     if services.links.http is None:
@@ -217,7 +217,8 @@ async def _send_via_voters(call: RequestContext, node: str, request: ForwardedRe
         "unreachable",
         f"node {node!r} has no tunnel to a reachable voter; check that it is running, and see GET /relay/status",
     )
-    for voter in [node] if node in voters else other_voters:
+    candidate_voters = [node] if node in voters else other_voters
+    for voter in candidate_voters:
         try:
             response = await _send_via_voter(call, services.links.http, voters[voter], node, request)
         except RetryableForwardError as error:
@@ -232,7 +233,7 @@ async def _send_via_voters(call: RequestContext, node: str, request: ForwardedRe
 async def _send_via_voter(
     call: RequestContext, http: httpx.AsyncClient, url: str, node: str, request: ForwardedRequest
 ) -> NodeResponse:
-    """Forward the request through the voter at `url`. Raises Problem or NotForwarded on failure."""
+    """Forward the request through the voter at `url`. Raises Problem or RetryableForwardError on failure."""
     body = msgspec.json.decode(request.body) if request.body else None
     forward_body = ForwardBody(node, request.path, request.method, request.query, body, framed=True)
     headers = {"content-type": "application/json", "accept-encoding": "identity"}

@@ -2,8 +2,8 @@
 
 A route declares only what cannot be derived:
 
-    responses=produces({"text/plain": "Lines of the log."})     a response that is not JSON
-    responses=refuses(Code.PAUSED)                              an error that is specific to this route
+    responses=declare_response_media({"text/plain": "The log."})    a response that is not JSON
+    responses=refuses(Code.PAUSED)                                  an error that is specific to this route
 
 `complete_openapi_document` adds everything else to the document that FastAPI generates.
 """
@@ -105,9 +105,11 @@ def _simplify_tuple_schemas(schema: Any) -> None:
     if isinstance(schema, dict):
         if schema.get("items") is False:
             del schema["items"]
-        schema = list(schema.values())
-    for child in schema if isinstance(schema, list) else ():
-        _simplify_tuple_schemas(child)
+        for child in schema.values():
+            _simplify_tuple_schemas(child)
+    elif isinstance(schema, list):
+        for child in schema:
+            _simplify_tuple_schemas(child)
 
 
 def build_request_body_example(route: ApiRoute) -> Any:

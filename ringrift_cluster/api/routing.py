@@ -71,7 +71,10 @@ register_url_convertor("any", _AnyPathConvertor())
 
 @dataclass(frozen=True, slots=True)
 class CustomBodyDecoder:
-    """Sets a custom decoder for JSON whose type depends on its shape: `Body[Annotated[A | list[A], DecodedBy(f)]]`."""
+    """Sets a custom decoder for JSON whose type depends on its shape.
+
+    Usage: `Body[Annotated[A | list[A], CustomBodyDecoder(f)]]`.
+    """
 
     decode: Callable[[bytes], object]
 
@@ -235,7 +238,7 @@ class ApiRoute(APIRoute):
         body = _encode(result)
         status = call.status or self.status_code or 200
         if len(body) >= compression.MIN_BYTES:
-            response = await compression.negotiated_response(call, body, "application/json", status)
+            response = await compression.build_compressible_response(call, body, "application/json", status)
             await response(scope, call.receive, send)
             return
         headers = [(b"content-length", b"%d" % len(body)), (b"content-type", b"application/json")]

@@ -54,7 +54,8 @@ def _create_tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.
         from ringrift_cluster.security.tls import client_context
 
         return client_context(ca)
-    if not any("https:" in address for address in ([addresses] if isinstance(addresses, str) else addresses)):
+    address_list = [addresses] if isinstance(addresses, str) else addresses
+    if not any("https:" in address for address in address_list):
         return None
     from httpx import create_ssl_context
 

@@ -66,7 +66,7 @@ _BY_STATUS: dict[int, type[ClientError]] = {
 }
 
 
-def problem_of(status: int, body: bytes) -> ProblemDocument:
+def parse_error_response(status: int, body: bytes) -> ProblemDocument:
     """Parse a response body as a problem document. Return a generic problem if the body is not one."""
     problem = read_problem(body)
     if problem.code:

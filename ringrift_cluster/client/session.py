@@ -18,7 +18,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, replace
 
 from executors.backoff import Backoff
-from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, problem_of
+from ringrift_cluster.client.errors import OutcomeUnknown, Unreachable, build_client_error, parse_error_response
 from ringrift_cluster.client.paths import API_PATH_ROOTS
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
 from ringrift_cluster.protocol.problems import ProblemDocument, read_problem
@@ -221,9 +221,8 @@ class Session:
             is_transient = isinstance(response, RequestFailure) or response.status in _RETRYABLE_STATUSES
             if (isinstance(response, RequestFailure) and response.sent) or problem.status == 504:
                 ambiguous_problem = problem
-            should_retry = is_transient and (
-                retry or (opens and isinstance(response, RequestFailure) and not response.sent)
-            )
+            is_unsent_stream_request = opens and isinstance(response, RequestFailure) and not response.sent
+            should_retry = is_transient and (retry or is_unsent_stream_request)
             wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after_seconds(response))
             if not should_retry or self._clock() + wait_s > start_time + self._retry_budget_s():
                 if ambiguous_problem is not None and write and is_transient:
@@ -295,7 +294,7 @@ class Session:
             self._avoid_node(node_url)
             failure = "did not respond" if response.sent else "cannot be reached"
             return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
-        problem = problem_of(response.status, response.body)
+        problem = parse_error_response(response.status, response.body)
         if response.status in _RETRYABLE_STATUSES:
             leader_address = _leader_address_from_body(response.body)
             if leader_address and self._clock() >= self._avoid_leader_until:
@@ -346,8 +345,15 @@ def _count_page_rows(page: Any) -> int:
 
 def _merge_pages(first: Any, second: Any) -> Any:
     """Merge two consecutive pages into one."""
-    field_pairs = zip(astuple(first), astuple(second), strict=True)
-    return type(first)(*(a + b if isinstance(a, list) else a | b if isinstance(a, dict) else b for a, b in field_pairs))
+    merged_fields: list[Any] = []
+    for first_value, second_value in zip(astuple(first), astuple(second), strict=True):
+        if isinstance(first_value, list):
+            merged_fields.append(first_value + second_value)
+        elif isinstance(first_value, dict):
+            merged_fields.append(first_value | second_value)
+        else:
+            merged_fields.append(second_value)
+    return type(first)(*merged_fields)
 
 
 def _build_query_params(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:

@@ -19,7 +19,7 @@ from statemachine.types import MAX_COUNT
 class LegacyReport:
     """Annotation for a request body that legacy clients send with `work_id` and an optional `node_id`.
 
-    Usage: `Body[Annotated[Start, OldReport()]]`.
+    Usage: `Body[Annotated[Start, LegacyReport(find_reported_job)]]`.
     """
 
     #: Looks up the job for a work item ID and a node ID.

@@ -22,7 +22,7 @@ import msgspec
 from executors.backoff import Backoff
 from executors.storage.durable_files import sync_descriptor
 from ringrift_cluster.api.authorizer import node_authorization_header
-from ringrift_cluster.client.errors import problem_of
+from ringrift_cluster.client.errors import parse_error_response
 from ringrift_cluster.config.members import OWN_TOKEN_FILE as FILE
 from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.voters import describe_voter_error
@@ -208,7 +208,7 @@ async def join_cluster(
             except httpx.HTTPError as error:
                 report_failure(voter, safe_error_text(error), f"voter {voter} is unreachable ({describe_error(error)})")
                 continue
-            problem = problem_of(response.status_code, response.content)
+            problem = parse_error_response(response.status_code, response.content)
             # `ineligible` means that an ephemeral predecessor with this ID is not dead yet.
             is_final = problem.code == "token_over" or (
                 response.status_code in (400, 403, 409) and problem.code != Code.INELIGIBLE

@@ -419,7 +419,7 @@ class Node:
                 loops=self._background_task_statuses,
                 counters=self._collect_metrics,
                 exposure=config.exposure,
-                complaints=partial(self._collect_warnings, replica),
+                collect_warnings=partial(self._collect_warnings, replica),
             ),
             links=NodeLinks(http),
             learn=partial(self._start_learner, replica),

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 import httpx
 
-from ringrift_cluster.client.errors import problem_of
+from ringrift_cluster.client.errors import parse_error_response
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node import credentials
 from ringrift_cluster.node.role import load_known_voter_urls
@@ -45,7 +45,7 @@ async def find_voters_rejecting_token(http: httpx.AsyncClient, voters: Mapping[s
             response = await http.get(f"{url}/tokens/own", timeout=credentials.JOIN_TIMEOUT_S)
         except httpx.HTTPError:
             continue
-        code = "" if response.is_success else problem_of(response.status_code, response.content).code
+        code = "" if response.is_success else parse_error_response(response.status_code, response.content).code
         if response.is_success or code == "token_over":
             return {}
         if code == "unauthorized":

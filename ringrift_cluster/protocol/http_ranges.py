@@ -25,7 +25,10 @@ def drop_unsupported_range_header(headers: list[tuple[bytes, bytes]], size_bytes
     first, last, suffix = match.groups() if match else (None, None, None)
     if match is None or (first and last and int(last) < int(first)):
         headers[:] = [header for header in headers if header[0] != b"range"]
-    elif not (int(first) < size_bytes if first is not None else size_bytes and int(suffix or b"0")):
+        return
+    # A suffix range asks for the last bytes of the file.
+    offset = int(first) if first is not None else max(size_bytes - int(suffix or b"0"), 0)
+    if offset >= size_bytes:
         response_headers = {"content-range": f"bytes */{size_bytes}"}
         raise Problem(
             "range_not_satisfiable", f"the range is outside {what}, which has {size_bytes} bytes", response_headers

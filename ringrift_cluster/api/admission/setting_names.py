@@ -50,14 +50,8 @@ def explain_misspelled_key(state: State, name: str, value: Struct) -> str:
     )
     for field, keys, built_in in _list_fields_with_built_in_keys(value):
         for key in keys:
-            intended = next(
-                (
-                    built_in_name
-                    for built_in_name in built_in
-                    if key != built_in_name and _are_one_edit_apart(key.lower(), built_in_name)
-                ),
-                "",
-            )
+            similar_keys = (other for other in built_in if key != other and _are_one_edit_apart(key.lower(), other))
+            intended = next(similar_keys, "")
             if intended and key not in stored.get(field, ()) and not _is_in_use(state, key):
                 return (
                     f"{field} has the key {key!r}, which no work item or template uses (did you mean {intended}?); "

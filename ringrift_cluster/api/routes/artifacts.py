@@ -249,10 +249,9 @@ async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQue
         if query.kind != "games" or not query.config:
             raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
         # Check the feature level first, to avoid receiving gigabytes that would then be rejected.
-        for message in (
-            await find_feature_level_errors(call, [AddGames(digest, 0, query.config, "node", query.games)])
-        ).values():
-            raise Problem(Code.INVALID, message)
+        level_errors = await find_feature_level_errors(call, [AddGames(digest, 0, query.config, "node", query.games)])
+        if level_errors:
+            raise Problem(Code.INVALID, level_errors[0])
     if services.files.blobs.path(digest) is None:
         if _parse_content_range(call) and not (query.kind or query.staged or _is_registered_artifact(services, digest)):
             # The sender's replica may be ahead of this node's, so do not guess the artifact's kind.
@@ -298,7 +297,8 @@ async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
     chunk_range = _parse_content_range(call)
     quota = call.services.limits.upload_bytes
     content_length = call.header(b"content-length")
-    total = chunk_range[1] if chunk_range else int(content_length) if content_length.isdigit() else 0
+    body_bytes = int(content_length) if content_length.isdigit() else 0
+    total = chunk_range[1] if chunk_range else body_bytes
     if total > quota:
         raise Problem("too_large", f"the file is {total} bytes, which exceeds the upload limit of {quota} bytes")
     uploads = call.services.files.uploads
@@ -425,8 +425,14 @@ def _build_sync_status(state: State, plan: CopyPlan, node_id: str, node: Storage
         )
         for planned in plan.copies
     ]
+    if plan.lost:
+        sync_state = "LOST"
+    elif missing:
+        sync_state = "SYNCING"
+    else:
+        sync_state = "SYNCED"
     return SyncStatus(
-        state="LOST" if plan.lost else "SYNCING" if missing else "SYNCED",
+        state=sync_state,
         missing=missing,
         missing_bytes=sum(copy.size_bytes for copy in missing),
         lost=plan.lost,

@@ -186,8 +186,9 @@ async def stop_branch(call: CurrentCall, body: Body[BranchChange]) -> BranchesEn
         outcomes = await commit_all(
             call, [EndBranch(entry, str(BranchStatus.CANCELLED), body.reason) for entry in running]
         )
-        for rejection in (entry for entry in outcomes.results if entry.code):
-            raise Problem(rejection.code, rejection.detail)
+        for outcome in outcomes.results:
+            if outcome.code:
+                raise Problem(outcome.code, outcome.detail)
     return BranchesEnded(running, call.index or 0)
 
 
@@ -195,9 +196,9 @@ def _find_runs(state: State, body: BranchChange) -> list[Branch]:
     """Return all runs of the named group, or the single named run. Raises Problem if there is no match."""
     branches = state.index.branches.get(body.parent, {})
     key = body.name if body.name in branches else f"{body.parent}.{body.name}"
-    matches = [run for run in branches.values() if run.spec.group == body.name] or [
-        run for run in (branches.get(key),) if run
-    ]
+    matches = [run for run in branches.values() if run.spec.group == body.name]
+    if not matches and key in branches:
+        matches = [branches[key]]
     if not matches:
         known_names = [name.removeprefix(f"{body.parent}.") for name in reversed(branches)]
         suggestion = (

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from fastapi import APIRouter
 
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, Query
@@ -78,7 +80,9 @@ def _downsample_rankings(rows: list[Ranking], max_rows: int) -> list[Ranking]:
         return rows
     newest = max(max_rows // 2, 1)
     earlier = rows[:-newest]
-    return earlier[:: -(-len(earlier) // max(max_rows - newest, 1))][: max_rows - newest] + rows[-newest:]
+    max_earlier = max_rows - newest
+    step = math.ceil(len(earlier) / max(max_earlier, 1))
+    return earlier[::step][:max_earlier] + rows[-newest:]
 
 
 @router.post("/elo/match", dependencies=[SUBMIT])

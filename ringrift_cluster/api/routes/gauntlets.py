@@ -80,19 +80,19 @@ def build_start_gauntlet_command(state: State, body: GauntletRun, name: str) -> 
     roster = PlayerNameResolver(state, body.config)
     gate = roster.require_config().gate
     candidates = queries.candidate_digests(state, body.config)
-    model = roster.resolve_model_digest(body.model) if body.model else candidates[-1] if candidates else None
-    if model is None:
+    if body.model:
+        model = roster.resolve_model_digest(body.model)
+    elif candidates:
+        model = candidates[-1]
+    else:
         message = f"config {body.config} has no candidate awaiting evaluation; specify a model, such as champion or g12"
         raise Problem(Code.NOT_FOUND, message)
     champion = queries.champion_digest(state, body.config)
-    opponent = (
-        roster.resolve_gating_player(body.opponent)
-        if body.opponent
-        else f"{champion}@{gate.harness}"
-        if champion
-        else ""
-    )
-    if not opponent:
+    if body.opponent:
+        opponent = roster.resolve_gating_player(body.opponent)
+    elif champion:
+        opponent = f"{champion}@{gate.harness}"
+    else:
         raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
     mode_games = EXACT_CAP_GAMES if state.cluster.supports(EXACT_LLR) else CAP_GAMES
     max_games = body.cap_games or mode_games[body.mode]

@@ -137,7 +137,10 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) 
         raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
     params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
     # Send these parameters only if they are set, because nodes of earlier releases reject them.
-    params |= {"search": query.search} if query.search else {"whole": "true"} if query.whole else {}
+    if query.search:
+        params["search"] = query.search
+    elif query.whole:
+        params["whole"] = "true"
     return await forward_log(call, node, f"/jobs/{job_id}/log", params, query.offset, follow=query.follow)
 
 
@@ -148,9 +151,12 @@ async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery
     Any node can serve this request. It fetches the losses from the node that ran the job. Losses from earlier attempts
     on that node are included.
     """
-    job, node = await read_state(
-        call, lambda state: (job := _require_job(state, job_id), _find_node_storing_logs(state, job.peer))
-    )
+
+    def read_job_and_node(state: State) -> tuple[Job, str]:
+        job = _require_job(state, job_id)
+        return job, _find_node_storing_logs(state, job.peer)
+
+    job, node = await read_state(call, read_job_and_node)
     if RELAYED_CALLER not in call.scope and is_other_node(call, node):
         request = ForwardedRequest("GET", f"/jobs/{job_id}/losses", urlencode({"most": query.most}))
         return to_streaming_response(await forward_request(call, node, request))

@@ -53,9 +53,12 @@ def _check_config_matches_query(query: OutputFilter, config: str) -> None:
 def _list_item_outputs(state: State, item: Work) -> list[OutputFile]:
     # The outputs of an unfinished job are its checkpoints.
     job = state.jobs.get(item.job) if item.status is WorkStatus.COMPLETED else None
+    if job is None:
+        return []
     files = []
-    for output in job.outputs if job is not None else ():
+    for output in job.outputs:
         artifact = state.artifacts.get(output.digest)
-        kind, games = artifact.kind if artifact else output.kind, output.counts.get("games", 0)
+        kind = artifact.kind if artifact else output.kind
+        games = output.counts.get("games", 0)
         files.append(OutputFile(output.path, output.digest, kind, output.size_bytes, item.work, games, bool(artifact)))
     return files

@@ -92,6 +92,11 @@ def _build_voter_health(
     status, peer = statuses.get(name), state.peers.get(name)
     problem = _describe_voter_problem(name, statuses, progress)
     applied = status.applied if status else None
+    lag = None
+    if progress:
+        lag = progress.lag
+    elif applied is not None:
+        lag = commit - applied
     return VoterHealth(
         node_id=name,
         role=status.role if status else "",
@@ -100,7 +105,7 @@ def _build_voter_health(
         term=status.term if status else None,
         match=progress.match if progress else None,
         applied=applied,
-        lag=progress.lag if progress else None if applied is None else commit - applied,
+        lag=lag,
         release=peer.facts.release if peer else "",
     )
 

@@ -122,8 +122,12 @@ def _build_config_shares(
         if kind == "selfplay":
             usage.update({key: used / time(key) for key, used in configs.used.items()})
     usage_total = sum(usage[key] for key in priority_by_config) or 1
-    return [
-        ConfigShare(
+    shares = []
+    for key, priority in priority_by_config.items():
+        progress = progress_by_config[key]
+        failures = find_selfplay_failures(state, key)
+        held_back = failures.describe_with_last_error(state.now_ms) if failures else target_reached_reason(state, key)
+        share = ConfigShare(
             config=key,
             wanted=round(target_shares[key] / target_total, 4),
             had=round(usage[key] / usage_total, 4),
@@ -133,16 +137,12 @@ def _build_config_shares(
             curriculum=round(priority.curriculum, 2),
             boost=priority.boost,
             starvation=round(priority.starvation, 2),
-            elo_per_gpu_hour=round(progress_by_config[key].elo_per_gpu_hour, 2)
-            if progress_by_config[key].gpu_hours
-            else None,
-            error=round(progress_by_config[key].error, 2) if progress_by_config[key].gpu_hours else None,
-            held_back=failing.describe_with_last_error(state.now_ms)
-            if (failing := find_selfplay_failures(state, key))
-            else target_reached_reason(state, key),
+            elo_per_gpu_hour=round(progress.elo_per_gpu_hour, 2) if progress.gpu_hours else None,
+            error=round(progress.error, 2) if progress.gpu_hours else None,
+            held_back=held_back,
         )
-        for key, priority in priority_by_config.items()
-    ]
+        shares.append(share)
+    return shares
 
 
 def _fraction_of_total_usage(value: float, claims: ShareTracker) -> float:

@@ -81,7 +81,12 @@ async def start_ssh_tournament(call: CurrentCall, body: Body[SshTournamentRun]) 
         )
         for command, repeat in zip(commands, repeats, strict=True)
     ]
-    status = "planned" if body.dry_run else "repeated" if all(repeats) else "started"
+    if body.dry_run:
+        status = "planned"
+    elif all(repeats):
+        status = "repeated"
+    else:
+        status = "started"
     pairs = len({(shard.a, shard.b) for shard in shards})
     return SshTournamentStarted(body.run_id, status, hosts, pairs, shards, call.index or 0)
 
@@ -226,17 +231,16 @@ def _count_wins_draws_losses(state: State, item: Work) -> dict[str, int]:
     if match.voided:
         return {}
     score = wins_draws_losses(match.result.tally)
-    return dict(
-        zip(
-            (WON, DRAWN, LOST), score if match.result.a == _get_item_participants(item)[0] else score[::-1], strict=True
-        )
-    )
+    if match.result.a != _get_item_participants(item)[0]:
+        score = score[::-1]
+    return dict(zip((WON, DRAWN, LOST), score, strict=True))
 
 
 def _build_item_state(state: State, item: Work) -> ItemState:
     job = state.jobs.get(item.job) or state.jobs.get(f"{item.work}.{item.grants}")
     games = _parse_int_param(item, "games")
-    host, reason = (job.peer if job else ""), item.reason if item.status is not WorkStatus.COMPLETED else ""
+    host = job.peer if job else ""
+    reason = item.reason if item.status is not WorkStatus.COMPLETED else ""
     return ItemState(
         item.work, *_get_item_participants(item), games, item.status, item.attempts, host, reason, item.failed_on
     )
@@ -259,8 +263,9 @@ def parse_participants(body: SshTournamentRun) -> list[str]:
     if body.tiers and body.participants:
         raise Problem(Code.INVALID, "`tiers` is an alias for `participants`; specify only one of them")
     requested = body.tiers or body.participants
+    requested_names = requested.split(",", MAX_PARTICIPANTS) if isinstance(requested, str) else requested
     names: list[str] = []
-    for name in requested.split(",", MAX_PARTICIPANTS) if isinstance(requested, str) else requested:
+    for name in requested_names:
         if bounds := re.fullmatch(r"D(\d{1,3})-D(\d{1,3})", name.strip()):
             first, last = int(bounds[1]), int(bounds[2])
             if first > last:

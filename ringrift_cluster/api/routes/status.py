@@ -216,7 +216,7 @@ def build_status(
         index=index,
         digest=status.chain,
         lag=max(status.commit - status.applied, 0),
-        complaints=services.process.complaints(),
+        complaints=services.process.collect_warnings(),
         stalled=stalled,
         alarms=alarms,
         branches={
@@ -235,7 +235,7 @@ async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> St
     """
 
     def read_overview_and_alerts(state: State) -> tuple[ClusterOverview, AlertSummary]:
-        return queries.cluster_overview(state), call.services.worries.of(state)
+        return queries.cluster_overview(state), call.services.alert_summary.of(state)
 
     view, (stalled, alarms) = await read_state(call, read_overview_and_alerts, query)
     alarms = (*alarms, *call.services.trends())

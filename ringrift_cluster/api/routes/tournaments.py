@@ -111,7 +111,12 @@ def _build_standing_view(line: StandingsRow, elo: float | None, elo_error: float
 
 
 def build_match_view(pairing: MatchState) -> MatchView:
-    status = "over" if pairing.over else "waiting" if pairing.a is None or pairing.b is None else "open"
+    if pairing.over:
+        status = "over"
+    elif pairing.a is None or pairing.b is None:
+        status = "waiting"
+    else:
+        status = "open"
     points = pairing.points_a / 2, pairing.points_b / 2
     return MatchView(
         pairing.name, pairing.round, pairing.a, pairing.b, *points, pairing.games, status, pairing.winner, pairing.note

@@ -235,7 +235,12 @@ def _build_voter_list(call: RequestContext, states: dict[str, VoterState]) -> Vo
     for node in sorted({*status.voters, *voter_infos, *states}):
         info = voter_infos.get(node, VoterInfo(node, "", call.services.voters.get(node, "")))
         voter_state = states.get(node, unknown)
-        role = "leader" if node == status.leader_id else "voter" if node in status.voters else "-"
+        if node == status.leader_id:
+            role = "leader"
+        elif node in status.voters:
+            role = "voter"
+        else:
+            role = "-"
         lag = max(status.commit - voter_state.applied, 0) if voter_state is not unknown else 0
         address = urls.get(node, info.url)
         voter_rows.append(
