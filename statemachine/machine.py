@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import traceback
+from collections.abc import Sequence
 from typing import Any, get_args
 
 import msgspec
@@ -133,7 +134,9 @@ class StateMachine:
         run = self._run_transaction
         self._refusals = 0
         results = [run(HANDLERS[type(command)], command) for command in decoded.commands]
-        digested_results = [r.code if type(r) is Rejected else r for r in results] if self._refusals else results
+        digested_results: Sequence[object] = results
+        if self._refusals:
+            digested_results = [result.code if type(result) is Rejected else result for result in results]
         self.chain = hashlib.sha256(self.chain + _encode((index, self._txn.finish(), digested_results))).digest()
         self.index = index
         self.term = term

@@ -41,13 +41,13 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
         text = f"gpu_hours must be at least {MIN_GPU_HOURS}, or 0 for no limit; got {body.gpu_hours:g}"
         raise Problem(Code.INVALID, text)
     changes = _validate_changes(state, config, body)
-    text, is_new = state.settings[f"config/{body.parent}"].value, f"{body.parent}.{body.name}" not in state.branches
-    if (
-        is_new
-        and not body.version
-        and build_branch_config(body.parent, text, changes) == build_branch_config(body.parent, text, {})
-    ):
-        raise Problem(Code.INVALID, f"a branch must differ from its parent, but {body.parent} already has these values")
+    parent_json = state.settings[f"config/{body.parent}"].value
+    is_new = f"{body.parent}.{body.name}" not in state.branches
+    if is_new and not body.version:
+        changed_settings = build_branch_config(body.parent, parent_json, changes)
+        if changed_settings == build_branch_config(body.parent, parent_json, {}):
+            message = f"a branch must differ from its parent, but {body.parent} already has these values"
+            raise Problem(Code.INVALID, message)
     from_scratch = changes_architecture(changes)
     names = [*_generate_run_names(body.name, body.runs)]
     controls = _generate_run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
@@ -136,15 +136,12 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
     for path, requested_value in body.changes.items():
         if path not in value and (full_paths := _find_parameter_paths(state, value, path)):
             raise Problem(Code.INVALID, f"{path!r} is a stage parameter; did you mean {' or '.join(full_paths)}?")
-        template = (
-            state.template(template_name)
-            if (template_name := setting_fields.template_for_new_parameter(path, value))
-            else None
-        )
-        if template is not None and (
-            error_message := setting_fields.unused_parameter_error(path, template_name, template)
-        ):
-            raise Problem(Code.INVALID, error_message)
+        template_name = setting_fields.template_for_new_parameter(path, value)
+        template = state.template(template_name) if template_name else None
+        if template is not None:
+            error_message = setting_fields.unused_parameter_error(path, template_name, template)
+            if error_message:
+                raise Problem(Code.INVALID, error_message)
         try:
             new_value = setting_fields.change_field(name, value, path, requested_value)
         except ValueError as error:
@@ -162,7 +159,9 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
         text = "omit enabled=false" if config.enabled else f"its parent is disabled; {advice}"
         raise Problem(Code.INVALID, f"the branch would be disabled and never train: {text}")
     before, after = ({stage.template for stage in game_config.stages.values()} for game_config in (config, changed))
-    for unknown in sorted(after - before - state.templates().keys()):
+    unknown_templates = after - before - state.templates().keys()
+    if unknown_templates:
+        unknown = min(unknown_templates)
         text = f"the setting template/{unknown} does not exist{known_names_hint(unknown, state.templates())}"
         raise Problem(Code.NOT_FOUND, text)
     if error_message := work_defaults.stage_problem(state, changed):

@@ -118,7 +118,8 @@ def sort_by_dependencies(
         return [n for n in range(len(commands)) if n not in template_errors], dict(template_errors)
     index_by_id = {command.work: n for n, command in enumerate(commands)}
     dependencies = {
-        n: [index_by_id[name] for name in one.depends_on if name in index_by_id] for n, one in enumerate(commands)
+        n: [index_by_id[name] for name in command.depends_on if name in index_by_id]
+        for n, command in enumerate(commands)
     }
     sorter = TopologicalSorter(dependencies)
     cycle = ""
@@ -167,9 +168,9 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
         return ""
     if not name:
         # Other items that cannot run their stage's template are left to external workers, which never join a gang.
-        lacking = work_defaults.missing_for_stage(state, command) if command.asks_for_gang else ""
+        missing_values = work_defaults.missing_for_stage(state, command) if command.asks_for_gang else ""
         advice = "add them with --input NAME=VALUE or --param NAME=VALUE"
-        return f"the item needs several nodes, but is missing {lacking}; {advice}" if lacking else ""
+        return f"the item needs several nodes, but is missing {missing_values}; {advice}" if missing_values else ""
     if template is None:
         return f"the setting template/{name} does not exist{known_names_hint(name, state.templates())}"
     parameter_names = ", ".join(sorted(templates.used_parameter_names(template)))
@@ -220,9 +221,9 @@ class ItemWarningBuilder:
         if template is not None:
             names = templates.used_parameter_names(template)
             # A job can also read parameters from its spec.json, so an unused parameter is not necessarily a mistake.
-            for name in [parameter for parameter in command.params if parameter not in names.union(templates.BUILT_IN)][
-                :MAX_NOTED_PARAMS
-            ]:
+            known_names = names.union(templates.BUILT_IN)
+            unused_names = [name for name in command.params if name not in known_names]
+            for name in unused_names[:MAX_NOTED_PARAMS]:
                 suggestions = known_names_hint(name, sorted(names))
                 notes.append(
                     f"template {command.template!r} does not use {name}, so it is passed only in spec.json{suggestions}"

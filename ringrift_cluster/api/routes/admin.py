@@ -148,11 +148,10 @@ async def remove_node(call: CurrentCall, body: Body[Removal]) -> Outcome:
 def _refuse_removal_of_last_copies(state: State, node: str) -> None:
     """Raise Problem if removing a node would lose files that could still be copied."""
     peer = state.peers.get(node)
-    if (
-        peer is None
-        or peer.status is PeerStatus.DEAD
-        or not (artifacts := last_copies.last_copies_on_node(state, node))
-    ):
+    if peer is None or peer.status is PeerStatus.DEAD:
+        return
+    artifacts = last_copies.last_copies_on_node(state, node)
+    if not artifacts:
         return
     files = last_copies.describe_last_copies(
         last_copies.summarize_last_copies(state, node, artifacts), last_copies.MAX_LISTED
@@ -247,9 +246,8 @@ def find_stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
             lease_remaining_ms = lease_end_ms(job, state.peers) - state.now_ms
             unresponsive_ms = job.lease_ms - lease_remaining_ms
             status = peer_record.status if peer_record else "unknown"
-            if lease_remaining_ms <= 0 or (
-                unresponsive_ms >= silent_ms if job.claim else status is not PeerStatus.ALIVE
-            ):
+            is_unresponsive = unresponsive_ms >= silent_ms if job.claim else status is not PeerStatus.ALIVE
+            if lease_remaining_ms <= 0 or is_unresponsive:
                 stale.append(
                     StaleJob(
                         job_id,

@@ -172,17 +172,14 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
     """Build the API view of a search, with named parameters and numeric fitness values."""
     search, best = row.spec, row.best
     unreported_status = "waits" if row.status is SearchStatus.RUNNING else "cancelled"
-    candidates = [
-        Candidate(
-            number,
-            parameters_by_name(row, parameters),
-            float(value) if value not in ("", FAILED) else None,
-            "told" if value not in ("", FAILED) else value or unreported_status,
-            evaluation_name(search.search, row.generation, number) if search.evaluation else "",
-        )
-        for number, (parameters, value) in enumerate(zip(row.candidates, row.values, strict=True))
-        if detailed
-    ]
+    candidates = []
+    if detailed:
+        for number, (parameters, value) in enumerate(zip(row.candidates, row.values, strict=True)):
+            has_fitness = value not in ("", FAILED)
+            fitness = float(value) if has_fitness else None
+            status = "told" if has_fitness else value or unreported_status
+            work_id = evaluation_name(search.search, row.generation, number) if search.evaluation else ""
+            candidates.append(Candidate(number, parameters_by_name(row, parameters), fitness, status, work_id))
     return build_response(
         SearchState,
         row,
