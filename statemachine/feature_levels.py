@@ -3,6 +3,8 @@
 Ask `cluster.supports(RULE)`, or `level >= RULE` for a plain level. Fields, commands, tables and setting groups declare
 their level with the same constants. Stored logs replay through the code for lower levels, so keep that code, and never
 change the value of a released rule.
+
+To find the commands that a rule adds, search `statemachine/commands/` for `required_level = RULE`.
 """
 
 #: The newest feature level that this release can apply.
