@@ -36,9 +36,9 @@ from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import NodeHostNames
 from ringrift_cluster.monitoring.alarms import AlertSummaryCache
 from ringrift_cluster.monitoring.history_store import HistoryStore
-from ringrift_cluster.monitoring.kept import TtlCache
 from ringrift_cluster.monitoring.node_table import NodeTableCache
 from ringrift_cluster.monitoring.ratings import RatingCache
+from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from ringrift_cluster.protocol.costs import CostTable
 from ringrift_cluster.protocol.doctor import DoctorReport
 from ringrift_cluster.protocol.pipeline import Pipeline
@@ -213,9 +213,9 @@ class Services:
     alert_summary: AlertSummaryCache = field(default_factory=AlertSummaryCache, init=False)
     node_table: NodeTableCache = field(default_factory=NodeTableCache, init=False)
     #: Cached pipeline status, which each open dashboard requests every 30 seconds.
-    pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(times=4), init=False)
+    pipelines: TtlCache[Pipeline] = field(default_factory=lambda: TtlCache(ttl_factor=4), init=False)
     #: The cached report of the default period, which each open dashboard requests every few minutes.
-    costs: TtlCache[CostTable] = field(default_factory=lambda: TtlCache(times=4), init=False)
+    costs: TtlCache[CostTable] = field(default_factory=lambda: TtlCache(ttl_factor=4), init=False)
     #: The running or most recent trial run of a template.
     trial: TemplateTrial | None = field(default=None, init=False)
     #: The configured root token, which is authorized for everything.

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring.failed_starts import find_failed_start_alarms
-from ringrift_cluster.monitoring.kept import TtlCache
 from ringrift_cluster.monitoring.late_work import find_late_work_alerts
+from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from statemachine.alarms import current, idle_gpus
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State
@@ -35,7 +35,7 @@ class AlertSummaryCache:
     def __init__(self) -> None:
         self._cache = TtlCache[AlertSummary]()
 
-    def of(self, state: State) -> AlertSummary:
+    def get_summary(self, state: State) -> AlertSummary:
         return self._cache.get(
             state,
             "",

@@ -84,7 +84,9 @@ class HistoryRecorder:
             new_counters = {counter_series_name(name): 0.0 for name in current_totals.keys() - self._totals.keys()}
             await asyncio.to_thread(self._store.add_samples, self._totals_min, new_counters)
         self._totals, self._totals_min = current_totals, minute
-        champion_rankings = {table.config: find_champion_ranking(await self._ratings.of(table)) for table in tables}
+        champion_rankings = {
+            table.config: find_champion_ranking(await self._ratings.get_rankings(table)) for table in tables
+        }
         champions = {
             config: ranking for config, ranking in champion_rankings.items() if ranking is not None and ranking.games
         }

@@ -11,7 +11,7 @@ from executors.text.natural_order import natural_sort_key
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.monitoring.bill import cents_per_hour
-from ringrift_cluster.monitoring.kept import TtlCache
+from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from ringrift_cluster.protocol.tables import Capacity, NodeRow, NodeState, NodeSummary
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -27,7 +27,7 @@ class NodeTableCache:
     def __init__(self) -> None:
         self._table = TtlCache[tuple[list[NodeRow], NodeSummary]]()
         # An idle reason needs a scheduling pass, which costs ten times as much as the table.
-        self._reasons = TtlCache[dict[str, str]](times=4)
+        self._reasons = TtlCache[dict[str, str]](ttl_factor=4)
 
     def get_table(self, state: State, voters: Sequence[str]) -> tuple[list[NodeRow], NodeSummary]:
         return self._table.get(state, "", lambda: build_node_table(state, voters))

@@ -36,7 +36,7 @@ class RatingCache:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._pools: dict[str, RatingPool] = {}
 
-    async def of(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
+    async def get_rankings(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
         """Return the ratings of all players in one game config or match plan."""
         return (await self.get_or_fit_ratings(table, pinned)).all
 

@@ -35,7 +35,7 @@ from executors.storage.store import BlobStore
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.node.ephemeral import last_job_start_ms
+from ringrift_cluster.node.ephemeral import job_start_cutoff_ms
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Replica
@@ -97,11 +97,11 @@ class LocalAgent:
             self._play_engines.close()
             self.agent = self._games = self._play_engines = None
 
-    async def is_taken_away(self) -> bool:
+    async def is_machine_being_reclaimed(self) -> bool:
         """Return whether the provider is reclaiming this machine, which would kill its jobs."""
         return self.agent is not None and await self.agent.departure.is_taken_away()
 
-    def give_notice(self, source: str) -> None:
+    def set_preemption_notice(self, source: str) -> None:
         """Treat the machine as being preempted."""
         if self.agent is not None and not self.agent.runtime.preemption_notice:
             self.agent.runtime.preemption_notice = f"{PREEMPTED}: {source}"
@@ -110,14 +110,14 @@ class LocalAgent:
         """Return the number of unfinished jobs and the number of jobs that the current agent has started."""
         return (len(self.agent.runners.tasks), self.agent.runtime.started_jobs) if self.agent is not None else (0, 0)
 
-    async def hand_over(self, within_s: float) -> bool:
+    async def hand_over_and_leave_cluster(self, within_s: float) -> bool:
         """Stop the jobs, upload the files and leave the cluster. Return whether all of this succeeded in time."""
         self.stopped = True
         if self.agent is None:
             return not self.has_joined
         return await self.agent.stop(stop_jobs=True, within_s=within_s)
 
-    def programs(self) -> int:
+    def count_running_jobs(self) -> int:
         """Return the number of jobs that have a running process."""
         return self.agent.status().running if self.agent is not None else 0
 
@@ -140,21 +140,21 @@ class LocalAgent:
         except (AgentRefused, StateDbError, OSError) as error:
             log.error('event=jobs_not_stopped detail=%s next="start the node again to stop them"', error)
 
-    def gpus(self) -> tuple[GpuTelemetry, ...]:
+    def gpu_telemetry(self) -> tuple[GpuTelemetry, ...]:
         """Return the agent's latest telemetry for this machine's GPUs."""
         return self.agent.node.telemetry if self.agent is not None else ()
 
-    def storage(self) -> StorageStatus | None:
+    def storage_status(self) -> StorageStatus | None:
         """Return the status of this node's artifact store."""
         storage = self._storage_service()
         return storage.status() if storage is not None else None
 
-    def orphans(self) -> NodeOrphanTracker | None:
+    def orphan_tracker(self) -> NodeOrphanTracker | None:
         """Return the artifacts on this node that belong to other clusters."""
         storage = self._storage_service()
         return storage.orphans if storage is not None else None
 
-    def bring(self, digest: str) -> bool:
+    def start_artifact_fetch(self, digest: str) -> bool:
         """Start fetching an artifact that a client requested. Return False if the storage service is not running."""
         storage = self._storage_service()
         if storage is not None:
@@ -205,7 +205,7 @@ class LocalAgent:
     def metrics(self) -> Mapping[str, float]:
         """Return the metrics of the agent and the artifact store."""
         agent_status = self.agent.status() if self.agent else None
-        files = self.storage() or StorageStatus()
+        files = self.storage_status() or StorageStatus()
         return {
             "agent_started_total": agent_status.started if agent_status else 0,
             "agent_restarted_total": agent_status.restarted if agent_status else 0,
@@ -299,7 +299,7 @@ def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
         gang_network=config.gang_network,
         gang_interface=config.gang_interface,
         ephemeral=config.ephemeral,
-        last_start_ms=last_job_start_ms(config, time.time()),
+        last_start_ms=job_start_cutoff_ms(config, time.time()),
         transfer_bytes_per_s=config.transfer_bytes_per_s,
         release=__version__,
         self_check_every_s=10.0,

@@ -244,13 +244,13 @@ class AgentComponent(SupervisedTask):
     async def stop(self, request: ShutdownRequest) -> None:
         shutdown = self._shutdown
         if shutdown.deadline_s is not None:
-            if not await self._agent.hand_over(shutdown.deadline_s - time.monotonic()):
+            if not await self._agent.hand_over_and_leave_cluster(shutdown.deadline_s - time.monotonic()):
                 shutdown.exit_code = shutdown.exit_code or EXIT_RESTART
             return
         if shutdown.has_notice:
-            self._agent.give_notice("SIGUSR1")
-        stop_jobs = await self._agent.is_taken_away() or request.stop_jobs
-        self._shutdown.jobs_left = 0 if stop_jobs else self._agent.programs()
+            self._agent.set_preemption_notice("SIGUSR1")
+        stop_jobs = await self._agent.is_machine_being_reclaimed() or request.stop_jobs
+        self._shutdown.jobs_left = 0 if stop_jobs else self._agent.count_running_jobs()
         try:
             async with asyncio.timeout(None if stop_jobs else AGENT_STOP_TIMEOUT_S):
                 await self._agent.stop(stop_jobs=stop_jobs, leave=self._may_leave and not request.restart)

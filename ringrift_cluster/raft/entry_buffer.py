@@ -58,7 +58,7 @@ class EntryBuffer:
                 del self._entries[: self._head]
                 self._head = 0
 
-    def restart(self, index: int) -> None:
+    def reset_to_snapshot(self, index: int) -> None:
         """Clear the buffer because a snapshot at `index` replaced its entries."""
         with self._lock:
             self._entries.clear()
@@ -92,7 +92,7 @@ class EntryBuffer:
         with self._lock:
             self._subscribers.pop(ticket, None)
 
-    def wake(self) -> None:
+    def notify_subscribers(self) -> None:
         with self._lock:
             subscribers = list(self._subscribers.values())
         for subscriber in subscribers:

@@ -215,7 +215,7 @@ class Journal:
         """Compact the log by discarding the entries below `index`, which must be in the log."""
         self.deleteEntriesTo(index - self._entries[0][1])
 
-    def reset(self, index: int, term: int) -> None:
+    def reset_to_snapshot(self, index: int, term: int) -> None:
         """Replace all entries with a single no-op entry at a snapshot's index and term."""
         base = (bytes((NO_OP,)), index, term)
         self._entries = [base]

@@ -349,7 +349,7 @@ class Membership:
         """Store the committed cluster ID."""
         self._journal.set_durable_metadata("cluster_id", cluster_id)
 
-    def find_cluster_id(self, commit: int) -> None:
+    def learn_cluster_id_from_log(self, commit: int) -> None:
         """Set the cluster ID from the first committed no-op entry that has one. All voters get the same ID."""
         for index in range(max(2, self._journal.first_index), commit + 1):
             data = self._journal.entry_at(index)[0]

@@ -151,7 +151,7 @@ class ProposalQueue:
 
     # Creating entries on the leader
 
-    def next_entry(self, term: int, now: float, level: int, *, idle: bool) -> UnappliedEntry | None:
+    def build_next_entry(self, term: int, now: float, level: int, *, idle: bool) -> UnappliedEntry | None:
         """Build the next log entry from queued proposals, if any. The caller must pass its index to `mark_appended`.
 
         `level` is the cluster's feature level, and `idle` means that all entries are committed. An idle leader advances
@@ -214,11 +214,11 @@ class ProposalQueue:
         return group, commands
 
     def _build_entry(self, term: int, now: float, group: list[Proposal], commands: list[Command]) -> UnappliedEntry:
-        elapsed_ms = self.entry_timestamp_ms(term, now)
+        elapsed_ms = self.next_entry_timestamp_ms(term, now)
         data = encode_entry(term, elapsed_ms, [command for proposal in group for command in proposal.commands])
         return UnappliedEntry(term, data, Entry(ENTRY_FORMAT, term, elapsed_ms, commands), group)
 
-    def entry_timestamp_ms(self, term: int, now: float) -> int:
+    def next_entry_timestamp_ms(self, term: int, now: float) -> int:
         """Return the timestamp for an entry: the milliseconds since this leader's first entry of the term."""
         if self._clock_term != term:
             self._clock_term, self._clock_started_at = term, now
@@ -250,7 +250,7 @@ class ProposalQueue:
         self._queue_bytes -= proposal.size_bytes
         return proposal
 
-    def forward(self, leader: str, now: float) -> None:
+    def forward_to_leader(self, leader: str, now: float) -> None:
         """Forward the queued proposals to the leader."""
         while self._queue:
             items: list[tuple[int, list[bytes], int]] = []

@@ -120,7 +120,7 @@ def _load_patched_syncobj_module() -> ModuleType:
 private_syncobj: Any = _load_patched_syncobj_module()
 
 
-def sync_obj_settings(timing: RaftTiming, limits: RaftLimits) -> dict[str, Any]:
+def build_pysyncobj_settings(timing: RaftTiming, limits: RaftLimits) -> dict[str, Any]:
     """Return the pysyncobj settings. pysyncobj silently ignores unknown names, so a test checks each one."""
     return {
         "autoTick": False,

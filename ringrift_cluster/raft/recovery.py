@@ -225,7 +225,7 @@ def _write_new_cluster_files(
     store = SqliteJournalStore(staging.journal_file)
     try:
         journal = Journal(store.load())
-        journal.reset(machine.index, machine.term)
+        journal.reset_to_snapshot(machine.index, machine.term)
         journal.setCurrentTerm(term, None)
         metadata = {"node_id": voter.node, "log_id": voter.log_id, "cluster_id": cluster_id, "admitted": "1"}
         for name, value in metadata.items():

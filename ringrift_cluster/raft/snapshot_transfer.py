@@ -176,7 +176,7 @@ def install_snapshot(voter: Voter, file: SnapshotFile, head: SnapshotHeader, mac
         )
     voter.snapshots.rename_into_place(file)
     voter.snapshot_downloader.discard_download()
-    voter.journal.reset(file.index, file.term)
+    voter.journal.reset_to_snapshot(file.index, file.term)
     voter.journal.configurations.reset_to_snapshot(configuration_from_state(machine.state))
     if head.cluster_id:
         membership.learn_cluster_id(head.cluster_id)

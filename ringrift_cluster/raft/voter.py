@@ -58,7 +58,7 @@ from ringrift_cluster.raft.messages import (
 )
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
-from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj, sync_obj_settings
+from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj, build_pysyncobj_settings
 from ringrift_cluster.raft.reads import PendingReads
 from ringrift_cluster.raft.snapshots import BackgroundTask, CompactionState, SnapshotDir, compact_if_due
 from ringrift_cluster.raft.voter_list import (
@@ -143,7 +143,7 @@ class Voter:
         self.sync_obj = VoterSyncObj(
             config.node_id,
             self.membership.other_voters,
-            sync_obj_settings(config.timing, config.limits),
+            build_pysyncobj_settings(config.timing, config.limits),
             self.journal,
             send=partial(pysyncobj_guard.send_pysyncobj_message, self),
             apply=self._apply_entry,
@@ -270,13 +270,13 @@ class Voter:
         raft, proposals = self.raft, self.proposals
         if raft.role == LEADER:
             idle, level = self.journal.last_index == raft.commit, self.machine.state.cluster.feature_level
-            while (entry := proposals.next_entry(raft.term, now, level, idle=idle)) is not None:
+            while (entry := proposals.build_next_entry(raft.term, now, level, idle=idle)) is not None:
                 self.sync_obj.append(entry.data)
                 proposals.mark_appended(self.journal.last_index, entry)
             return
         leader = prevote.current_leader(self)
         if leader is not None and leader in self.connected_peers:
-            proposals.forward(leader, now)
+            proposals.forward_to_leader(leader, now)
 
     def sync_journal(self) -> None:
         """Write the batch that `append` produced. This may run in another thread. Raises DiskFailed."""
@@ -315,12 +315,12 @@ class Voter:
             proposals.fail_expired_proposals(now)
         proposals.send_results()
         if not self.membership.cluster_id:
-            self.membership.find_cluster_id(raft.commit)
+            self.membership.learn_cluster_id_from_log(raft.commit)
         compact_if_due(self, now)
         status.publish_status(self, now)
         if self._notified_index != raft.applied:
             self._notified_index = raft.applied
-            self.buffer.wake()
+            self.buffer.notify_subscribers()
 
     def _handle_inbox_message(self, peer: str, message: Message | str) -> None:
         if message == _UP:
@@ -379,7 +379,9 @@ class Voter:
 
     def _append_command(self, command: Command, *, configuration: bool = False) -> int:
         term = self.raft.term
-        entry = encode_entry(term, self.proposals.entry_timestamp_ms(term, self.clock()), [encode_command(command)])
+        entry = encode_entry(
+            term, self.proposals.next_entry_timestamp_ms(term, self.clock()), [encode_command(command)]
+        )
         self.sync_obj.append(entry, configuration=configuration)
         return self.journal.last_index
 
@@ -397,7 +399,7 @@ class Voter:
         self.machine = machine
         self.raft.commit = self.raft.applied = machine.index
         self.compaction.reset_counters(machine.index)
-        self.buffer.restart(machine.index)
+        self.buffer.reset_to_snapshot(machine.index)
         self.proposals.fail_entries_covered_by_snapshot(machine.index)
 
     def pop_background_task(self) -> BackgroundTask | None:
@@ -429,7 +431,7 @@ class Voter:
         leadership_transfer.fail_pending_transfer(self)
         membership_change.fail_pending_change(self, reason)
         self.published = status.current_status(self)
-        self.buffer.wake()
+        self.buffer.notify_subscribers()
 
     def take_final_write_batch(self) -> JournalWriteBatch | None:
         """Return the changes left to write at a clean shutdown, usually just the commit index."""
@@ -464,7 +466,7 @@ def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -
             f"but the journal belongs to {cluster_id}; {REPAIR_INSTRUCTIONS}"
         )
     if is_empty or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
-        journal.reset(head.index, head.term)
+        journal.reset_to_snapshot(head.index, head.term)
         journal.configurations.reset_to_snapshot(configuration_from_state(machine.state))
         journal.set_durable_metadata("cluster_id", head.cluster_id)
     elif head.index < journal.first_index:

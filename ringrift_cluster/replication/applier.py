@@ -56,12 +56,12 @@ class FollowerStateApplier:
         return self.halted is not None or self.frozen is not None
 
     @property
-    def caught_up(self) -> bool:
+    def has_caught_up(self) -> bool:
         """Whether this follower has caught up with its voter's commit index since it last loaded a snapshot."""
         return self._fresh_at is not None
 
     @property
-    def age_ms(self) -> int:
+    def state_age_ms(self) -> int:
         """An upper bound on the staleness of the local state, in milliseconds."""
         if self._fresh_at is None:
             return rp.NEVER_MS
@@ -89,7 +89,7 @@ class FollowerStateApplier:
         self.cluster_id = cluster_id
         self.applied = machine.index
         self._fresh_at = None
-        self.entries.restart(machine.index)
+        self.entries.reset_to_snapshot(machine.index)
         self.notify_waiters()
 
     def drop_state(self) -> None:
@@ -97,7 +97,7 @@ class FollowerStateApplier:
         self.machine = None
         self.snapshot.discard()
         self._fresh_at = None
-        self.entries.restart(0)
+        self.entries.reset_to_snapshot(0)
         self.notify_waiters()
 
     async def ensure_snapshot_file(self, max_behind: int, voters: tuple[str, ...]) -> StoredSnapshot:
@@ -201,7 +201,7 @@ class FollowerStateApplier:
     def notify_waiters(self) -> None:
         """Wake the tasks that are waiting for a state change, including streams to downstream followers."""
         self._changes.notify()
-        self.entries.wake()
+        self.entries.notify_subscribers()
 
     async def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Wait until `condition` is true, and return False on timeout. Raises Halted."""

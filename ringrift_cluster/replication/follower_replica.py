@@ -257,7 +257,7 @@ class FollowerReplica:
 
         def is_readable() -> bool:
             is_applied = applier.machine is not None and applier.applied >= at_least
-            return is_applied and (not fresh or applier.age_ms <= self.config.fresh_s * 1000)
+            return is_applied and (not fresh or applier.state_age_ms <= self.config.fresh_s * 1000)
 
         if not await applier.wait_until(is_readable, wait_s):
             if applier.machine is None and applier.halted is None and self._replication_error:
@@ -268,7 +268,7 @@ class FollowerReplica:
                     f"{self.config.node_id} has not applied log entry {at_least} yet; it is at entry {applier.applied}"
                 )
             raise rp.Stale(
-                f"the cluster state on {self.config.node_id} is {applier.age_ms / 1000:.1f} s old;"
+                f"the cluster state on {self.config.node_id} is {applier.state_age_ms / 1000:.1f} s old;"
                 f" a fresh read allows at most {self.config.fresh_s:g} s"
             )
         return ReadResult(query(applier.require_state_machine().state), applier.applied)
@@ -324,10 +324,10 @@ class FollowerReplica:
             commit=max(source.commit if source else 0, applier.applied),
             applied=applier.applied,
             chain=(machine.chain if machine else bytes(32)).hex(),
-            ready=machine is not None and applier.caught_up and applier.halted is None,
+            ready=machine is not None and applier.has_caught_up and applier.halted is None,
             voters=source.voters if source else tuple(sorted(self.config.voters)),
             voters_heard=(self.voters.source,) if self.voters.source else (),
-            contact_age_ms=applier.age_ms,
+            contact_age_ms=applier.state_age_ms,
             clock_ms=machine.state.now_ms if machine else 0,
             halted=applier.halted,
             read_only=applier.read_only_reason,

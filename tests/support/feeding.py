@@ -66,7 +66,7 @@ class Voter(MemoryReplica):
     def take(self, index: int, entry: bytes) -> tuple[Any, ...]:
         results = self.machine.apply(index, self.says.term, entry)
         self.window.append(AppliedEntry(index, self.says.term, entry, self.machine.chain))
-        self.window.wake()
+        self.window.notify_subscribers()
         if self._grown is not None:
             self._grown.set()
             self._grown = None
@@ -74,7 +74,7 @@ class Voter(MemoryReplica):
 
     def adopt(self, machine: StateMachine) -> None:
         self.machine = machine
-        self.window.restart(machine.index)
+        self.window.reset_to_snapshot(machine.index)
 
     def applied_entries_after(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
         return self.window.entries_after(index, limit)

@@ -126,7 +126,7 @@ async def _compute_elo_gains(call: RequestContext, since_ms: int) -> dict[str, f
     """
     gains = {}
     for results in await read_state_per_key(call, lambda state: sorted(state.index.champions), config_results):
-        rankings = best_ranking_per_model(await call.services.ratings.of(results))
+        rankings = best_ranking_per_model(await call.services.ratings.get_rankings(results))
         ratings = {row.model: row.elo for row in rankings if row.anchored}
         promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)
         earlier_champions = [digest for at_ms, digest in promoted if at_ms <= since_ms]

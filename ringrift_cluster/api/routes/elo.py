@@ -33,7 +33,7 @@ async def list_elo_rankings(call: CurrentCall, query: Query[RankingQuery]) -> Ra
     tables = await read_state_per_key(
         call, lambda state: resolve_config_filter(state, query.config), config_results, query
     )
-    return RankingTable({results.config: await call.services.ratings.of(results) for results in tables})
+    return RankingTable({results.config: await call.services.ratings.get_rankings(results) for results in tables})
 
 
 @router.get("/elo/history", dependencies=[READ])

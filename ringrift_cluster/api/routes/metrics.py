@@ -352,7 +352,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
             overview, alarms, tables, training_metrics = await read_state(call, read_metric_sources, View())
     except (ReplicaError, TimeoutError):
         return ()
-    ratings = {table.config: await call.services.ratings.of(table) for table in tables}
+    ratings = {table.config: await call.services.ratings.get_rankings(table) for table in tables}
     return (
         *collect_cluster_metrics(overview, alarms),
         *collect_learning_metrics(training_metrics, alarms),

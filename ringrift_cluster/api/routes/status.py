@@ -235,7 +235,7 @@ async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> St
     """
 
     def read_overview_and_alerts(state: State) -> tuple[ClusterOverview, AlertSummary]:
-        return queries.cluster_overview(state), call.services.alert_summary.of(state)
+        return queries.cluster_overview(state), call.services.alert_summary.get_summary(state)
 
     view, (stalled, alarms) = await read_state(call, read_overview_and_alerts, query)
     alarms = (*alarms, *call.services.trends())

@@ -133,7 +133,7 @@ async def _fit_relative_elo_ratings(services: Services, plan_rows: PlanDisplayDa
     if len(results) > MAX_RATED_PAIRINGS or not _results_connect_all_players(results):
         return {}
     table = ConfigResults(f"plan {plan_rows.plan.spec.plan}", tuple(results.values()), {})
-    rankings = await services.ratings.of(table, pinned={})
+    rankings = await services.ratings.get_rankings(table, pinned={})
     half_width = critical_z_value(INTERVAL_ERROR)
     return {ranking.participant: (ranking.elo - UNANCHORED_ELO, half_width * ranking.stderr) for ranking in rankings}
 

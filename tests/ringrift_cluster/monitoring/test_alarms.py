@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.monitoring import alarms as present
 from ringrift_cluster.monitoring.alarms import AlertSummaryCache
-from ringrift_cluster.monitoring.kept import BASE_TTL_MS, MAX_UNCACHED_NODES, TTL_PER_NODE_MS
+from ringrift_cluster.monitoring.ttl_cache import BASE_TTL_MS, MAX_UNCACHED_NODES, TTL_PER_NODE_MS
 from statemachine.query_results import Alarm
 from statemachine.state import State
 from tests.support.grown import Size, grown
@@ -31,6 +31,6 @@ def test_alert_cache_lifetime_grows_with_cluster_size(
     begun = state.now_ms
     for later in (0, kept_ms - 1, kept_ms, kept_ms + 1):
         state.cluster = replace(state.cluster, clock_ms=begun + max(later, 0))
-        known.of(state)
+        known.get_summary(state)
     expected = [0, kept_ms] if kept_ms else [0, 0, 0, 1]
     assert [at - begun for at in found] == expected

@@ -30,7 +30,7 @@ from ringrift_cluster.raft.messages import (
     Vote,
 )
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming, VoterConfig
-from ringrift_cluster.raft.pysyncobj_adapter import SyncObjState, sync_obj_settings
+from ringrift_cluster.raft.pysyncobj_adapter import SyncObjState, build_pysyncobj_settings
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from statemachine.entries import encode_entry
@@ -187,7 +187,9 @@ class Stock(pysyncobj_adapter.private_syncobj.SyncObj):
         self.log = MemoryJournal()
         pysyncobj_adapter.environment.clock, pysyncobj_adapter.environment.rng = self.time, random.Random(7)
         self.nodes = {name: Node(name) for name in VOTERS}
-        conf = SyncObjConf(**{**sync_obj_settings(RaftTiming(), RaftLimits()), "journalFile": self.log, **settings})
+        conf = SyncObjConf(
+            **{**build_pysyncobj_settings(RaftTiming(), RaftLimits()), "journalFile": self.log, **settings}
+        )
         super().__init__(
             self.nodes["a"], [self.nodes["b"], self.nodes["c"]], conf=conf, nodeClass=Node, transport=self.wire
         )

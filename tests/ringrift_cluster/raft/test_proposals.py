@@ -214,9 +214,9 @@ class TestOutcomes:
         voter.node.refuse_commands("2 MiB free")
         proposals, now = voter.node.proposals, voter.node.clock() + 3_600
         proposals.is_paused = False
-        assert proposals.next_entry(1, now, 1, idle=True) is None
+        assert proposals.build_next_entry(1, now, 1, idle=True) is None
         voter.node.refuse_commands(None)
-        assert proposals.next_entry(1, now, 1, idle=True) is not None
+        assert proposals.build_next_entry(1, now, 1, idle=True) is not None
 
     def test_follower_with_a_full_disk_still_forwards_commands(self, tmp_path):
         voter = Guarded(tmp_path)

@@ -12,7 +12,7 @@ import pytest
 from ringrift_cluster.raft import pysyncobj_adapter
 from ringrift_cluster.raft.messages import AppendEntries
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
-from ringrift_cluster.raft.pysyncobj_adapter import VoterSyncObj, private_syncobj, sync_obj_settings
+from ringrift_cluster.raft.pysyncobj_adapter import VoterSyncObj, build_pysyncobj_settings, private_syncobj
 from statemachine.errors import Halt
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock
 from tests.support.messages import naming
@@ -28,7 +28,7 @@ def test_the_method_that_is_replaced_exists():
     assert vars(VoterSyncObj)[pysyncobj_adapter.APPLY_ENTRIES]
 
 
-@pytest.mark.parametrize("name", sorted(sync_obj_settings(RaftTiming(), RaftLimits())))
+@pytest.mark.parametrize("name", sorted(build_pysyncobj_settings(RaftTiming(), RaftLimits())))
 def test_the_setting_exists(name):
     assert name in vars(pysyncobj.SyncObjConf())
 
@@ -71,7 +71,7 @@ def test_the_states_have_their_numbers():
 
 
 def test_the_configuration_is_valid():
-    pysyncobj.SyncObjConf(**sync_obj_settings(RaftTiming(), RaftLimits())).validate()
+    pysyncobj.SyncObjConf(**build_pysyncobj_settings(RaftTiming(), RaftLimits())).validate()
 
 
 def test_there_is_one_replicated_method():

@@ -179,7 +179,7 @@ async def no_heartbeat_is_acknowledged(cluster: Cluster, replica: FollowerReplic
 def _feed_unreadable(cluster: Cluster) -> None:
     for voter in cluster.voters.values():
         voter.window.append(AppliedEntry(voter.machine.index + 1, 1, b"\xc1", bytes(32)))
-        voter.window.wake()
+        voter.window.notify_subscribers()
 
 
 async def test_local_snapshot_is_written_periodically(tmp_path: Path) -> None:

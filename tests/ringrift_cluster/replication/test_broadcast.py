@@ -110,7 +110,7 @@ async def test_an_index_without_an_entry_is_told_before_the_next_beat(tmp_path: 
         (words,) = await crowd(stack, desk, 1)
         status = desk.voter.status()
         desk.voter.status = lambda: replace(status, applied=2, commit=2)  # type: ignore[method-assign]
-        desk.voter.window.wake()
+        desk.voter.window.notify_subscribers()
         told = await words.next()
         assert (told.frames, told.source.through) == ([], 2)
 
@@ -197,7 +197,7 @@ async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, wh
                 desk.voter.pretend(cluster_id="newer")
             case "history":
                 # Simulate a snapshot that replaces the log.
-                desk.voter.window.restart(500)
+                desk.voter.window.reset_to_snapshot(500)
         assert all(not batch.frames for batch in await words.rest())
         await wait_within_deadline(lambda: desk.router.streams == 0)
         assert not desk.router._broadcast._broadcast_group

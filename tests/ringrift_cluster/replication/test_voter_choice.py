@@ -225,7 +225,7 @@ async def test_out_of_order_entries_switch_voters_without_halting(tmp_path: Path
         bad = cluster.voters[replica.voters.current_voter]
         old = AppliedEntry(bad.machine.index, 1, b"", bytes(32))
         bad.applied_entries_after = lambda index, limit=1000: [old]  # type: ignore[method-assign]
-        bad.window.wake()
+        bad.window.notify_subscribers()
         await wait_within_deadline(lambda: replica.voters.current_voter != bad.says.node_id)
         cluster.leader.commit([item("w9")])
         await caught_up(replica, cluster)

@@ -163,10 +163,15 @@ def test_a_client_needs_the_authority_alone(authority: Authority) -> None:
 def test_old_protocols_are_not_spoken(authority: Authority) -> None:
     tls = NodeTlsContexts(authority.issue("v1"))
     assert tls.http_server is not None
-    contexts = (tls.http_server.now, tls.http_client.now, tls.raft_server_context(), tls.raft_client_context())
+    contexts = (
+        tls.http_server.delegate,
+        tls.http_client.delegate,
+        tls.raft_server_context(),
+        tls.raft_client_context(),
+    )
     assert {context.minimum_version for context in contexts} == {ssl.TLSVersion.TLSv1_3}
     assert tls.raft_server_context().verify_mode is ssl.CERT_REQUIRED
-    assert (tls.raft_client_context().verify_mode, tls.http_client.now.check_hostname) == (ssl.CERT_REQUIRED, True)
+    assert (tls.raft_client_context().verify_mode, tls.http_client.delegate.check_hostname) == (ssl.CERT_REQUIRED, True)
 
 
 @asynccontextmanager
@@ -374,7 +379,7 @@ def test_http_clients_treat_a_revoked_server_as_unreachable(authority: Authority
     tls, client = NodeTlsContexts(authority.issue("v1")), NodeTlsContexts(authority.issue("v2"))
     assert tls.http_server is not None
     server = ThreadingHTTPServer(("127.0.0.1", 0), Answer)
-    server.socket = tls.http_server.now.wrap_socket(server.socket, server_side=True)
+    server.socket = tls.http_server.delegate.wrap_socket(server.socket, server_side=True)
     serving = threading.Thread(target=server.serve_forever, args=(0.01,))
     serving.start()
     url = f"https://127.0.0.1:{server.server_port}/"

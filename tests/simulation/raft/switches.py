@@ -146,7 +146,7 @@ def _install_always(voter: Voter, file: SnapshotFile, head: SnapshotHeader, mach
     """Replace the whole log with any fetched snapshot."""
     voter.snapshots.rename_into_place(file)
     voter.snapshot_downloader.discard_download()
-    voter.journal.reset(file.index, file.term)
+    voter.journal.reset_to_snapshot(file.index, file.term)
     voter.membership.learn_cluster_id(head.cluster_id)
     voter.replace_state(machine)
     if voter.raft.leader_id is not None and voter.raft.leader_id != voter.node_id:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 class VirtualThread:
     """Queues calls for the voter's next turn. Queued calls are lost if the voter crashes."""
 
-    overloaded = False
+    is_overloaded = False
 
     def __init__(self, machine: VoterMachine, voter: Voter, config: VoterConfig) -> None:
         self._machine = machine
@@ -25,12 +25,12 @@ class VirtualThread:
         self.voter = voter
         self.config = config
 
-    def call(self, call: Call) -> None:
+    def enqueue_call(self, call: Call) -> None:
         if self._machine.life != self._life:
             raise Halted("this voter has stopped")
         self._machine.call(lambda node: call())
 
-    def answer(self, future: asyncio.Future[Any], value: object) -> None:
+    def queue_result(self, future: asyncio.Future[Any], value: object) -> None:
         future.get_loop().call_soon(resolve_futures, [(future, value)])
 
     def status(self) -> ReplicaStatus:

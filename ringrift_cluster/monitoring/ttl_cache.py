@@ -18,11 +18,11 @@ T = TypeVar("T")
 class TtlCache(Generic[T]):
     """Caches the latest result for each key, with a time to live (TTL) measured on the cluster clock.
 
-    `times` is a multiplier for the default TTL, which is the TTL used for alerts.
+    `ttl_factor` is a multiplier for the default TTL, which is the TTL used for alerts.
     """
 
-    def __init__(self, times: int = 1) -> None:
-        self._ttl_factor = times
+    def __init__(self, ttl_factor: int = 1) -> None:
+        self._ttl_factor = ttl_factor
         self._entries: dict[str, tuple[int, T]] = {}
 
     def get(self, state: State, key: str, compute: Callable[[], T]) -> T:
