@@ -21,7 +21,7 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Done
 from statemachine.machine import StateMachine
 from statemachine.types import Beat, JobProgress, Output
-from tests.support.state_machine import digest_of, node
+from tests.support.state_machine import digest_of, join_node
 
 #: Items per queue class, chosen so that no queue reaches its limit.
 CLASS = 500
@@ -109,7 +109,7 @@ def main() -> None:
     bench.run("CompleteJob", result)
     beats = tuple(f"node{n}" for n in range(many))
     bench.machine.apply(
-        bench.index + 1, 1, encode_entry(1, bench.index, [encode_command(node(name)) for name in beats])
+        bench.index + 1, 1, encode_entry(1, bench.index, [encode_command(join_node(name)) for name in beats])
     )
     bench.index += 1
     bench.run("Heartbeats", lambda n: RecordHeartbeats(tuple(Beat(name, 1) for name in beats)), each=many)

@@ -28,7 +28,7 @@ from statemachine.errors import Code
 from statemachine.machine import HANDLERS
 from statemachine.settings import codec as settings_codec
 from statemachine.types import NAME, Evidence, MatchResult, Output, Tally, is_valid_id
-from tests.support.state_machine import StateMachineCluster, add_work, claimed, digest_of, given, node
+from tests.support.state_machine import StateMachineCluster, add_work, claim_work, digest_of, given, join_node
 
 
 def refused_at_the_door(command: object, *words: str) -> None:
@@ -39,7 +39,7 @@ def refused_at_the_door(command: object, *words: str) -> None:
 
 
 def test_a_command_survives_its_wire_form():
-    for command in (add_work("w1", params={"a": "1"}), node("a", gpus=2), Once("r1", 10, claimed("c1"))):
+    for command in (add_work("w1", params={"a": "1"}), join_node("a", gpus=2), Once("r1", 10, claim_work("c1"))):
         assert decode_command(encode_command(command)) == command
 
 
@@ -50,7 +50,7 @@ def test_a_command_needs_its_feature_level_in_whatever_it_is_wrapped(monkeypatch
         == required_feature_level(add_work("w1"))
         == 7
     )
-    assert required_feature_level(Once("r1", 10, claimed("c1"))) == 1
+    assert required_feature_level(Once("r1", 10, claim_work("c1"))) == 1
 
 
 def test_every_command_has_exactly_one_transition():
@@ -58,7 +58,7 @@ def test_every_command_has_exactly_one_transition():
 
 
 def test_an_entry_is_spliced_from_encoded_commands_without_touching_them():
-    commands = [add_work("w1"), claimed("c1")]
+    commands = [add_work("w1"), claim_work("c1")]
     entry = decode_entry(encode_entry(7, 1_500, [encode_command(c) for c in commands]))
     assert (entry.format, entry.clock_term, entry.elapsed_ms) == (ENTRY_FORMAT, 7, 1_500)
     assert entry.commands == commands
@@ -66,20 +66,20 @@ def test_an_entry_is_spliced_from_encoded_commands_without_touching_them():
 
 def test_a_name_with_a_trailing_newline_is_invalid():
     given(add_work("w0")).assert_refused(add_work("w1\n"), Code.INVALID)
-    refused_at_the_door(node("a\n"), "$.peer")
+    refused_at_the_door(join_node("a\n"), "$.peer")
     refused_at_the_door(CompleteJob("j", 1, outputs=(Output("f", digest_of("x") + "\n", 1, "games"),)), "digest")
 
 
 @pytest.mark.parametrize("name", [" ", "../x y", "-leading", "tab\there", "naïve"])
 def test_names_are_plain(name: str):
-    refused_at_the_door(node(name), "$.peer")
+    refused_at_the_door(join_node(name), "$.peer")
     for bad in (add_work(name), add_work("w1", name)):
         given(add_work("w0")).assert_refused(bad, Code.INVALID, repr(name))
 
 
 @pytest.mark.parametrize("name", ["", "x" * 129])
 def test_names_are_neither_empty_nor_long(name: str):
-    refused_at_the_door(node(name), "$.peer")
+    refused_at_the_door(join_node(name), "$.peer")
     refused_at_the_door(add_work("w1", name), "$.work_type")
 
 
@@ -93,7 +93,7 @@ def test_the_fast_check_and_the_pattern_agree_on_names():
 def test_the_jobs_and_matches_of_the_longest_work_id_can_still_be_named():
     longest = "w" * 96
     refused_at_the_door(add_work(longest + "w"), "$.work")
-    cluster = given(add_work(longest, "evaluation"), claimed("c1"))
+    cluster = given(add_work(longest, "evaluation"), claim_work("c1"))
     job = cluster.job(longest)
     assert cluster.apply_steps(ReportJob(job.job, job.fence, "running")) == "run"
     played = MatchResult("m", "n", (Tally(1, 1, 2, 0, 0),))
@@ -138,7 +138,7 @@ def test_counts_are_small_enough_that_their_sums_stay_integers_of_the_wire():
     refused_at_the_door(CompleteJob("j", 1, counts={"games": 2**40 + 1}), "$.counts")
     cluster = StateMachineCluster()
     for n in range(3):
-        cluster.apply_steps(add_work(f"w{n}"), claimed(f"c{n}"))
+        cluster.apply_steps(add_work(f"w{n}"), claim_work(f"c{n}"))
         job = cluster.job(f"w{n}")
         cluster.apply_steps(CompleteJob(job.job, job.fence, counts={"games": 2**40, "positions": 2**40}))
     assert cluster.state.totals["square8_2p"].games == 3 * 2**40

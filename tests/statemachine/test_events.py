@@ -8,7 +8,15 @@ from statemachine.commands.cluster import RaiseFeatureLevel, RecordAct
 from statemachine.commands.work import CancelWork
 from statemachine.queries import ELECTED, events_after, newest_events
 from statemachine.settings import Limits, Retention
-from tests.support.state_machine import claimable, claimed, completed, failed, given, node, setting
+from tests.support.state_machine import (
+    add_claimable_work,
+    change_setting,
+    claim_work,
+    complete_job,
+    fail_job,
+    given,
+    join_node,
+)
 
 
 def numbers(cluster) -> list[int]:
@@ -16,42 +24,47 @@ def numbers(cluster) -> list[int]:
 
 
 def test_an_event_says_when_where_and_what():
-    cluster = given(claimable("w1", config="hex8_3p"))
+    cluster = given(add_claimable_work("w1", config="hex8_3p"))
     (event,) = cluster.state.events.values()
     assert (event.seq, event.index, event.at_ms, event.kind, event.key) == (1, cluster.index, 1_000, "WorkQueued", "w1")
     assert event.detail == {"type": "selfplay", "config": "hex8_3p"}
 
 
 def test_empty_fields_are_omitted():
-    cluster = given(claimable("w1", config=""))
+    cluster = given(add_claimable_work("w1", config=""))
     assert cluster.state.events["1"].detail == {"type": "selfplay"}
 
 
 def test_a_refused_command_leaves_no_event():
-    cluster = given(claimable("w1"))
+    cluster = given(add_claimable_work("w1"))
     cluster.apply(CancelWork("w9"))
     assert numbers(cluster) == [1]
 
 
 def test_only_the_newest_events_are_kept():
-    cluster = given(setting("limits", Limits(events=3)), *(claimable(f"w{n}") for n in range(5)))
+    cluster = given(change_setting("limits", Limits(events=3)), *(add_claimable_work(f"w{n}") for n in range(5)))
     assert numbers(cluster) == [4, 5, 6]
     assert [e.key for e in events_after(cluster.state, 0)] == ["w2", "w3", "w4"]
 
 
 def test_a_smaller_ring_drops_what_is_too_many_at_the_next_event():
-    cluster = given(*(claimable(f"w{n}") for n in range(9)), setting("limits", Limits(events=2)))
-    cluster.apply_steps(claimable("last"))
+    cluster = given(*(add_claimable_work(f"w{n}") for n in range(9)), change_setting("limits", Limits(events=2)))
+    cluster.apply_steps(add_claimable_work("last"))
     assert numbers(cluster) == [10, 11]
 
 
 def test_a_ring_smaller_than_one_commands_events_keeps_the_newest():
-    cluster = given(setting("limits", Limits(events=1)), claimable("w1"), claimable("w2"), claimed("c1", limit=2))
+    cluster = given(
+        change_setting("limits", Limits(events=1)),
+        add_claimable_work("w1"),
+        add_claimable_work("w2"),
+        claim_work("c1", limit=2),
+    )
     assert [e.key for e in cluster.state.events.values()] == ["w2"]
 
 
 def test_a_reader_resumes_after_the_last_number_it_saw():
-    cluster = given(*(claimable(f"w{n}") for n in range(6)))
+    cluster = given(*(add_claimable_work(f"w{n}") for n in range(6)))
     assert [e.seq for e in events_after(cluster.state, 2)] == [3, 4, 5, 6]
     assert [e.seq for e in events_after(cluster.state, 2, limit=2)] == [3, 4]
     assert events_after(cluster.state, 6) == []
@@ -59,7 +72,7 @@ def test_a_reader_resumes_after_the_last_number_it_saw():
 
 
 def test_the_newest_events_are_found_without_the_others():
-    cluster = given(setting("limits", Limits(events=4)), *(claimable(f"w{n}") for n in range(6)))
+    cluster = given(change_setting("limits", Limits(events=4)), *(add_claimable_work(f"w{n}") for n in range(6)))
     cluster.apply_steps(RecordAct(by="b", act=ELECTED, target="7"))
     assert [e.kind for e in newest_events(cluster.state)] == ["LeaderElected", "WorkQueued", "WorkQueued", "WorkQueued"]
     assert next(newest_events(cluster.copy_via_snapshot().state)).key == "b"
@@ -75,9 +88,9 @@ def test_a_change_of_leader_is_an_event_of_its_own():
 
 def test_events_of_work_tell_its_type_and_config_for_as_long_as_they_are_kept():
     about = {"type": "selfplay", "config": "hex8_3p"}
-    cluster = given(RaiseFeatureLevel(3), setting("retention", Retention(work_ms=1_000)))
-    cluster.apply_steps(claimable("w1", config="hex8_3p", max_attempts=1), claimed("c1"), failed("w1"))
-    cluster.apply_steps(claimable("w2", config="hex8_3p", ttl_ms=1_000))
+    cluster = given(RaiseFeatureLevel(3), change_setting("retention", Retention(work_ms=1_000)))
+    cluster.apply_steps(add_claimable_work("w1", config="hex8_3p", max_attempts=1), claim_work("c1"), fail_job("w1"))
+    cluster.apply_steps(add_claimable_work("w2", config="hex8_3p", ttl_ms=1_000))
     cluster.advance_time(9_000)
     assert not cluster.state.work
     of_work = [e for e in cluster.state.events.values() if e.kind.startswith(("Work", "Job"))]
@@ -89,10 +102,10 @@ def test_events_of_work_tell_its_type_and_config_for_as_long_as_they_are_kept():
 def test_since_level_3_events_tell_the_games_that_were_played_and_the_gpus_that_joined(level):
     cluster = given(
         *([RaiseFeatureLevel(level)] if level > 1 else []),
-        node("a", gpus=2),
-        claimable("w1"),
-        claimed("c1"),
-        completed("w1"),
+        join_node("a", gpus=2),
+        add_claimable_work("w1"),
+        claim_work("c1"),
+        complete_job("w1"),
     )
     told = {e.kind: e.detail for e in cluster.state.events.values()}
     assert ("games" in told["WorkCompleted"]) is ("gpus" in told["PeerJoined"]) is (level == 3)

@@ -16,19 +16,19 @@ from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes
 from tests.support.state_machine import (
     StateMachineCluster,
+    add_claimable_work,
     add_work,
-    claimable,
-    claimed,
-    completed,
+    claim_work,
+    complete_job,
     given,
-    node,
+    join_node,
     rows_digest,
 )
 
 
 def test_one_entry_answers_each_of_its_commands_in_order():
     cluster = StateMachineCluster()
-    first, second, third = cluster.apply(claimable("w1"), CancelWork("w9"), claimed("c1"))
+    first, second, third = cluster.apply(add_claimable_work("w1"), CancelWork("w9"), claim_work("c1"))
     assert first == Done({"work": "w1", "status": "pending"})
     assert isinstance(second, Rejected)
     assert isinstance(third, Done)
@@ -36,14 +36,19 @@ def test_one_entry_answers_each_of_its_commands_in_order():
 
 def test_a_command_sees_what_the_one_before_it_in_the_entry_did():
     cluster = StateMachineCluster()
-    cluster.apply(claimable("w1"), claimable("w2", depends_on=("w1",)), claimed("c1", limit=9), CancelWork("w2"))
+    cluster.apply(
+        add_claimable_work("w1"),
+        add_claimable_work("w2", depends_on=("w1",)),
+        claim_work("c1", limit=9),
+        CancelWork("w2"),
+    )
     assert (cluster.status("w1"), cluster.status("w2")) == ("claimed", "cancelled")
 
 
 def test_a_refused_command_in_the_middle_of_an_entry_leaves_its_neighbours_alone():
     alone, mixed = StateMachineCluster(), StateMachineCluster()
-    alone.apply(claimable("w1"), claimable("w2"))
-    mixed.apply(claimable("w1"), claimable("w1", priority=9), claimable("w2"))
+    alone.apply(add_claimable_work("w1"), add_claimable_work("w2"))
+    mixed.apply(add_claimable_work("w1"), add_claimable_work("w1", priority=9), add_claimable_work("w2"))
     assert rows_digest(alone.state) == rows_digest(mixed.state)
 
 
@@ -153,7 +158,7 @@ def test_a_thousand_rows_move_at_once_and_the_rest_with_the_next_step(monkeypatc
 
 
 def test_two_machines_with_one_log_have_one_chain_and_another_log_another():
-    cluster = given(node("a"), add_work("w1"), claimed("c1"), completed("w1"))
+    cluster = given(join_node("a"), add_work("w1"), claim_work("c1"), complete_job("w1"))
     twin = StateMachine()
     for index, term, entry in cluster.log:
         twin.apply(index, term, entry)

@@ -15,15 +15,15 @@ from tests.support.state_machine import (
     CONFIG,
     add_work,
     assign_work,
-    claimed,
-    completed,
+    claim_work,
+    complete_job,
+    define_template,
     digest_of,
     games_file,
     given,
-    node,
-    started,
-    template,
-    trained,
+    join_node,
+    start_job,
+    train_candidate,
 )
 
 X = digest_of("x")
@@ -32,7 +32,7 @@ X = digest_of("x")
 
 
 def test_an_agent_is_told_all_it_needs_to_run_its_jobs():
-    cluster = given(template(), node("a"), node("b"), RegisterArtifact(X, 500, "model", CONFIG, "b"))
+    cluster = given(define_template(), join_node("a"), join_node("b"), RegisterArtifact(X, 500, "model", CONFIG, "b"))
     cluster.apply_steps(add_work("w1", template="run", inputs=(Input("model", X),)), assign_work("w1", "a"))
     (told,) = node_job_assignments(cluster.state, "a")
     assert (told.job.job, told.work.work, told.lease_end_ms) == ("w1.1", "w1", 301_000)
@@ -44,9 +44,9 @@ def test_an_agent_is_told_all_it_needs_to_run_its_jobs():
 
 
 def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
-    cluster = given(node("a"), *(add_work(f"w{n}") for n in range(4)))
-    cluster.apply_steps(assign_work("w0", "a"), assign_work("w1", "a"), assign_work("w2", "a"), claimed("c1", "a"))
-    cluster.apply_steps(CancelWork("w0"), completed("w2"))
+    cluster = given(join_node("a"), *(add_work(f"w{n}") for n in range(4)))
+    cluster.apply_steps(assign_work("w0", "a"), assign_work("w1", "a"), assign_work("w2", "a"), claim_work("c1", "a"))
+    cluster.apply_steps(CancelWork("w0"), complete_job("w2"))
     assert [(a.job.job, a.job.desired) for a in node_job_assignments(cluster.state, "a")] == [
         ("w0.1", "stop"),
         ("w1.1", "run"),
@@ -54,12 +54,18 @@ def test_jobs_that_should_stop_are_told_too_and_claimed_or_ended_ones_are_not():
 
 
 def test_a_lease_ends_later_with_each_heartbeat():
-    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(10_000, beating=("a",))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a")).advance_time(10_000, beating=("a",))
     assert node_job_assignments(cluster.state, "a")[0].lease_end_ms == 311_000
 
 
 def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
-    cluster = given(node("d")).advance_time(150_000).when(node("s")).advance_time(50_000).when(node("b"), node("a"))
+    cluster = (
+        given(join_node("d"))
+        .advance_time(150_000)
+        .when(join_node("s"))
+        .advance_time(50_000)
+        .when(join_node("b"), join_node("a"))
+    )
     cluster.apply_steps(RegisterArtifact(X, 1, "games", CONFIG, "nobody"))
     cluster.apply_steps(*(AddHolder(X, name) for name in "dsba"))
     holders = availability.reachable_holders(cluster.state, cluster.state.artifacts[X])
@@ -73,9 +79,14 @@ def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
 
 def test_the_status_page_reads_counters():
     items = (*(add_work(f"w{n}") for n in range(5)), add_work("waits", "export"))
-    cluster = given(node("a"), node("b"), *trained("m"), *items)
+    cluster = given(join_node("a"), join_node("b"), *train_candidate("m"), *items)
     cluster.apply_steps(
-        assign_work("w0", "a"), started("w0"), claimed("c1"), claimed("c2"), completed("w1"), CancelWork("w3")
+        assign_work("w0", "a"),
+        start_job("w0"),
+        claim_work("c1"),
+        claim_work("c2"),
+        complete_job("w1"),
+        CancelWork("w3"),
     )
     view = cluster_overview(cluster.state)
     assert (view.peers_total, view.peers_by_status) == (2, {"alive": 2, "suspect": 0, "dead": 0})
@@ -99,7 +110,9 @@ def test_pending_items_are_listed_best_first_over_types_and_configs():
 def test_the_window_is_the_newest_files_with_enough_games_oldest_first():
     cluster = given()
     for n in range(5):
-        cluster.apply_steps(add_work(f"w{n}"), claimed(f"c{n}"), completed(f"w{n}", outputs=(games_file(f"s{n}", 10),)))
+        cluster.apply_steps(
+            add_work(f"w{n}"), claim_work(f"c{n}"), complete_job(f"w{n}", outputs=(games_file(f"s{n}", 10),))
+        )
     names = {digest_of(f"s{n}"): n for n in range(5)}
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 25)] == [2, 3, 4]
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 10_000)] == [0, 1, 2, 3, 4]
@@ -107,16 +120,16 @@ def test_the_window_is_the_newest_files_with_enough_games_oldest_first():
     assert select_training_window(cluster.state, CONFIG, 25, only_available=True) == [], (
         "their holder is no node that is available"
     )
-    cluster.apply_steps(node("a"), *(AddHolder(digest_of(f"s{n}"), "a") for n in (0, 2, 4)))
+    cluster.apply_steps(join_node("a"), *(AddHolder(digest_of(f"s{n}"), "a") for n in (0, 2, 4)))
     assert [names[a.digest] for a in select_training_window(cluster.state, CONFIG, 15, only_available=True)] == [2, 4]
 
 
 def test_models_are_found_by_their_config():
-    cluster = given(*trained("m"), *trained("n"), *trained("h", "hex8_3p"))
+    cluster = given(*train_candidate("m"), *train_candidate("n"), *train_candidate("h", "hex8_3p"))
     state = cluster.state
     assert queries.candidate_digests(state, CONFIG) == [digest_of("m"), digest_of("n")]
     assert list(queries.available_models(state, CONFIG)) == [], "nobody who is there has one"
-    cluster.apply_steps(node("a"), AddHolder(digest_of("m"), "a"))
+    cluster.apply_steps(join_node("a"), AddHolder(digest_of("m"), "a"))
     assert next(queries.available_models(state, CONFIG)) == digest_of("m")
     cluster.apply_steps(AddHolder(digest_of("n"), "a"))
     assert next(queries.available_models(state, CONFIG)) == digest_of("n")
@@ -135,5 +148,5 @@ def test_a_dump_is_plain_data_of_every_table_or_of_one():
 
 
 def test_the_templates_are_found_by_their_names() -> None:
-    cluster = given(template("play"), template("train"))
+    cluster = given(define_template("play"), define_template("train"))
     assert set(cluster.state.templates()) == {"play", "train"}

@@ -53,14 +53,14 @@ from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProg
 from tests.statemachine.invariants import check_indexes, check_rows, check_step
 from tests.support.state_machine import (
     StateMachineCluster,
+    build_pair_result,
+    change_setting,
+    define_template,
     digest_of,
-    node,
-    pairs,
+    join_node,
     participant,
     rows_digest,
-    setting,
-    template,
-    trained,
+    train_candidate,
 )
 
 PEERS = ("a", "b", "c")
@@ -72,15 +72,19 @@ PLAYERS = ("heuristic", "random", "mcts:8")
 GAUNTLETS = ("g0", "g1", "g2")
 ERRORS = ("user", "infrastructure", "oom", "preempted", "stopped", "timeout")
 SETTINGS = (
-    setting("timing", cluster_settings.Timing()),
-    setting(
+    change_setting("timing", cluster_settings.Timing()),
+    change_setting(
         "timing", cluster_settings.Timing(1_000, 5_000, 9_000, {"default": 8_000}, 6_000, {"default": 4_000}, 1, 9, 1)
     ),
-    setting("timing", cluster_settings.Timing(suspect_after_ms=60_000, start_within_ms=1, failure_half_life_ms=7_000)),
-    setting("limits", cluster_settings.Limits(pending_per_class=3, events=9, requests=2, poisoned_after_peers=2)),
-    setting("limits", cluster_settings.Limits(jobs_per_peer=1, events=40)),
-    setting("retention", cluster_settings.Retention(work_ms=30_000, dead_peer_ms=20_000, token_ms=9_000)),
-    setting("retention", cluster_settings.Retention()),
+    change_setting(
+        "timing", cluster_settings.Timing(suspect_after_ms=60_000, start_within_ms=1, failure_half_life_ms=7_000)
+    ),
+    change_setting(
+        "limits", cluster_settings.Limits(pending_per_class=3, events=9, requests=2, poisoned_after_peers=2)
+    ),
+    change_setting("limits", cluster_settings.Limits(jobs_per_peer=1, events=40)),
+    change_setting("retention", cluster_settings.Retention(work_ms=30_000, dead_peer_ms=20_000, token_ms=9_000)),
+    change_setting("retention", cluster_settings.Retention()),
 )
 
 peers = st.sampled_from(PEERS)
@@ -104,11 +108,11 @@ class Histories(RuleBasedStateMachine):
     @initialize()
     def begin(self) -> None:
         """Set up three nodes, a champion, two candidates, a running gauntlet, and both queued and assigned items."""
-        self.send(template())
+        self.send(define_template())
         for name in PEERS:
-            self.send(node(name, slots=2, gpus=1))
+            self.send(join_node(name, slots=2, gpus=1))
         for model in MODELS[:3]:
-            for step in trained(model, CONFIGS[0]):
+            for step in train_candidate(model, CONFIGS[0]):
                 self.send(step(self.cluster) if callable(step) else step)
         first, second = (digest_of(m) for m in MODELS[:2])
         self.send(PromoteModel(CONFIGS[0], first, "", Evidence("initial")))
@@ -243,7 +247,7 @@ class Histories(RuleBasedStateMachine):
     def join(self, peer: str, newer: int, boot: str, slots: int) -> None:
         row = self.cluster.state.peers.get(peer)
         incarnation = max((row.incarnation if row else 1) + newer, 0)
-        self.send(node(peer, slots=slots, gpus=1, incarnation=incarnation, boot=boot))
+        self.send(join_node(peer, slots=slots, gpus=1, incarnation=incarnation, boot=boot))
 
     @rule(data=st.data(), peer=peers, games=small)
     def progress(self, data: st.DataObject, peer: str, games: int) -> None:
@@ -351,7 +355,7 @@ class Histories(RuleBasedStateMachine):
         if work_type in ("training", "initial"):
             return CompleteJob(job, fence, outputs=(Output("m.pt", digest_of(model), 10, "model"),))
         if work_type == "evaluation":
-            return CompleteJob(job, fence, match=pairs(a, b, won, lost))
+            return CompleteJob(job, fence, match=build_pair_result(a, b, won, lost))
         shard = Output("g.npz", digest_of(f"f{games}"), 10, "games", {"games": games})
         return CompleteJob(job, fence, {"games": games}, outputs=(shard,))
 
@@ -398,7 +402,7 @@ class Histories(RuleBasedStateMachine):
     @rule(match=st.sampled_from(("x0", "x1", "x2")), config=configs, a=participants, b=participants, won=small,
           lost=small)  # fmt: skip
     def record(self, match: str, config: str, a: str, b: str, won: int, lost: int) -> None:
-        self.send(RecordMatch(match, config, pairs(a, b, won, lost, 1)))
+        self.send(RecordMatch(match, config, build_pair_result(a, b, won, lost, 1)))
 
     @rule(data=st.data())
     def void(self, data: st.DataObject) -> None:
@@ -425,7 +429,7 @@ class Histories(RuleBasedStateMachine):
         job = self.cluster.state.jobs.get(row.job) if row else None
         if job is not None:
             us = f"{spec.candidate}@policy-only"
-            self.send(CompleteJob(job.job, job.fence, match=pairs(us, spec.opponent, won, lost)))
+            self.send(CompleteJob(job.job, job.fence, match=build_pair_result(us, spec.opponent, won, lost)))
 
     @precondition(lambda self: self.cluster.state.gauntlets)
     @rule(
@@ -468,7 +472,7 @@ class Histories(RuleBasedStateMachine):
         """Advance a plan through some or all of these steps: start, internal and external results, and completion."""
         self.send(StartPlan(plan, CONFIGS[0], Format.ROUND_ROBIN, PLAYERS, games=4))
         if far > 0:
-            self.send(RecordMeeting(f"{plan}-{won}", plan, meeting, pairs(a, PLAYERS[2], won, 1)))
+            self.send(RecordMeeting(f"{plan}-{won}", plan, meeting, build_pair_result(a, PLAYERS[2], won, 1)))
             params = {"meeting": meeting}
             self.send(AddWork(f"w{won}", "evaluation", CONFIGS[0], template="run", gauntlet=plan, params=params))
         if far > 2:

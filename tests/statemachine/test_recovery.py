@@ -13,12 +13,12 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
-    game_config,
+    complete_job,
+    define_game_config,
+    define_template,
     given,
-    node,
-    started,
-    template,
+    join_node,
+    start_job,
 )
 
 FIRST = VoterInfo("a", "h:1", "http://h:2", "1" * 32)
@@ -26,7 +26,14 @@ FIRST = VoterInfo("a", "h:1", "http://h:2", "1" * 32)
 
 def running() -> StateMachineCluster:
     """Build a cluster with one running item whose job has the first fencing token."""
-    return given(template(), game_config(), node("gpu-1"), add_work("w"), assign_work("w", "gpu-1"), started("w"))
+    return given(
+        define_template(),
+        define_game_config(),
+        join_node("gpu-1"),
+        add_work("w"),
+        assign_work("w", "gpu-1"),
+        start_job("w"),
+    )
 
 
 def anew(old: StateMachineCluster) -> StateMachineCluster:
@@ -73,11 +80,11 @@ def test_a_job_that_was_live_is_lost_when_its_lease_lapses_and_its_item_waits_ag
 
 def test_no_fence_is_given_out_twice():
     old, new = running(), anew(running())
-    late = completed("w")(new)
+    late = complete_job("w")(new)
     held = new.job("w").fence
     new.advance_time(left(new) + 2_000)
     for cluster in (old, new):
-        cluster.apply_steps(node("gpu-2"), add_work("x"), assign_work("x", "gpu-2"))
+        cluster.apply_steps(join_node("gpu-2"), add_work("x"), assign_work("x", "gpu-2"))
     assert new.job("x").fence > RECOVERY_FENCE_JUMP + held
     assert new.job("x").fence != old.job("x").fence
     new.assert_refused(late, Code.STALE_FENCE)

@@ -15,7 +15,7 @@ from statemachine.machine import HANDLERS, StateMachine
 from statemachine.state import Txn
 from tests.support.histories import history
 from tests.support.snapshots import restore_from_snapshot
-from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
 FIRST, SECOND, MODEL = map(digest_of, ("first", "second", "model"))
 #: Tables whose row order means nothing. The order of the others is the order in which their rows were created.
@@ -30,7 +30,7 @@ def _every_table_is_large(monkeypatch):
 def cluster_with_files(level: int) -> StateMachineCluster:
     games = (AddGames(digest, 1, CONFIG, "pod", 1) for digest in (FIRST, SECOND))
     model = RegisterArtifact(MODEL, 1, "model", CONFIG, "a")
-    return given(RaiseFeatureLevel(level), node("a"), node("pod"), *games, model)
+    return given(RaiseFeatureLevel(level), join_node("a"), join_node("pod"), *games, model)
 
 
 def row_order(machine: StateMachine) -> dict[str, list[str]]:

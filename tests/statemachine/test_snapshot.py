@@ -28,38 +28,47 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    claimed,
-    completed,
+    build_pair_result,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     games_file,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
     rows_digest,
-    started,
-    template,
-    trained,
+    start_job,
+    train_candidate,
 )
-from tests.support.state_machine import beat as heartbeat
+from tests.support.state_machine import send_heartbeats as heartbeat
 
 
 def busy() -> StateMachineCluster:
     """A cluster with something in every table."""
-    cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a", gpus=1), node("b"), *trained("m"))
+    cluster = given(
+        RaiseFeatureLevel(4),
+        define_template(),
+        define_game_config(),
+        join_node("a", gpus=1),
+        join_node("b"),
+        *train_candidate("m"),
+    )
     cluster.apply_steps(*(add_work(f"w{n}", template="run") for n in range(6)))
     cluster.apply_steps(
         assign_work("w0", "a"),
-        started("w0"),
+        start_job("w0"),
         assign_work("w1", "b"),
-        claimed("c1"),
+        claim_work("c1"),
         assign_work("w3", "a"),
-        started("w3"),
+        start_job("w3"),
     )
-    cluster.apply_steps(completed("w0", games=9, outputs=(games_file("shard", 9),)), failed("w1"), CancelWork("w4"))
-    cluster.apply_steps(RecordMatch("m1", "square8_2p", pairs(participant("m"), "random", wins=4)))
+    cluster.apply_steps(
+        complete_job("w0", games=9, outputs=(games_file("shard", 9),)), fail_job("w1"), CancelWork("w4")
+    )
+    cluster.apply_steps(RecordMatch("m1", "square8_2p", build_pair_result(participant("m"), "random", wins=4)))
     cluster.apply_steps(Once("r1", 600_000, add_work("w9")))
     cluster.apply_steps(ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r2"))
     cluster.apply_steps(StartGauntlet("g", "square8_2p", digest_of("m"), "random"))
@@ -70,7 +79,7 @@ def busy() -> StateMachineCluster:
     rates = {"weight": "5"}
     members = (BranchSpec(f"square8_2p.p-{n}", "square8_2p", "p", rates, anew=True) for n in (1, 2))
     cluster.apply_steps(StartPopulation(tuple(members), {"weight": "1..9"}, 9, 1))
-    cluster.advance_time(4_000, beating=("a",)).apply_steps(completed("w3", games=9))
+    cluster.advance_time(4_000, beating=("a",)).apply_steps(complete_job("w3", games=9))
     return cluster
 
 
@@ -118,7 +127,7 @@ def test_a_row_is_kept_under_the_key_it_knows():
 
 
 def test_restored_rows_share_equal_values():
-    cluster = given(node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a"), assign_work("w2", "a"))
+    cluster = given(join_node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a"), assign_work("w2", "a"))
     state = cluster.copy_via_snapshot().state
     first, second, job = state.work["w1"], state.work["w2"], state.jobs["w1.1"]
     assert first.spec.config is second.spec.config is job.config

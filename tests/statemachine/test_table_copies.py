@@ -17,7 +17,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from tests.statemachine.invariants import check_copies
 from tests.support.histories import history
-from tests.support.state_machine import StateMachineCluster, add_work, given, node
+from tests.support.state_machine import StateMachineCluster, add_work, given, join_node
 
 
 @pytest.fixture(autouse=True)
@@ -111,7 +111,7 @@ def test_loaded_rows_are_in_the_copies():
 def test_a_table_that_was_short_when_the_copies_were_made_is_left_out_until_the_next_reading():
     cluster = given(add_work("w1"))
     snapshot_format.freeze_state(cluster.machine).release()
-    cluster.apply_steps(node("a"))
+    cluster.apply_steps(join_node("a"))
     check_copies(cluster.state)
     assert "peers" not in cluster.state.copies.tables
     assert listed(snapshot_format.freeze_state(cluster.machine).tables)["peers"] == [*cluster.state.peers.values()]

@@ -15,13 +15,13 @@ from statemachine.schema.jobs import Job
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work.gang_members import NETWORK_LABEL
-from tests.support.state_machine import StateMachineCluster, add_work, node
+from tests.support.state_machine import StateMachineCluster, add_work, join_node
 
 ADDRESS, PORT = "127.0.0.1", 29_400
 
 
 def gang_node(name: str, network: str = "east", **more: Any) -> JoinPeer:
-    return node(name, labels=(NETWORK_LABEL + network,), **more)
+    return join_node(name, labels=(NETWORK_LABEL + network,), **more)
 
 
 def gang_item(work: str, nodes: int = 2, gpus: int = 0, work_type: str = "training", **more: Any) -> AddWork:

@@ -101,7 +101,15 @@ from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProg
 from tests.support.gangs import gang_commands
 from tests.support.pipelines import pipeline_commands
 from tests.support.shapes import GOLDEN, write_shapes
-from tests.support.state_machine import add_work, digest_of, node, pairs, participant, setting, template
+from tests.support.state_machine import (
+    add_work,
+    build_pair_result,
+    change_setting,
+    define_template,
+    digest_of,
+    join_node,
+    participant,
+)
 
 #: (index, term, entry)
 Log = list[tuple[int, int, bytes]]
@@ -163,20 +171,20 @@ def _opening(level: int) -> list[Command]:
     retention = st.Retention(work_ms=60_000, dead_peer_ms=40_000, token_ms=20_000)
     return [
         RaiseFeatureLevel(level),
-        setting("timing", SHORT),
-        setting("retention", retention),
-        setting(
+        change_setting("timing", SHORT),
+        change_setting("retention", retention),
+        change_setting(
             "limits",
             st.Limits(events=200, pending_per_class=20, failures_before_hold=15, flaps_before_hold=4),
         ),
-        template(),
+        define_template(),
         # Lower feature levels do not learn a config's speed, and their golden logs do not contain this setting.
-        *(setting(f"config/{key}", QUICK) for key in CONFIGS if level >= SPEED_MEASUREMENT),
+        *(change_setting(f"config/{key}", QUICK) for key in CONFIGS if level >= SPEED_MEASUREMENT),
     ]
 
 
 def _founding(state: State, rng: random.Random) -> list[Command]:
-    joins = [node(name, slots=rng.randint(1, 4), gpus=rng.randint(0, 2)) for name in PEERS]
+    joins = [join_node(name, slots=rng.randint(1, 4), gpus=rng.randint(0, 2)) for name in PEERS]
     voters = tuple(VoterInfo(name, f"{name}:1", log_id=f"log{name}") for name in PEERS)
     replaced = VoterInfo(PEERS[2], f"{PEERS[2]}:2", log_id="another")
     return [*joins, ConfigureVoters(voters[:3]), ConfigureVoters((*voters[:2], replaced), "change1")]
@@ -202,7 +210,7 @@ def _join(state: State, rng: random.Random) -> Iterator[Command]:
     name = rng.choice(PEERS)
     row = state.peers.get(name)
     incarnation = (row.incarnation if row else 0) + rng.randint(0, 1)
-    join = node(name, rng.randint(0, 4), rng.randint(0, 2), incarnation, rng.choice(("boot1", "boot1", "boot2")))
+    join = join_node(name, rng.randint(0, 4), rng.randint(0, 2), incarnation, rng.choice(("boot1", "boot1", "boot2")))
     is_ephemeral = state.cluster.feature_level >= 4 and rng.random() < 0.2
     yield JoinEphemeralPeer(*msgspec.structs.astuple(join)) if is_ephemeral else join
 
@@ -222,7 +230,7 @@ def _operate(state: State, rng: random.Random) -> Iterator[Command]:
             VouchForPeer(name, row.incarnation if row else 1, rng.choice(PEERS)),
             PauseCluster(rng.random() < 0.2),
             RaiseFeatureLevel(rng.randint(1, state.cluster.feature_level)),
-            setting("controller/place", st.Controller(enabled=rng.random() < 0.5)),
+            change_setting("controller/place", st.Controller(enabled=rng.random() < 0.5)),
             *([ChangeSetting("controller/place", "")] if state.cluster.feature_level >= 4 else []),
         )
     )
@@ -318,7 +326,9 @@ def _result(state: State, kind: str, config: str, rng: random.Random, job: str, 
         tests = [g.spec for g in state.gauntlets.values() if g.spec.config == config and g.status == "running"]
         spec = rng.choice(tests) if tests else None
         a, b = (f"{spec.candidate}@policy-only", spec.opponent) if spec else ("heuristic", "random")
-        return CompleteJob(job, fence, match=pairs(a, b, rng.randint(0, 9), rng.randint(0, 3), rng.randint(0, 2)))
+        return CompleteJob(
+            job, fence, match=build_pair_result(a, b, rng.randint(0, 9), rng.randint(0, 3), rng.randint(0, 2))
+        )
     games = rng.randint(0, 20)
     shard = Output("games.npz", digest_of(tag), 10 * games, "games", {"games": games})
     return CompleteJob(job, fence, {"games": games, "positions": 30 * games}, {"score": "0.5"}, (shard,))
@@ -371,7 +381,7 @@ def _matches(state: State, rng: random.Random) -> Iterator[Command]:
         yield VoidMatch(rng.choice(list(state.matches)), "broken engine")
     else:
         a = rng.choice(("heuristic", participant("connect4_2p-model0")))
-        yield RecordMatch(f"match{rng.randrange(60)}", CONFIGS[0], pairs(a, "random", rng.randint(0, 5), 1))
+        yield RecordMatch(f"match{rng.randrange(60)}", CONFIGS[0], build_pair_result(a, "random", rng.randint(0, 5), 1))
 
 
 def _again(state: State, rng: random.Random) -> Iterator[Command]:
@@ -406,8 +416,8 @@ def _machines(state: State, rng: random.Random) -> Iterator[Command]:
     if name in state.settings and rng.random() < 0.4:
         yield ChangeSetting(name, "")
     else:
-        yield setting(name, st.Machine(address="10.0.0.1", gpu=rng.choice(("", "A100"))))
-    yield setting("schedule", st.Schedule({"selfplay": rng.randint(1, 9), "default": 2}))
+        yield change_setting(name, st.Machine(address="10.0.0.1", gpu=rng.choice(("", "A100"))))
+    yield change_setting("schedule", st.Schedule({"selfplay": rng.randint(1, 9), "default": 2}))
 
 
 def _plans(state: State, rng: random.Random) -> Iterator[Command]:
@@ -419,7 +429,9 @@ def _plans(state: State, rng: random.Random) -> Iterator[Command]:
         options = {rng.choice(("random", "nobody")): {"Skill Level": "3"}}
         yield StartPlan2(f"options-{name}", CONFIGS[0], Format.FIXED, ("heuristic", "random"), 100, options=options)
     a, b = rng.sample(("heuristic", "random", "mcts:8"), 2)
-    yield RecordMeeting(f"outside{rng.randrange(40)}", name, f"{rng.randint(1, 3)}", pairs(a, b, rng.randint(1, 2)))
+    yield RecordMeeting(
+        f"outside{rng.randrange(40)}", name, f"{rng.randint(1, 3)}", build_pair_result(a, b, rng.randint(1, 2))
+    )
     if rng.random() < 0.3:
         yield ForfeitMatch(name, "1", "it broke", rng.choice(("", "random")))
         yield EndPlan(name, rng.choice(("completed", "cancelled")), games=2)
@@ -496,7 +508,7 @@ def _gauntlet_games(state: State) -> Iterator[Command]:
             yield AddWork(f"games-{name}", "evaluation", spec.config, priority=100, gauntlet=name)
             yield ClaimWork(f"claim-{name}", "judge", ("evaluation",), (spec.config,))
         elif work.status == "claimed":
-            match = pairs(f"{spec.candidate}@policy-only", spec.opponent, wins=spec.floor_games)
+            match = build_pair_result(f"{spec.candidate}@policy-only", spec.opponent, wins=spec.floor_games)
             yield CompleteJob(work.job, state.jobs[work.job].fence, match=match)
 
 

@@ -22,7 +22,7 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.state import State
 from statemachine.types import Evidence, Input, Output, Take
 from statemachine.work.chains import NEXT_ITEM, TRAINING_ITEM
-from tests.support.state_machine import TEMPLATE, add_work, digest_of, node, setting
+from tests.support.state_machine import TEMPLATE, add_work, change_setting, digest_of, join_node
 
 CONFIG, NODE = "go7_2p", "trainer"
 #: The kinds of the outputs of each work type.
@@ -54,7 +54,7 @@ def pipeline_commands(state: State, rng: random.Random) -> Iterator[Command]:
         elif all(
             work in state.work and state.work[work].status is WorkStatus.COMPLETED for work in row.spec.depends_on
         ):
-            yield from (node(NODE), PlaceWork(row.work, NODE, 1))
+            yield from (join_node(NODE), PlaceWork(row.work, NODE, 1))
     if (candidates := queries.candidate_digests(state, CONFIG)) and rng.random() < 0.1:
         yield PromoteModel(CONFIG, candidates[0], queries.champion_digest(state, CONFIG), Evidence(UNGATED))
         yield ReproduceModel(candidates[0], f"repeat{rng.randrange(20)}", 1, candidate=rng.random() < 0.5)
@@ -64,7 +64,7 @@ def _queue_chain(state: State, rng: random.Random) -> Iterator[Command]:
     """Queue a shuffle, a training job with up to two later stages, and an evaluation. Item IDs are sometimes reused."""
     stage = Stage(TEMPLATE)
     gate = Gate(stage, promote=rng.choice(("always", "always", "test")))
-    yield setting(f"config/{CONFIG}", GameConfig(stage, Selfplay(stage), Training(stage), gate))
+    yield change_setting(f"config/{CONFIG}", GameConfig(stage, Selfplay(stage), Training(stage), gate))
     training = f"chain{rng.randrange(20)}"
     models = (state.models[digest] for _, digest in reversed(state.index.models.get(CONFIG, ())))
     previous = next((model for model in models if model.state in state.artifacts), None)

@@ -12,7 +12,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.machine import StateMachine
 from statemachine.types import Gpu, PeerFacts
 from tests.support.fleet import Fleet
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 
 #: Host names in the style of cloud providers.
 NODES = [f"vast-a100-sxm4-eu-central-{n:02}.gpu.example.org" for n in range(4)]
@@ -32,7 +32,9 @@ def populated() -> StateMachine:
     """
     fleet = Fleet(peers=0, profile=Profile.FLEET)
     for key, config in fleet.state.configs().items():
-        fleet.apply(setting(f"config/{key}", replace(config, training=replace(config.training, games_between=500))))
+        fleet.apply(
+            change_setting(f"config/{key}", replace(config, training=replace(config.training, games_between=500)))
+        )
     for name in NODES:
         facts = PeerFacts(hostname=name, cpu_slots=32, ram_bytes=512 * 2**30, gpus=gpus(name), release="0.2.0")
         fleet.join(name, facts)

@@ -1,10 +1,11 @@
-"""A cluster without a network: encoded commands are applied to one Machine under a virtual clock.
+"""A cluster without a network: encoded commands are applied to one StateMachine under a virtual clock.
 
-    cluster = given(node("a"), item("w1"), bound("w1", "a"))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"))
     cluster.when(CancelWork("w1"))
     assert cluster.then_done() == "cancelled"
 
-`given` insists that its commands take effect. `when` remembers the results, `then_*` look at the last one.
+`given` and `apply_steps` assert that their steps succeed. `when` only stores the results, and `then_done` checks the
+last one. The functions below the class build steps; they change nothing until a step is applied.
 """
 
 from __future__ import annotations
@@ -88,10 +89,10 @@ class StateMachineCluster:
         return self.results
 
     def when(self, *steps: Step) -> StateMachineCluster:
-        """Apply each step as one entry, and keep the last result for `then_*`."""
+        """Apply each step as one entry, and keep the last result for `then_done`."""
         for step in steps:
             if isinstance(step, AddWork) and step.template == TEMPLATE and self.state.template(TEMPLATE) is None:
-                self.apply(template())
+                self.apply(define_template())
             self.apply(step(self) if callable(step) else step)
         return self
 
@@ -148,7 +149,7 @@ class StateMachineCluster:
             step = min(ms, 2_000)
             ms -= step
             self.elapsed_ms += step
-            self.apply(*([beat(*alive)(self)] if alive else []))
+            self.apply(*([send_heartbeats(*alive)(self)] if alive else []))
         return self
 
     def elect_new_leader(self) -> StateMachineCluster:
@@ -194,12 +195,12 @@ def digest_of(name: str) -> str:
     return hashlib.sha256(name.encode()).hexdigest()
 
 
-def facts(slots: int = 4, gpus: int = 0, **more: Any) -> PeerFacts:
+def build_peer_facts(slots: int = 4, gpus: int = 0, **more: Any) -> PeerFacts:
     cards = tuple(Gpu(uuid=f"gpu{n}", name="L4", memory_bytes=24 * 2**30) for n in range(gpus))
     return PeerFacts(cpu_cores=slots, cpu_slots=slots, ram_bytes=64 * 2**30, gpus=cards, **more)
 
 
-def node(
+def join_node(
     name: str,
     slots: int = 4,
     gpus: int = 0,
@@ -215,11 +216,11 @@ def node(
         boot_id=boot,
         role="follower",
         address=address or f"http://{name}:8770",
-        facts=facts(slots, gpus, **more),
+        facts=build_peer_facts(slots, gpus, **more),
     )
 
 
-def beat(*names: str) -> Callable[[StateMachineCluster], Command]:
+def send_heartbeats(*names: str) -> Callable[[StateMachineCluster], Command]:
     """Build a step that sends heartbeats for the peers' current incarnations."""
 
     def build(cluster: StateMachineCluster) -> Command:
@@ -229,17 +230,17 @@ def beat(*names: str) -> Callable[[StateMachineCluster], Command]:
     return build
 
 
-def setting(name: str, value: msgspec.Struct, version: int = -1) -> ChangeSetting:
+def change_setting(name: str, value: msgspec.Struct, version: int = -1) -> ChangeSetting:
     return ChangeSetting(name=name, value=settings_codec.encode(value), expected_version=version, by="tester")
 
 
-def template(name: str = TEMPLATE, **more: Any) -> ChangeSetting:
-    return setting(f"template/{name}", Template(argv=("true",), **more))
+def define_template(name: str = TEMPLATE, **more: Any) -> ChangeSetting:
+    return change_setting(f"template/{name}", Template(argv=("true",), **more))
 
 
-def game_config(key: str = CONFIG) -> ChangeSetting:
+def define_game_config(key: str = CONFIG) -> ChangeSetting:
     stage = Stage(template=TEMPLATE)
-    return setting(
+    return change_setting(
         f"config/{key}",
         GameConfig(initial=stage, selfplay=Selfplay(stage), training=Training(stage), gate=Gate(stage)),
     )
@@ -249,7 +250,7 @@ def add_work(work: str, work_type: str = "selfplay", config: str = CONFIG, **mor
     return AddWork(work=work, work_type=work_type, config=config, **{"template": TEMPLATE, **more})
 
 
-def claimable(work: str, work_type: str = "selfplay", config: str = CONFIG, **more: Any) -> AddWork:
+def add_claimable_work(work: str, work_type: str = "selfplay", config: str = CONFIG, **more: Any) -> AddWork:
     """Build an item without a template, for workers that claim work."""
     return AddWork(work=work, work_type=work_type, config=config, **more)
 
@@ -264,27 +265,27 @@ def assign_work(work: str, peer: str, gpus: tuple[str, ...] = ()) -> Callable[[S
     return build
 
 
-def claimed(claim: str, peer: str = "worker", limit: int = 1, **more: Any) -> ClaimWork:
+def claim_work(claim: str, peer: str = "worker", limit: int = 1, **more: Any) -> ClaimWork:
     return ClaimWork(claim=claim, peer=peer, limit=limit, **more)
 
 
-def started(work: str) -> Callable[[StateMachineCluster], Command]:
+def start_job(work: str) -> Callable[[StateMachineCluster], Command]:
     """Build a step that reports that the item's process has started."""
     return lambda cluster: ReportJob(cluster.job(work).job, cluster.job(work).fence, "running")
 
 
-def completed(work: str, games: int = 10, **more: Any) -> Callable[[StateMachineCluster], Command]:
+def complete_job(work: str, games: int = 10, **more: Any) -> Callable[[StateMachineCluster], Command]:
     """Build a step that reports success with `games` games, unless `counts` overrides them."""
 
     def build(cluster: StateMachineCluster) -> Command:
         job = cluster.job(work)
-        told = {"counts": {"games": games, "positions": 10 * games}, **more}
-        return CompleteJob(job=job.job, fence=job.fence, **told)
+        report = {"counts": {"games": games, "positions": 10 * games}, **more}
+        return CompleteJob(job=job.job, fence=job.fence, **report)
 
     return build
 
 
-def failed(
+def fail_job(
     work: str, error_class: str = "user", error: str = "it broke", exit_code: int = 1
 ) -> Callable[[StateMachineCluster], Command]:
     return lambda cluster: FailJob(cluster.job(work).job, cluster.job(work).fence, error_class, error, exit_code)
@@ -298,46 +299,51 @@ def games_file(name: str, games: int) -> Output:
     return Output(path=f"{name}.npz", digest=digest_of(name), size_bytes=500, kind="games", counts={"games": games})
 
 
-def pairs(a: str, b: str, wins: int = 0, losses: int = 0, draws: int = 0) -> MatchResult:
+def build_pair_result(a: str, b: str, wins: int = 0, losses: int = 0, draws: int = 0) -> MatchResult:
     """Build a two-player result in which both games of each pair end alike, using three of the five histogram bins."""
     tally = Tally(seats_a=1, seats_b=1, wins_a=2 * wins, wins_b=2 * losses, draws=2 * draws)
     return MatchResult(a=a, b=b, tally=(tally,), histogram=(losses, 0, draws, 0, wins))
 
 
-def trained(name: str, config: str = CONFIG, work_type: str = "training") -> tuple[Step, ...]:
+def train_candidate(name: str, config: str = CONFIG, work_type: str = "training") -> tuple[Step, ...]:
     """Return steps that make the model `name` a candidate of its config."""
     work = f"train-{name}"
     return (
         add_work(work, work_type, config),
-        claimed(f"claim-{work}", "trainer", work_types=(work_type,), configs=(config,)),
-        completed(work, counts={}, outputs=(model_file(name),)),
+        claim_work(f"claim-{work}", "trainer", work_types=(work_type,), configs=(config,)),
+        complete_job(work, counts={}, outputs=(model_file(name),)),
     )
 
 
-def ran(work: AddWork, **told: Any) -> tuple[Step, ...]:
+def run_work(work: AddWork, **report: Any) -> tuple[Step, ...]:
     """Return steps in which node a runs an item and reports success."""
-    return work, assign_work(work.work, "a"), completed(work.work, **told)
+    return work, assign_work(work.work, "a"), complete_job(work.work, **report)
 
 
-def played(name: str, games: int = 10, model: str = "", config: str = CONFIG, **told: Any) -> tuple[Step, ...]:
+def play_games(name: str, games: int = 10, model: str = "", config: str = CONFIG, **report: Any) -> tuple[Step, ...]:
     """Return steps that produce a game file, with or without a model."""
     inputs = (Input("model", digest_of(model)),) if model else ()
-    return ran(add_work(name, config=config, inputs=inputs), games=games, outputs=(games_file(name, games),), **told)
+    return run_work(
+        add_work(name, config=config, inputs=inputs), games=games, outputs=(games_file(name, games),), **report
+    )
 
 
-def learnt(work: AddWork, *models: str, **told: Any) -> tuple[Step, ...]:
+def produce_models(work: AddWork, *models: str, **report: Any) -> tuple[Step, ...]:
     """Return steps in which an item produces models."""
-    return ran(work, counts={}, outputs=tuple(map(model_file, models)), **told)
+    return run_work(work, counts={}, outputs=tuple(map(model_file, models)), **report)
 
 
-def files(*names: str) -> tuple[Input, ...]:
+def build_game_inputs(*names: str) -> tuple[Input, ...]:
     """Return game files as inputs of a training job."""
     return tuple(Input(f"games-{number}", digest_of(name)) for number, name in enumerate(names))
 
 
-def project(selected: ProjectVersion, *others: ProjectVersion) -> ChangeSetting:
+def define_project(selected: ProjectVersion, *others: ProjectVersion) -> ChangeSetting:
     """Build a project setting whose jobs run the `selected` version."""
-    return setting("project/othello", ProjectVersions((selected, *others), selected=selected.digest))
+    return change_setting("project/othello", ProjectVersions((selected, *others), selected=selected.digest))
+
+
+node, setting = join_node, change_setting
 
 
 def participant(name: str) -> str:

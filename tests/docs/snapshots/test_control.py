@@ -32,17 +32,17 @@ from tests.ringrift_cluster.diagnostics.test_why import placed
 from tests.ringrift_cluster.monitoring.test_history import falling
 from tests.ringrift_cluster.monitoring.test_late_work import LATE_MS, late
 from tests.support.state_machine import (
+    add_claimable_work,
     add_work,
     assign_work,
-    claimable,
-    completed,
-    game_config,
+    change_setting,
+    complete_job,
+    define_game_config,
+    define_template,
     given,
-    node,
-    setting,
-    started,
-    template,
-    trained,
+    join_node,
+    start_job,
+    train_candidate,
 )
 
 GIB = 1 << 30
@@ -56,43 +56,45 @@ def listing(messages: Mapping[str, str]) -> str:
 
 def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
     full = (
-        node("a", slots=1),
-        node("b", slots=1),
+        join_node("a", slots=1),
+        join_node("b", slots=1),
         add_work("x"),
         add_work("y"),
         assign_work("x", "a"),
         assign_work("y", "b"),
     )
-    running = (node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
+    running = (join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
     host = ChangeSetting("host/far", '{"gateway": "a", "address": "10.0.0.9", "user": "u"}')
     cases = {
         "no nodes": placed(),
-        "paused": placed(node("a"), PauseCluster(True, "new racks")),
-        "placement off": placed(node("a"), setting("controller/placement", Controller(enabled=False))),
-        "no template": given(claimable("w1")),
-        "no template, misspelled config": given(template(), game_config(), claimable("w1", config="hex_2p")),
+        "paused": placed(join_node("a"), PauseCluster(True, "new racks")),
+        "placement off": placed(join_node("a"), change_setting("controller/placement", Controller(enabled=False))),
+        "no template": given(add_claimable_work("w1")),
+        "no template, misspelled config": given(
+            define_template(), define_game_config(), add_claimable_work("w1", config="hex_2p")
+        ),
         "dependency": placed(add_work("w0"), depends_on=("w0",)),
-        "missing label": placed(node("a"), needs=Needs(labels=("x",))),
-        "missing GPU": placed(node("a"), needs=Needs(gpus=1)),
-        "missing program": placed(node("a"), WITHOUT_PROGRAM),
-        "unreached host": placed(node("a"), host, needs=Needs(labels=("ssh",))),
+        "missing label": placed(join_node("a"), needs=Needs(labels=("x",))),
+        "missing GPU": placed(join_node("a"), needs=Needs(gpus=1)),
+        "missing program": placed(join_node("a"), WITHOUT_PROGRAM),
+        "unreached host": placed(join_node("a"), host, needs=Needs(labels=("ssh",))),
         "all nodes full": placed(*full),
-        "node not ready": placed(node("a", not_ready="no shim")),
-        "node drained": placed(node("a"), DrainPeer("a", True)),
-        "node suspect": placed(node("a")).advance_time(46_000),
-        "lower priority": placed(node("a", slots=1), add_work("urgent", priority=90), priority=10),
+        "node not ready": placed(join_node("a", not_ready="no shim")),
+        "node drained": placed(join_node("a"), DrainPeer("a", True)),
+        "node suspect": placed(join_node("a")).advance_time(46_000),
+        "lower priority": placed(join_node("a", slots=1), add_work("urgent", priority=90), priority=10),
         "reserved for a training": given(
-            template(),
-            node("a", slots=1),
+            define_template(),
+            join_node("a", slots=1),
             add_work("s"),
             assign_work("s", "a"),
             add_work("w1", "training", template="run"),
         ),
-        "new model first": given(template(), node("a"), *trained("m"), add_work("w1")),
-        "starting": placed(node("a")),
+        "new model first": given(define_template(), join_node("a"), *train_candidate("m"), add_work("w1")),
+        "starting": placed(join_node("a")),
         "running": given(*running),
         "stopping": given(*running, StopJob("w1.1", 1, "preempted")),
-        "completed": given(*running, completed("w1")),
+        "completed": given(*running, complete_job("w1")),
     }
     reasons = {
         case: SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w1"])
@@ -103,13 +105,13 @@ def test_why_an_item_waits(snapshot: SnapshotAssertion) -> None:
 
 def test_why_a_node_is_idle(snapshot: SnapshotAssertion) -> None:
     cases = {
-        "no configs": given(node("a")),
-        "no model": given(template(), game_config(), node("a")),
-        "no resources": given(node("a", slots=0)),
-        "drained": placed(node("a"), DrainPeer("a", True, "new disk")),
-        "missing GPU": placed(node("a"), needs=Needs(gpus=1)),
-        "full": placed(node("a", slots=1), add_work("w0"), assign_work("w0", "a")),
-        "starting": placed(node("a")),
+        "no configs": given(join_node("a")),
+        "no model": given(define_template(), define_game_config(), join_node("a")),
+        "no resources": given(join_node("a", slots=0)),
+        "drained": placed(join_node("a"), DrainPeer("a", True, "new disk")),
+        "missing GPU": placed(join_node("a"), needs=Needs(gpus=1)),
+        "full": placed(join_node("a", slots=1), add_work("w0"), assign_work("w0", "a")),
+        "starting": placed(join_node("a")),
     }
     reasons = {
         case: SchedulingExplainer(cluster.state).explain_node(cluster.state.peers["a"])
@@ -120,14 +122,16 @@ def test_why_a_node_is_idle(snapshot: SnapshotAssertion) -> None:
 
 def test_alerts(snapshot: SnapshotAssertion) -> None:
     def busy(*steps):
-        return given(template(), node("a", slots=1), add_work("s"), assign_work("s", "a"), started("s"), *steps)
+        return given(
+            define_template(), join_node("a", slots=1), add_work("s"), assign_work("s", "a"), start_job("s"), *steps
+        )
 
     trainings = (add_work("t1", "training", template="run"), add_work("t2", "training", "hex8_3p", template="run"))
     shrinking = falling(100 * GIB, 4 * GIB)
     alerts = (
         *late(busy(*trainings)),
         *late(busy(add_work("w", config="hex8_3p", needs=Needs(labels=("x",)))), 9 * LATE_MS),
-        *find_late_work_alerts(given(template(), node("a"), WITHOUT_PROGRAM).state),
+        *find_late_work_alerts(given(define_template(), join_node("a"), WITHOUT_PROGRAM).state),
         *trends.find_trend_alerts(
             {"node/gpu-1/disk_free": shrinking, "node/gpu-1/memory_free": shrinking, "pending": falling(10, -4)},
             {"elo/hex8_2p": [905.0, 780.0], "elo_error/hex8_2p": [20.0, 20.0]},
@@ -159,8 +163,8 @@ def test_scaling_decisions(snapshot: SnapshotAssertion) -> None:
 
 def test_why_a_machine_is_not_terminated_yet(snapshot: SnapshotAssertion) -> None:
     cases = {
-        "voter": given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))),
-        "jobs": given(node("r"), add_work("w"), assign_work("w", "r")),
+        "voter": given(join_node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))),
+        "jobs": given(join_node("r"), add_work("w"), assign_work("w", "r")),
         "last copy": instances.holding(),
     }
     assert (

@@ -27,26 +27,26 @@ from tests.support.state_machine import (
     Step,
     add_work,
     assign_work,
-    completed,
+    build_pair_result,
+    complete_job,
+    define_game_config,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
-    started,
-    trained,
+    start_job,
+    train_candidate,
 )
 
 MODEL, GAMES = digest_of("model"), digest_of("games")
-RUNNING = (node("a"), add_work("w", max_attempts=1), assign_work("w", "a"), started("w"))
-STORED = (node("a"), RegisterArtifact(GAMES, 500, "games", CONFIG, "a"))
-CHAMPION = (*trained("model"), PromoteModel(CONFIG, MODEL, "", Evidence("initial")))
+RUNNING = (join_node("a"), add_work("w", max_attempts=1), assign_work("w", "a"), start_job("w"))
+STORED = (join_node("a"), RegisterArtifact(GAMES, 500, "games", CONFIG, "a"))
+CHAMPION = (*train_candidate("model"), PromoteModel(CONFIG, MODEL, "", Evidence("initial")))
 
 
 def placement(needs: Needs) -> tuple[Step, ...]:
-    return node("a"), add_work("w", needs=needs), assign_work("w", "a")
+    return join_node("a"), add_work("w", needs=needs), assign_work("w", "a")
 
 
 #: The last step of each case is refused.
@@ -57,14 +57,14 @@ REFUSALS: dict[str, tuple[Step, ...]] = {
     "unknown dependency": (RaiseFeatureLevel(3), add_work("w", depends_on=("typo",))),
     "retry of running work": (*RUNNING, RetryWork("w")),
     "stale fence": (*RUNNING, ReportJob("w.1", 7, "running")),
-    "self-play without games": (*RUNNING, completed("w", games=0)),
+    "self-play without games": (*RUNNING, complete_job("w", games=0)),
     "too few CPU slots": placement(Needs(cpu_slots=8)),
     "too little RAM": placement(Needs(ram_bytes=65 * 2**30)),
     "no GPU": placement(Needs(gpus=1)),
     "node not allowed": placement(Needs(peers=("b", "c"))),
-    "removal of a live node": (node("a"), RemovePeer("a")),
-    "node ID in use": (node("a"), node("a", boot="other", address="http://other:8770")),
-    "feature level not supported": (node("a"), RaiseFeatureLevel(2)),
+    "removal of a live node": (join_node("a"), RemovePeer("a")),
+    "node ID in use": (join_node("a"), join_node("a", boot="other", address="http://other:8770")),
+    "feature level not supported": (join_node("a"), RaiseFeatureLevel(2)),
     "unknown setting": (ChangeSetting("timeout", "{}"),),
     "inconsistent setting": (ChangeSetting("timing", '{"heartbeat_ms": 30000}'),),
     "reserved token name": (CreateToken("root", Scope.READ, digest_of("secret")),),
@@ -73,29 +73,29 @@ REFUSALS: dict[str, tuple[Step, ...]] = {
     "deletion of the champion": (*CHAMPION, ForgetArtifact(MODEL)),
     "promotion without a gauntlet": (
         *CHAMPION,
-        *trained("new"),
+        *train_candidate("new"),
         PromoteModel(CONFIG, digest_of("new"), MODEL, Evidence("initial")),
     ),
     "verdict without games": (
-        *trained("model"),
+        *train_candidate("model"),
         StartGauntlet("g", CONFIG, MODEL, "random"),
         ConcludeGauntlet("g", "accepted", Evidence("gauntlet", "g")),
     ),
-    "match without games": (RecordMatch("m", CONFIG, pairs("heuristic", "random")),),
-    "match against itself": (RecordMatch("m", CONFIG, pairs("random", "random", wins=1)),),
-    "match of an unknown model": (RecordMatch("m", CONFIG, pairs(participant("model"), "random", wins=1)),),
+    "match without games": (RecordMatch("m", CONFIG, build_pair_result("heuristic", "random")),),
+    "match against itself": (RecordMatch("m", CONFIG, build_pair_result("random", "random", wins=1)),),
+    "match of an unknown model": (RecordMatch("m", CONFIG, build_pair_result(participant("model"), "random", wins=1)),),
     "empty search range": (RaiseFeatureLevel(2), StartSearch("s", (Dimension("x", "1", "1"),))),
     "branch without a champion": (
         RaiseFeatureLevel(3),
-        game_config(),
+        define_game_config(),
         StartBranches((BranchSpec(f"{CONFIG}.b", CONFIG, "b"),)),
     ),
 }
 
 ALERTS: dict[str, tuple[Step, ...]] = {
-    "failed work": (*RUNNING, failed("w")),
-    "missing template": (game_config(),),
-    "nodes not ready": tuple(node(name, not_ready="low disk") for name in "abcd"),
+    "failed work": (*RUNNING, fail_job("w")),
+    "missing template": (define_game_config(),),
+    "nodes not ready": tuple(join_node(name, not_ready="low disk") for name in "abcd"),
     "champion without a holder": CHAMPION,
 }
 

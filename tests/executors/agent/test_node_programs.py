@@ -5,13 +5,13 @@ from __future__ import annotations
 from executors.agent.node_programs import ProgramFailureTracker
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
-from tests.support.state_machine import digest_of, given, node
+from tests.support.state_machine import digest_of, given, join_node
 
 LOST, BROKEN = digest_of("lost"), digest_of("broken")
 
 
 def test_a_new_holder_ends_the_pause_after_a_failed_fetch_but_not_after_a_failed_build() -> None:
-    cluster = given(node("a"), *(RegisterArtifact(digest, 1, "project", "", "a") for digest in (LOST, BROKEN)))
+    cluster = given(join_node("a"), *(RegisterArtifact(digest, 1, "project", "", "a") for digest in (LOST, BROKEN)))
     programs = ProgramFailureTracker()
     programs.record_fetch_failure(queries.resolve_input(cluster.state, "project", LOST))
     for digest in (LOST, BROKEN):

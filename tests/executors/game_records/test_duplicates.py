@@ -14,7 +14,7 @@ from executors.process.shim_client import ExitRecord
 from executors.results.collect import NoUsableResult, collect_result
 from executors.results.outcome import decode_result
 from statemachine.settings.templates import OutputRule, Template
-from tests.support.state_machine import CONFIG, claimable, claimed, completed, given
+from tests.support.state_machine import CONFIG, add_claimable_work, claim_work, complete_job, given
 
 ENDED = ExitRecord(0, 0, "exited", 0.0, 0.0)
 RULE = OutputRule("*.jsonl", "games", "lines", "games", distinct="moves")
@@ -57,9 +57,13 @@ def test_copies_in_the_files_of_a_job_count_once(tmp_path: Path) -> None:
 
 def test_item_with_duplicate_games_names_the_settings_without_effect() -> None:
     cluster = given(
-        claimable("s1", params={"seed": "1", "engine": "x"}), claimed("c"), completed("s1", metrics={MOVES: "f"})
+        add_claimable_work("s1", params={"seed": "1", "engine": "x"}),
+        claim_work("c"),
+        complete_job("s1", metrics={MOVES: "f"}),
     )
-    cluster.apply_steps(claimable("s2", params={"seed": "2", "engine": "x"}), claimable("s3", config="hex8_3p"))
+    cluster.apply_steps(
+        add_claimable_work("s2", params={"seed": "2", "engine": "x"}), add_claimable_work("s3", config="hex8_3p")
+    )
     second, other = cluster.state.work["s2"], cluster.state.work["s3"]
     explanation = duplicate_games_error(cluster.state, second, "f")
     assert [name for name in ("s1", "seed", "engine") if name in explanation] == ["s1", "seed"]

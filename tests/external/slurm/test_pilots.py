@@ -21,7 +21,7 @@ from tests.external.slurm.daemons import Slurm
 from tests.support.cluster import TestCluster
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 from tests.system.nemesis.credentials import Credentials
 
@@ -88,15 +88,15 @@ class Site:
 
     def start_training(self, *launcher: str) -> None:
         self.voter.propose(
-            setting("timing", TIMING),
-            setting("template/train", Template(argv=("{python}", "-c", TRAINER, str(self.folder)))),
+            change_setting("timing", TIMING),
+            change_setting("template/train", Template(argv=("{python}", "-c", TRAINER, str(self.folder)))),
             AddWork("train", "training", config="game", template="train", needs=Needs(gpus=1), max_attempts=1),
         )
         self.change_policy(enabled=True, provider=(*launcher, *PROVIDER, str(self.config)))
 
     def change_policy(self, **fields: Any) -> None:
         self.policy = replace(self.policy, **fields)
-        self.voter.propose(setting("autoscaling", self.policy))
+        self.voter.propose(change_setting("autoscaling", self.policy))
 
     def trace(self, word: str) -> list[list[str]]:
         path = self.folder / "trace"
@@ -167,7 +167,7 @@ def test_a_training_job_outlives_three_pilots_and_a_requeue(site: Site):
     assert site.steps("resumed") == [0, *site.steps("saved")]
 
     # The third pilot is killed without notice. Its job's lease would last for an hour.
-    site.voter.propose(setting("timing", replace(TIMING, checkpoint_ms=1_000)))
+    site.voter.propose(change_setting("timing", replace(TIMING, checkpoint_ms=1_000)))
     job = site.running_job()["job"]
     wait_until(
         lambda: any(row["job"] == job and "v1" in row["holders"] for row in site.table("artifacts").values()),

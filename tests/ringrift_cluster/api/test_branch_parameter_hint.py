@@ -9,7 +9,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.feature_levels import NEWEST
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
-from tests.support.state_machine import CONFIG, StateMachineCluster, setting
+from tests.support.state_machine import CONFIG, StateMachineCluster, change_setting
 
 
 @pytest.mark.parametrize("parameter", ["learning_rate", "epochs"])
@@ -18,9 +18,11 @@ def test_the_full_path_is_suggested_whether_the_stage_or_its_template_sets_the_p
     cluster = StateMachineCluster()
     cluster.apply(
         RaiseFeatureLevel(NEWEST),
-        setting("template/plain", Template(argv=("true",))),
-        setting("template/train", Template(argv=("train", "{learning_rate}"), defaults={"learning_rate": "0.1"})),
-        setting(f"config/{CONFIG}", GameConfig(plain, Selfplay(plain), Training(training), Gate(plain))),
+        change_setting("template/plain", Template(argv=("true",))),
+        change_setting(
+            "template/train", Template(argv=("train", "{learning_rate}"), defaults={"learning_rate": "0.1"})
+        ),
+        change_setting(f"config/{CONFIG}", GameConfig(plain, Selfplay(plain), Training(training), Gate(plain))),
     )
     with pytest.raises(Problem, match=rf"training\.stage\.params\.{parameter}"):
         build_branch_specs(cluster.state, BranchStart(parent=CONFIG, name="fast", changes={parameter: "0.02"}))

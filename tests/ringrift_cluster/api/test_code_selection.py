@@ -36,7 +36,7 @@ from statemachine.types import Dimension, Format, Input, Output, Scope, Take
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.ringrift_cluster.api.guarded import bearer, proposed, sha
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import project, setting
+from tests.support.state_machine import change_setting, define_project
 
 pytestmark = pytest.mark.usefixtures("newest")
 
@@ -75,7 +75,7 @@ def install(replica: MemoryReplica, template: Template, **stage_params: str) -> 
     """Make `template` the program of every stage of the config."""
     stage = Stage(template="t", params=stage_params)
     config = GameConfig(initial=stage, selfplay=Selfplay(stage), training=Training(stage), gate=Gate(stage))
-    replica.run(setting("template/t", template), setting(f"config/{CONFIG}", config))
+    replica.run(change_setting("template/t", template), change_setting(f"config/{CONFIG}", config))
 
 
 def item(work: str = "w", **fields: Any) -> AddWork:
@@ -184,7 +184,7 @@ async def test_every_route_refuses_a_choice_of_code_and_changes_nothing(
     path: str, body: Any, door: httpx.AsyncClient, replica: MemoryReplica
 ):
     install(replica, Template(argv=("{runner}",), defaults={"runner": "0"}))
-    replica.run(setting("host/h1", Host(gateway="gpu-1", address="127.0.0.1", user="u")))
+    replica.run(change_setting("host/h1", Host(gateway="gpu-1", address="127.0.0.1", user="u")))
     index = replica.machine.index
     response = await door.post(path, json=body, headers=bearer("submit"))
     assert (response.status_code, response.json()["code"], replica.machine.index) == (403, "forbidden", index)
@@ -273,14 +273,14 @@ async def test_an_item_gets_the_program_that_an_administrator_set_for_its_stage(
 def add_versions(replica: MemoryReplica, selected: str = SELECTED, other: str = OTHER) -> None:
     replica.run(
         *(RegisterArtifact(digest, 1, "project", "", "gpu-1") for digest in (selected, other)),
-        project(ProjectVersion(selected), ProjectVersion(other)),
+        define_project(ProjectVersion(selected), ProjectVersion(other)),
     )
 
 
 def test_a_job_can_neither_read_project_code_nor_upload_a_file(guarded: Services, replica: MemoryReplica):
     install(replica, Template(argv=("engine", "{model}")))
     add_versions(replica)
-    replica.run(setting(f"template/{OPTIMIZER_TEMPLATE}", Template(argv=("optimizer",))))
+    replica.run(change_setting(f"template/{OPTIMIZER_TEMPLATE}", Template(argv=("optimizer",))))
     assert is_allowed(guarded, item(inputs=(Input("model", CHAMPION),)))
     assert not is_allowed(guarded, item(inputs=(Input("model", SELECTED),)))
     assert not is_allowed(guarded, item(template=OPTIMIZER_TEMPLATE, params={heuristic_weights.FILE: "text"}))

@@ -12,7 +12,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
-from tests.support.state_machine import CONFIG, TEMPLATE, add_work, digest_of, game_config, given, setting
+from tests.support.state_machine import CONFIG, TEMPLATE, add_work, change_setting, define_game_config, digest_of, given
 
 SETTING = f"template/{TEMPLATE}"
 
@@ -21,7 +21,9 @@ SETTING = f"template/{TEMPLATE}"
 def test_a_new_placeholder_needs_a_value_or_level_4(name: str) -> None:
     argv = ("program", f"--value={{{name}}}")
     program, with_default = Template(argv, tree="/code"), Template(argv, tree="/code", defaults={name: "1"})
-    cluster = given(RaiseFeatureLevel(3), setting(SETTING, program), setting("template/other", with_default))
+    cluster = given(
+        RaiseFeatureLevel(3), change_setting(SETTING, program), change_setting("template/other", with_default)
+    )
     assert name in validate_item_against_template(cluster.state, add_work("w"))
     assert not validate_item_against_template(cluster.state, add_work("w", params={name: "1"}))
     assert not validate_item_against_template(cluster.state, add_work("w", template="other"))
@@ -38,9 +40,9 @@ def test_a_code_version_plays_only_at_level_4() -> None:
     digest = digest_of("code")
     cluster = given(
         RaiseFeatureLevel(3),
-        setting("project/engine", ProjectVersions((ProjectVersion(digest),), digest)),
-        setting(SETTING, Template(("match", "{tree_a}", "{tree_b}"), project="engine")),
-        game_config(),
+        change_setting("project/engine", ProjectVersions((ProjectVersion(digest),), digest)),
+        change_setting(SETTING, Template(("match", "{tree_a}", "{tree_b}"), project="engine")),
+        define_game_config(),
     )
     with pytest.raises(Problem):
         PlayerNameResolver(cluster.state, CONFIG).resolve_player_names(["current"])

@@ -34,7 +34,7 @@ from statemachine.types import Beat
 from tests.simulation.raft.loop import Clock, VirtualLoop
 from tests.simulation.raft.world import Broken, World
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import add_work, node, setting, template
+from tests.support.state_machine import add_work, change_setting, define_template, join_node
 
 HOUR_S, MINUTE_S = 3600.0, 60.0
 #: Simulation step for heartbeats, the clock and invariant checks.
@@ -201,7 +201,11 @@ class Site:
         self.cloud.on_create = self._check_need
         self.leader = "a"
         self.log.run(
-            RaiseFeatureLevel(3), setting("timing", TIMING), setting("autoscaling", self.policy), template(), node("n")
+            RaiseFeatureLevel(3),
+            change_setting("timing", TIMING),
+            change_setting("autoscaling", self.policy),
+            define_template(),
+            join_node("n"),
         )
         self.voters = {name: Voter(self, name) for name in "abc"}
         self._work = 0
@@ -249,7 +253,7 @@ class Site:
         state = self.log.machine.state
         for one in running:
             if one.joins <= world.now and one.name not in state.peers:
-                self.log.run(node(one.name))
+                self.log.run(join_node(one.name))
                 self._run_first_job(one.name)
                 one.joined = True
         alive = {"n", *(one.name for one in running if one.joins <= world.now)}

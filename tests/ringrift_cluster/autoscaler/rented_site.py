@@ -23,7 +23,7 @@ from statemachine.settings import Timing
 from statemachine.state import State
 from statemachine.types import Beat, Needs, PeerFacts
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Cloud, Site
-from tests.support.state_machine import add_work, setting
+from tests.support.state_machine import add_work, change_setting
 
 GIB = 2**30
 L4 = MachineOffer("l4", 60, build_peer_facts(4, 16, 1, 24, ["fast"]))
@@ -71,7 +71,7 @@ class RentedSite(Site):
         #: The minute in which each kind of alert was first seen, and the minutes for which each machine has existed.
         self.first_alerts: dict[str, int] = {}
         self.lifetimes: dict[str, int] = {}
-        self.replica.run(setting("timing", TIMING), *(CancelWork(f"w{n}") for n in range(20)))
+        self.replica.run(change_setting("timing", TIMING), *(CancelWork(f"w{n}") for n in range(20)))
 
     @property
     def state(self) -> State:

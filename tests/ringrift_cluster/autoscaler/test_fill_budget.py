@@ -24,14 +24,14 @@ from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
     StateMachineCluster,
+    change_setting,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     given,
-    node,
-    played,
-    setting,
-    template,
-    trained,
+    join_node,
+    play_games,
+    train_candidate,
 )
 
 #: The daily budget sustains 25 cents per hour: two `big` machines and one `cpu` machine.
@@ -40,11 +40,16 @@ FILL = Autoscaling(enabled=True, fill_budget=True, budget_cents=1_000, day_budge
 
 def pipeline(needs: Needs | None = None, *, has_model: bool = True, **selfplay: Any) -> StateMachineCluster:
     """Build a cluster with one node of four slots and one config."""
-    cluster = given(RaiseFeatureLevel(4), template(needs=needs or Needs()), game_config(), node("a", feature_level=4))
+    cluster = given(
+        RaiseFeatureLevel(4),
+        define_template(needs=needs or Needs()),
+        define_game_config(),
+        join_node("a", feature_level=4),
+    )
     config = replace(cluster.state.configs()[CONFIG], selfplay=Selfplay(Stage(template=TEMPLATE), **selfplay))
-    cluster.apply_steps(setting(f"config/{CONFIG}", config), setting("autoscaling", FILL))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config), change_setting("autoscaling", FILL))
     if has_model:
-        cluster.apply_steps(*trained("first"), AddHolder(digest_of("first"), "a"))
+        cluster.apply_steps(*train_candidate("first"), AddHolder(digest_of("first"), "a"))
         cluster.apply_steps(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
     return cluster
 
@@ -73,7 +78,7 @@ def test_gpu_selfplay_gets_gpu_machines():
 def test_scaling_stops_before_selfplay_is_ahead_of_training(games, launched):
     cluster = pipeline(ahead_games=1_000)
     if games:
-        cluster.apply_steps(*played("games", games))
+        cluster.apply_steps(*play_games("games", games))
     decision = decided(cluster, FILL)
     assert types(decision) == launched
     assert "ahead_games" in decision.because
@@ -83,8 +88,8 @@ def test_scaling_stops_before_selfplay_is_ahead_of_training(games, launched):
     ("steps", "named"),
     [
         ([PauseCluster(True)], "paused"),
-        ([setting("controller/population", Controller(enabled=False))], "controller/population"),
-        ([rented("idle"), node("idle", feature_level=4)], "idle"),
+        ([change_setting("controller/population", Controller(enabled=False))], "controller/population"),
+        ([rented("idle"), join_node("idle", feature_level=4)], "idle"),
     ],
 )
 def test_scaling_stops_while_selfplay_does_not_run(steps, named):
@@ -101,7 +106,7 @@ def test_nothing_is_launched_without_a_model_or_without_selfplay():
 
 def test_new_machines_get_selfplay_and_scaling_continues():
     cluster = pipeline()
-    cluster.apply_steps(rented("r", since_ms=0), node("r", slots=16, feature_level=4))
+    cluster.apply_steps(rented("r", since_ms=0), join_node("r", slots=16, feature_level=4))
     cluster.apply_steps(*queue_selfplay(cluster.state))
     cluster.apply_steps(*place_work(cluster.state))
     assert len(cluster.state.index.live_jobs_of("r")) == 16

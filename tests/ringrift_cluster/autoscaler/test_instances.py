@@ -27,7 +27,15 @@ from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
 from tests.support.messages import numbers_in
-from tests.support.state_machine import StateMachineCluster, add_work, assign_work, digest_of, given, node, setting
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    change_setting,
+    digest_of,
+    given,
+    join_node,
+)
 
 MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))
 ENDING = replace(MACHINE, rented=Rented("small", 5, 1, "over"))
@@ -42,7 +50,7 @@ def step(
 
 
 def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
-    cluster = given(node("r"), add_work("w"), assign_work("w", "r"))
+    cluster = given(join_node("r"), add_work("w"), assign_work("w", "r"))
     reason = termination_blocked_reason(cluster.state, "r")
     assert numbers_in(reason) == {1}, "the number of jobs"
     assert step(cluster) == DrainNode(reason, 0)
@@ -54,7 +62,7 @@ def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
 
 
 def test_voter_is_not_terminated_even_on_operator_request():
-    cluster = given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).advance_time(600_000)
+    cluster = given(join_node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).advance_time(600_000)
     reason = termination_blocked_reason(cluster.state, "r")
     assert "ringrift-node voters remove r" in reason
     assert step(cluster) == DrainNode(reason, 0)
@@ -95,7 +103,9 @@ def test_a_machine_that_its_provider_renames_is_known_by_its_id():
 
 @hypothesis.given(strategies.lists(strategies.integers(1, 200), min_size=1, max_size=6), strategies.integers(1, 9_999))
 def test_cost_is_independent_of_polling_frequency(minutes, cents):
-    cluster = given(RaiseFeatureLevel(3), setting("machine/r", replace(MACHINE, rented=Rented("small", cents, 1_000))))
+    cluster = given(
+        RaiseFeatureLevel(3), change_setting("machine/r", replace(MACHINE, rented=Rented("small", cents, 1_000)))
+    )
     rentals, state = Rentals(), cluster.state
     for count in minutes:
         rentals = update_rentals(rentals, state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": cents}))
@@ -109,7 +119,9 @@ def test_cost_is_independent_of_polling_frequency(minutes, cents):
 
 
 def test_a_price_that_rises_counts_from_then_on():
-    cluster = given(RaiseFeatureLevel(3), setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000))))
+    cluster = given(
+        RaiseFeatureLevel(3), change_setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000)))
+    )
     rentals = update_rentals(Rentals(), cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": 10}))
     cluster.advance_time(HOUR_MS)
     for price in (30, 20):
@@ -129,10 +141,10 @@ def holding(kind: str = "model") -> StateMachineCluster:
     rentals = Rentals({"r": Rental("small", 5, 0, "joined", ending_ms=1_000)})
     return given(
         RaiseFeatureLevel(4),
-        node("r"),
-        node("other"),
-        setting("machine/r", ENDING),
-        setting("rentals", rentals),
+        join_node("r"),
+        join_node("other"),
+        change_setting("machine/r", ENDING),
+        change_setting("rentals", rentals),
         RegisterArtifact(FILE, 1, kind, "square8_2p", "r"),
         DrainPeer("r", True),
     )
@@ -141,14 +153,14 @@ def holding(kind: str = "model") -> StateMachineCluster:
 @pytest.mark.parametrize("kind", ["model", "games", "checkpoint", "project", "dataset"])
 def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
     cluster = holding(kind)
-    cluster.apply_steps(setting("artifacts", Artifacts(copies={"default": 0})))
+    cluster.apply_steps(change_setting("artifacts", Artifacts(copies={"default": 0})))
     assert step(cluster) is None
     cluster.apply_steps(AddHolder(FILE, "other"))
     assert step(cluster) == TerminateMachine(HERE)
 
 
 @pytest.mark.parametrize(
-    "leaves", [DrainPeer("other", True), LeavePeer("other", 1), setting("machine/other", ENDING)], ids=str
+    "leaves", [DrainPeer("other", True), LeavePeer("other", 1), change_setting("machine/other", ENDING)], ids=str
 )
 def test_a_copy_on_a_node_that_is_dead_or_leaving_does_not_release_a_machine(leaves):
     cluster = holding()
@@ -169,7 +181,7 @@ def test_only_games_are_given_up_for_the_budget_and_only_after_time_to_copy_them
 def test_a_free_machine_keeps_its_games_whatever_the_budget():
     cluster = holding("games")
     free = replace(ENDING, rented=Rented("small", 0, 1, "over"))
-    cluster.apply_steps(setting("machine/r", free), setting("rentals", Rentals()))
+    cluster.apply_steps(change_setting("machine/r", free), change_setting("rentals", Rentals()))
     assert step(cluster.advance_time(COPY_MS, beating=["r"]), free, hurry=True) is None
 
 

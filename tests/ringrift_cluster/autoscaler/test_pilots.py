@@ -20,7 +20,7 @@ from statemachine.settings import Rentals, Timing
 from statemachine.state import State
 from statemachine.types import Needs, Scope
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Cloud, Site, said
-from tests.support.state_machine import add_work, digest_of, node, setting
+from tests.support.state_machine import add_work, change_setting, digest_of, join_node
 
 PILOT = MachineOffer("pilot", 60, build_peer_facts(4, 16), max_queued=4, max_running=8)
 POLL_MS = 15_000
@@ -57,7 +57,7 @@ class PilotSite(Site):
         super().__init__(level, **{"budget_cents": 9_999, **policy})
         self.cloud = self.scheduler = Scheduler(*offers or (PILOT,))
         self.scaler = self.another(guarded=True)
-        self.replica.run(setting("timing", Timing(lease_ms={"default": 60 * MINUTE_MS})))
+        self.replica.run(change_setting("timing", Timing(lease_ms={"default": 60 * MINUTE_MS})))
         self.replica.tick(POLL_MS)
 
     @property
@@ -75,7 +75,7 @@ class PilotSite(Site):
     def start(self, name: str, *, ephemeral: bool = True) -> None:
         """Give a pilot its allocation, and join its node with the pilot's token."""
         self.scheduler.set_queued(name, False)
-        join = JoinEphemeralPeer(**asdict(node(name))) if ephemeral else node(name)
+        join = JoinEphemeralPeer(**asdict(join_node(name))) if ephemeral else join_node(name)
         self.replica.run(RedeemToken(f"pilot-{name}", name, digest_of(str(self.state.now_ms))), join)
         self.up.add(name)
 
@@ -91,7 +91,9 @@ class PilotSite(Site):
         self.replica.run(*(CancelWork(f"w{n}") for n in range(first, 20)))
 
     def prove_types(self) -> None:
-        self.replica.run(setting("rentals", Rentals(failures={offer.type: 0 for offer in self.scheduler.offers})))
+        self.replica.run(
+            change_setting("rentals", Rentals(failures={offer.type: 0 for offer in self.scheduler.offers}))
+        )
 
 
 async def test_a_pilot_that_waits_for_hours_costs_nothing_and_still_joins():
@@ -282,7 +284,7 @@ async def test_a_shrinking_budget_cancels_queued_pilots_before_running_ones():
     running, queued = sorted(site.machines)
     site.start(running)
     await site.poll()
-    site.replica.run(setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=100)))
+    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=100)))
     await site.poll(times=2)
     assert (list(site.cloud.machines), site.machines[running].rented.ending) == ([running], "")
     assert site.machines[queued].rented.ending

@@ -15,7 +15,15 @@ from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import Needs, VoterInfo
 from tests.support.messages import numbers_in
-from tests.support.state_machine import StateMachineCluster, add_work, digest_of, given, node, setting, template
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_work,
+    change_setting,
+    define_template,
+    digest_of,
+    given,
+    join_node,
+)
 
 CPU = MachineOffer("cpu", 5, build_peer_facts(4, 16))
 BIG = MachineOffer("big", 9, build_peer_facts(16, 64))
@@ -29,11 +37,11 @@ PROVEN = Rentals(failures={"cpu": 0, "big": 0, "gpu": 0})
 
 def site(items: int = 0, needs: Needs | None = None, *more: Any, nodes: int = 2) -> StateMachineCluster:
     work = (add_work(f"w{n}", template="run", needs=needs) for n in range(items))
-    return given(RaiseFeatureLevel(2), template(), *(node(f"n{n}") for n in range(nodes)), *work, *more)
+    return given(RaiseFeatureLevel(2), define_template(), *(join_node(f"n{n}") for n in range(nodes)), *work, *more)
 
 
 def rented(name: str = "r", **fields: Any) -> Any:
-    return setting(f"machine/{name}", Machine(rented=Rented(**{"type": "cpu", "cents": 5, **fields})))
+    return change_setting(f"machine/{name}", Machine(rented=Rented(**{"type": "cpu", "cents": 5, **fields})))
 
 
 def decided(
@@ -103,7 +111,7 @@ def ending(decision: ScalingDecision) -> dict[str, set[float]]:
 
 def silent(*more: Any, nodes: int = 3) -> StateMachineCluster:
     """Build a cluster with one rented node that has missed five heartbeats, while the other nodes are reachable."""
-    cluster = site(0, None, rented(), node("r"), *more, nodes=nodes)
+    cluster = site(0, None, rented(), join_node("r"), *more, nodes=nodes)
     return cluster.advance_time(75_000, beating=[f"n{n}" for n in range(nodes)])
 
 
@@ -112,7 +120,7 @@ def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats()
     assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 5}}
     assert not decided(cluster, idle_ms=HOUR_MS - 1).end
     assert not decided(cluster, idle_ms=HOUR_MS, ended_ms=299_999).end
-    cluster.apply_steps(node("r", incarnation=2))
+    cluster.apply_steps(join_node("r", incarnation=2))
     assert not decided(cluster, idle_ms=HOUR_MS).end
     assert decided(cluster, replace(POLICY, failed_checks=0), idle_ms=HOUR_MS).end
 
@@ -123,7 +131,7 @@ def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats()
         silent(nodes=1),
         silent(ConfigureVoters((VoterInfo("r", "r:1"),))),
         silent(RegisterArtifact(digest_of("x"), 1, "data", "", "r")),
-        silent(setting("machine/r", Machine())),
+        silent(change_setting("machine/r", Machine())),
     ],
     ids=["the last ones", "a voter", "the only holder of a file", "not rented"],
 )
@@ -140,7 +148,7 @@ def test_a_machine_ends_when_no_node_joined_whatever_else_holds():
 
 
 def test_a_dead_machine_ends_though_few_nodes_are_left_and_so_does_one_whose_node_was_removed():
-    cluster = site(0, None, rented(), node("r"), nodes=1).advance_time(HOUR_MS, beating=["n0"])
+    cluster = site(0, None, rented(), join_node("r"), nodes=1).advance_time(HOUR_MS, beating=["n0"])
     assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 240}}
     cluster.apply_steps(RemovePeer("r"))
     joined = replace(PROVEN, machines={"r": Rental("cpu", 5, 0, "joined")})
@@ -157,7 +165,7 @@ def test_machine_type_is_suspended_after_two_join_failures(failures, rent):
 
 
 def test_exhausted_monthly_budget_stops_renting_and_scales_down():
-    cluster = site(90, None, *(rented(f"r{n}", cents=50) for n in range(4)), *(node(f"r{n}") for n in range(4)))
+    cluster = site(90, None, *(rented(f"r{n}", cents=50) for n in range(4)), *(join_node(f"r{n}") for n in range(4)))
     cluster.advance_time(10 * 60_000, beating=["n0", "n1", *(f"r{n}" for n in range(4))])
     policy = replace(POLICY, month_budget_cents=1_000)
     assert types(decided(cluster, policy)) == ["cpu"] * 3
@@ -177,5 +185,5 @@ def test_games_do_not_keep_a_silent_machine_beyond_the_budget(kind, ends, budget
 
 
 def test_a_live_machine_with_last_copies_is_given_back_so_that_they_are_copied():
-    cluster = site(0, None, rented(), node("r"), RegisterArtifact(digest_of("x"), 1, "model", "square8_2p", "r"))
+    cluster = site(0, None, rented(), join_node("r"), RegisterArtifact(digest_of("x"), 1, "model", "square8_2p", "r"))
     assert "r" in decided(cluster, replace(POLICY, day_budget_cents=1)).end

@@ -15,7 +15,7 @@ from tests.ringrift_cluster.autoscaler.rented_site import Behavior, RentedSite
 from tests.ringrift_cluster.autoscaler.test_pilots import PilotSite
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS, Site
 from tests.support.messages import numbers_in
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 
 EARLIER_ID = "5c0e1f7a99"
 #: A machine that was launched after the backup, and a machine of an unrelated cluster.
@@ -43,14 +43,16 @@ async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_
     site.cloud.machines |= {name: ProviderInstance(name) for name in (LATER, FOREIGN)}
     site.behaviors = dict.fromkeys(site.behaviors, Behavior(is_silent=is_silent))
     # No budget is left, so the autoscaler would terminate its own machines at once.
-    site.replica.run(setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=1)))
+    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=1)))
     restore(site)
     await site.wait(70)
     assert (site.cloud.destroyed, inventory.fleet(site.state).unknown_machines) == (0, earlier)
     assert site.first_alerts["unknown_machines"] == 4
     assert 60 * len(earlier) in numbers_in(site.alerts()["unknown_machines"].headline)
     assert site.scaler.decision.spent.hour == 60 * len(earlier)
-    site.replica.run(*(setting(f"machine/{name}", Machine(rented=Rented("", ending="over"))) for name in earlier))
+    site.replica.run(
+        *(change_setting(f"machine/{name}", Machine(rented=Rented("", ending="over"))) for name in earlier)
+    )
     await site.wait(12)
     assert (list(site.cloud.machines), site.machines, site.alerts()) == ([FOREIGN], {}, {})
 
@@ -61,7 +63,7 @@ async def test_at_level_4_the_price_history_of_a_terminated_machine_reveals_the_
     site.add_items()
     await site.wait(20)
     assert site.machines == {}
-    site.replica.run(setting("rentals", Rentals()))
+    site.replica.run(change_setting("rentals", Rentals()))
     site.cloud.machines[LATER] = ProviderInstance(LATER)
     restore(site)
     await site.wait(1)

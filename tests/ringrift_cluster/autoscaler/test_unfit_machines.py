@@ -21,7 +21,7 @@ from statemachine.work.gang_members import NETWORK_LABEL
 from tests.ringrift_cluster.autoscaler.rented_site import GIB, L4, Behavior, RentedSite, reporting
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS
 from tests.support.messages import numbers_in
-from tests.support.state_machine import CONFIG, TEMPLATE, digest_of, game_config, setting, template
+from tests.support.state_machine import CONFIG, TEMPLATE, change_setting, define_game_config, define_template, digest_of
 
 #: An L4 as its driver reports it, and an item that only the nominal size could run.
 REAL_L4 = reporting(gpus=(Gpu("gpu0", "L4", 23_034 * 2**20),))
@@ -126,7 +126,7 @@ async def test_failing_jobs_are_not_overlooked_because_larger_work_waits():
 @pytest.mark.parametrize("failed_checks", [0, 5])
 async def test_machines_that_the_scheduler_never_uses_are_bounded_and_reported(failed_checks):
     site = RentedSite(Behavior(), failed_checks=failed_checks)
-    site.replica.run(setting("controller/scheduler", Controller(enabled=False)))
+    site.replica.run(change_setting("controller/scheduler", Controller(enabled=False)))
     site.add_items(60)
     await site.wait(90)
     assert len(site.cloud.created) == 2
@@ -137,7 +137,9 @@ async def test_machines_that_the_scheduler_never_uses_are_bounded_and_reported(f
 async def test_fill_budget_is_not_spent_on_nodes_that_cannot_play(behavior):
     site = RentedSite(behavior, fill_budget=True, day_budget_cents=50_000)
     model = digest_of("first")
-    site.replica.run(template(needs=Needs(gpus=1)), game_config(), RegisterArtifact(model, 1, "model", CONFIG, "n"))
+    site.replica.run(
+        define_template(needs=Needs(gpus=1)), define_game_config(), RegisterArtifact(model, 1, "model", CONFIG, "n")
+    )
     site.replica.run(PromoteModel(CONFIG, model, "", Evidence("initial")))
     await site.wait(30)
     assert (len(site.cloud.created), site.cloud.machines) == (2, {})
@@ -159,7 +161,7 @@ async def test_sizes_are_learned_from_working_machines_and_a_larger_type_is_chos
     site.add_items(40)
     await site.wait(5)
     assert "unsuitable_machines" not in site.alerts()
-    site.replica.run(setting("autoscaling", replace(site.state.autoscaling, max_nodes=9, pending_per_node=99)))
+    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, max_nodes=9, pending_per_node=99)))
     site.add_items(needs=LARGE, stem="large")
     await site.wait(5)
     assert [request.type for request in site.cloud.created] == ["l4", "l4", "a100"]
@@ -202,14 +204,14 @@ async def test_a_suspended_type_is_launched_again(broken, remedy, monkeypatch):
     rentals = site.state.rentals
     if remedy == "retry":
         site.replica.run(
-            setting("rentals", replace(rentals, types={"l4": reset_machine_type_record(rentals.types["l4"])}))
+            change_setting("rentals", replace(rentals, types={"l4": reset_machine_type_record(rentals.types["l4"])}))
         )
     elif remedy == "offer":
         site.gpu_cloud.offers = [replace(L4, facts=build_peer_facts(4, 16, 1, 40))]
     elif remedy == "expiry":
         monkeypatch.setattr(machine_types, "FAILURE_EXPIRY_MS", 5 * MINUTE_MS)
     else:
-        site.replica.run(template("other"))
+        site.replica.run(define_template("other"))
         site.add_items(stem="other", template="other")
     await site.wait(10, change_leader=True)
     assert len(site.cloud.created) == 3
@@ -223,7 +225,7 @@ async def test_below_level_5_the_leader_remembers_the_judgement_until_the_settin
     await site.wait(40)
     assert (len(site.cloud.created), site.cloud.machines, site.state.rentals.types) == (2, {}, {})
     assert {24_576, 23_034} <= numbers_in(site.report.does)
-    site.replica.run(setting("autoscaling", replace(site.state.autoscaling, budget_cents=1_999)))
+    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, budget_cents=1_999)))
     await site.wait(1)
     assert len(site.cloud.created) == 3
 
@@ -251,7 +253,7 @@ async def test_an_unfit_machine_is_not_terminated_against_a_guard(guard):
         "voter": ConfigureVoters((VoterInfo(name, "127.0.0.1:1"),)),
         "drained": DrainPeer(name, True),
         "paused": PauseCluster(True),
-        "dry run": setting("autoscaling", replace(site.state.autoscaling, dry_run=True)),
+        "dry run": change_setting("autoscaling", replace(site.state.autoscaling, dry_run=True)),
     }.get(guard, RegisterArtifact(model, 1, "model", CONFIG, name))
     site.replica.run(command)
     if guard == "unreachable last copy":
@@ -291,7 +293,7 @@ async def test_idle_machines_are_reported_with_their_cost_while_autoscaling_is_d
     site = RentedSite(Behavior())
     site.add_items()
     await site.wait(2)
-    site.replica.run(setting("autoscaling", replace(site.state.autoscaling, enabled=False)))
+    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, enabled=False)))
     await site.wait(75)
     assert site.first_alerts == {"idle_machines": 62}
     assert {75, 60} <= numbers_in(site.alerts()["idle_machines"].sentence)

@@ -13,7 +13,7 @@ from statemachine.settings import Machine, Retention
 from statemachine.types import Scope, VoterInfo
 from tests.ringrift_cluster.autoscaler.rented_site import Behavior, RentedSite
 from tests.ringrift_cluster.autoscaler.test_runner import MINUTE_MS
-from tests.support.state_machine import digest_of, node, setting
+from tests.support.state_machine import change_setting, digest_of, join_node
 
 NAME = "rented-memory-0badcafe"
 VANISHED_AFTER_MIN = VANISHED_AFTER_MS // MINUTE_MS
@@ -22,7 +22,7 @@ VANISHED_AFTER_MIN = VANISHED_AFTER_MS // MINUTE_MS
 def site_with_silent_node(name: str = NAME, level: int = 5) -> RentedSite:
     site = RentedSite(Behavior(), level)
     join_token = CreateToken("join", Scope.JOIN, digest_of("join"))
-    site.replica.run(join_token, RedeemToken("join", name, digest_of("node")), node(name))
+    site.replica.run(join_token, RedeemToken("join", name, digest_of("node")), join_node(name))
     return site
 
 
@@ -44,7 +44,7 @@ async def test_a_reclaimed_machine_loses_its_node_and_token_after_a_silence():
 
 async def test_the_token_ends_even_if_the_node_is_no_longer_listed():
     site = site_with_silent_node()
-    site.replica.run(setting("retention", Retention(dead_peer_ms=20 * MINUTE_MS)))
+    site.replica.run(change_setting("retention", Retention(dead_peer_ms=20 * MINUTE_MS)))
     await site.wait(22)
     assert is_member(site) == (False, False)
 
@@ -60,7 +60,7 @@ async def test_a_node_is_kept_unless_its_machine_is_known_to_be_gone(guard):
     if guard == "listed":
         site.cloud.machines[name] = ProviderInstance(name)
     elif guard == "in the inventory":
-        site.replica.run(setting(f"machine/{name}", Machine()))
+        site.replica.run(change_setting(f"machine/{name}", Machine()))
     elif guard == "voter":
         site.replica.run(ConfigureVoters((VoterInfo(name, "host:1"),)))
     elif guard == "alive":

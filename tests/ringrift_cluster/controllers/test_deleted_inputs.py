@@ -6,13 +6,30 @@ from ringrift_cluster.controllers.training.train import queue_training, unfinish
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, RetryWork
-from tests.support.state_machine import CONFIG, add_work, digest_of, files, game_config, given, node, played, template
+from tests.support.state_machine import (
+    CONFIG,
+    add_work,
+    build_game_inputs,
+    define_game_config,
+    define_template,
+    digest_of,
+    given,
+    join_node,
+    play_games,
+)
 
 
 def test_a_retried_training_item_with_a_deleted_input_is_cancelled() -> None:
     name = f"training-{CONFIG}-g1-0"
-    cluster = given(RaiseFeatureLevel(4), template(), game_config(), node("a"), *played("old"), *played("new"))
-    cluster.apply_steps(add_work(name, "training", inputs=files("old", "new"), unique=f"training/{CONFIG}"))
+    cluster = given(
+        RaiseFeatureLevel(4),
+        define_template(),
+        define_game_config(),
+        join_node("a"),
+        *play_games("old"),
+        *play_games("new"),
+    )
+    cluster.apply_steps(add_work(name, "training", inputs=build_game_inputs("old", "new"), unique=f"training/{CONFIG}"))
     assert queue_training(cluster.state) == []
     cluster.apply_steps(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
     cluster.apply_steps(*queue_training(cluster.state))

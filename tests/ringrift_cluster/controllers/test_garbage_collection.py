@@ -23,21 +23,21 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    build_game_inputs,
+    change_setting,
+    complete_job,
+    define_game_config,
+    define_project,
+    define_template,
     digest_of,
-    files,
-    game_config,
     given,
-    learnt,
+    join_node,
     model_file,
-    node,
     participant,
-    played,
-    project,
-    ran,
-    setting,
-    template,
-    trained,
+    play_games,
+    produce_models,
+    run_work,
+    train_candidate,
 )
 
 
@@ -49,7 +49,9 @@ def forgotten(cluster: StateMachineCluster) -> list[str]:
 
 def league(*names: str) -> StateMachineCluster:
     """Build a cluster in which the models were promoted in order, so the last model is the champion."""
-    cluster = given(template(), game_config(), *(step for name in names for step in trained(name)))
+    cluster = given(
+        define_template(), define_game_config(), *(step for name in names for step in train_candidate(name))
+    )
     for number, name in enumerate(names):
         previous = digest_of(names[number - 1]) if number else ""
         cluster.apply_steps(PromoteModel(CONFIG, digest_of(name), previous, Evidence("operator", note="by hand")))
@@ -59,9 +61,9 @@ def league(*names: str) -> StateMachineCluster:
 
 def test_old_champions_are_forgotten_but_the_latest_and_those_that_are_read() -> None:
     cluster = league("m1", "m2", "m3", "m4", "m5")
-    cluster.apply_steps(*trained("candidate"))
+    cluster.apply_steps(*train_candidate("candidate"))
     assert forgotten(cluster) == []
-    cluster.apply_steps(setting("retention", Retention(former_models=1)))
+    cluster.apply_steps(change_setting("retention", Retention(former_models=1)))
     cluster.apply_steps(add_work("e1", "evaluation", inputs=(Input("opponent", digest_of("m2")),)))
     assert forgotten(cluster) == [digest_of("m1"), digest_of("m3")]
     cluster.apply_steps(*expire_artifacts(cluster.state))
@@ -71,20 +73,23 @@ def test_old_champions_are_forgotten_but_the_latest_and_those_that_are_read() ->
 def test_rejected_models_are_forgotten_but_the_latest() -> None:
     cluster = league("m1")
     for number in range(4):
-        cluster.apply_steps(*trained(f"r{number}"))
+        cluster.apply_steps(*train_candidate(f"r{number}"))
         cluster.apply_steps(StartGauntlet(f"g{number}", CONFIG, digest_of(f"r{number}"), "random"))
         cluster.apply_steps(ConcludeGauntlet(f"g{number}", "abandoned", Evidence("gauntlet")))
     assert forgotten(cluster) == []
-    cluster.apply_steps(setting("retention", Retention(rejected_models=3)))
+    cluster.apply_steps(change_setting("retention", Retention(rejected_models=3)))
     assert forgotten(cluster) == [digest_of("r0")]
-    cluster.apply_steps(setting("retention", Retention(rejected_models=0)))
+    cluster.apply_steps(change_setting("retention", Retention(rejected_models=0)))
     assert forgotten(cluster) == [digest_of(f"r{n}") for n in range(4)]
 
 
 def test_a_candidate_that_could_not_be_tested_is_kept_until_a_later_model_is_champion() -> None:
     cluster = league("m1")
     cluster.apply_steps(
-        RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)), *trained("c"), *trained("m2")
+        RaiseFeatureLevel(2),
+        change_setting("retention", Retention(rejected_models=0)),
+        *train_candidate("c"),
+        *train_candidate("m2"),
     )
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('m1')}@policy-only"))
     cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
@@ -94,8 +99,8 @@ def test_a_candidate_that_could_not_be_tested_is_kept_until_a_later_model_is_cha
 
 
 def test_a_candidate_that_could_not_be_tested_is_kept_beside_an_untrained_champion() -> None:
-    cluster = given(template(), game_config(), *trained("c"), *trained("untrained"))
-    cluster.apply_steps(RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)))
+    cluster = given(define_template(), define_game_config(), *train_candidate("c"), *train_candidate("untrained"))
+    cluster.apply_steps(RaiseFeatureLevel(2), change_setting("retention", Retention(rejected_models=0)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("untrained"), "", Evidence("initial")))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('untrained')}@policy-only"))
     cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
@@ -103,11 +108,11 @@ def test_a_candidate_that_could_not_be_tested_is_kept_beside_an_untrained_champi
 
 
 def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> None:
-    cluster = given(RaiseFeatureLevel(3), setting("retention", Retention(work_ms=60_000)))
+    cluster = given(RaiseFeatureLevel(3), change_setting("retention", Retention(work_ms=60_000)))
     listed, old, read = (digest_of(name) for name in ("listed", "old", "read"))
     for digest in (listed, old, read):
         cluster.apply_steps(RegisterArtifact(digest, 9, PROJECT, "", "a"))
-    cluster.apply_steps(project(ProjectVersion(listed)))
+    cluster.apply_steps(define_project(ProjectVersion(listed)))
     cluster.apply_steps(add_work("w", inputs=(Input("code", read),)))
     assert forgotten(cluster) == []
     cluster.advance_time(62_000)
@@ -115,14 +120,15 @@ def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> No
 
 
 def test_files_of_kept_models_stay_and_reproductions_expire_with_items() -> None:
-    cluster = given(RaiseFeatureLevel(3), node("a"), template(), game_config())
-    cluster.apply_steps(setting("retention", Retention(work_ms=60_000, former_models=1, window_multiple=1)))
+    cluster = given(RaiseFeatureLevel(3), join_node("a"), define_template(), define_game_config())
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000, former_models=1, window_multiple=1)))
     for number in range(3):
-        cluster.apply_steps(*played(f"g{number}", 5_000))
+        cluster.apply_steps(*play_games(f"g{number}", 5_000))
     cluster.apply_steps(
-        *learnt(add_work("t", "training", inputs=files("g0")), "m"), ReproduceModel(digest_of("m"), "again", 1)
+        *produce_models(add_work("t", "training", inputs=build_game_inputs("g0")), "m"),
+        ReproduceModel(digest_of("m"), "again", 1),
     )
-    cluster.apply_steps(assign_work("again", "a"), completed("again", counts={}, outputs=(model_file("twin"),)))
+    cluster.apply_steps(assign_work("again", "a"), complete_job("again", counts={}, outputs=(model_file("twin"),)))
     assert forgotten(cluster) == [digest_of("g0"), digest_of("g1")]
     cluster.apply_steps(KeepModel(digest_of("m"), keep=True))
     assert forgotten(cluster) == [digest_of("g1")]
@@ -136,13 +142,13 @@ def playing(level: int = 4, **training: int) -> StateMachineCluster:
     cluster = league("m0")
     config = cluster.state.configs()[CONFIG]
     config = replace(config, training=replace(config.training, window_games=20, **training))
-    cluster.apply_steps(RaiseFeatureLevel(level), node("a"), setting(f"config/{CONFIG}", config))
-    cluster.apply_steps(setting("retention", Retention(window_multiple=1, work_ms=60_000, rejected_models=0)))
+    cluster.apply_steps(RaiseFeatureLevel(level), join_node("a"), change_setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(change_setting("retention", Retention(window_multiple=1, work_ms=60_000, rejected_models=0)))
     return cluster
 
 
 def play(cluster: StateMachineCluster, *names: str, config: str = CONFIG) -> None:
-    cluster.apply_steps(*(step for name in names for step in played(name, config=config)))
+    cluster.apply_steps(*(step for name in names for step in play_games(name, config=config)))
 
 
 def digests(*names: str) -> list[str]:
@@ -151,7 +157,7 @@ def digests(*names: str) -> list[str]:
 
 def test_a_model_that_plays_in_a_tournament_is_kept_until_the_tournament_ends() -> None:
     cluster = playing()
-    cluster.apply_steps(*trained("weak"), RefuseModel(CONFIG, digest_of("weak"), "it loses"))
+    cluster.apply_steps(*train_candidate("weak"), RefuseModel(CONFIG, digest_of("weak"), "it loses"))
     cluster.apply_steps(StartPlan("cup", CONFIG, Format.FIXED, (participant("weak"), "random"), 4))
     assert forgotten(cluster) == []
     cluster.apply_steps(EndPlan("cup", "cancelled"))
@@ -228,9 +234,9 @@ def output(name: str, kind: str = "dataset") -> Output:
 def export_and_train(cluster: StateMachineCluster, generation: int) -> None:
     """Make the export `d<generation>`, and from it the candidate `m<generation>` with the by-product `log...`."""
     name = f"training-{CONFIG}-g{generation}-0"
-    cluster.apply_steps(*ran(add_work(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))
+    cluster.apply_steps(*run_work(add_work(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))
     training = add_work(name, "training", inputs=(Input("data", digest_of(f"d{generation}")),))
-    cluster.apply_steps(*ran(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
+    cluster.apply_steps(*run_work(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
 
 
 @pytest.mark.parametrize("level", [3, 4])
@@ -252,7 +258,7 @@ def test_uploads_and_outputs_of_the_items_of_users_never_expire(kind: str) -> No
     cluster = playing()
     names = ("mine", "0123456789abcdef" * 2, f"export-{CONFIG}-1", f"training-{CONFIG}-mine", "training-other-g1-0-x")
     for name in names:
-        cluster.apply_steps(*ran(add_work(name, "export"), outputs=(output(name, kind),)))
+        cluster.apply_steps(*run_work(add_work(name, "export"), outputs=(output(name, kind),)))
     cluster.apply_steps(RegisterArtifact(digest_of("upload"), 9, kind, CONFIG, "a"))
     cluster.advance_time(62_000, beating=("a",))
     assert forgotten(cluster) == []

@@ -23,7 +23,7 @@ from statemachine.types import Format, Input, Output
 from statemachine.work import window as work_window
 from statemachine.work.window import totals_with_shared_games
 from tests.support.fleet import Fleet
-from tests.support.state_machine import add_work, digest_of, setting
+from tests.support.state_machine import add_work, change_setting, digest_of
 
 GAME = "connect4_2p"
 NODE = "node-0"
@@ -40,8 +40,10 @@ class History(Fleet):
         for key, config in self.state.configs().items():
             training = replace(config.training, window_games=800, window_growth_percent=rng.choice((0, 20)))
             steps = (Step("export", Stage("training")),)
-            self.apply(setting(f"config/{key}", replace(config, enabled=key == GAME, training=training, steps=steps)))
-        self.apply(setting("retention", Retention(WORK_MS, 1, 1, rng.randint(1, 2), 1, rng.randint(0, 1))))
+            self.apply(
+                change_setting(f"config/{key}", replace(config, enabled=key == GAME, training=training, steps=steps))
+            )
+        self.apply(change_setting("retention", Retention(WORK_MS, 1, 1, rng.randint(1, 2), 1, rng.randint(0, 1))))
         #: Uploads, and outputs of work items that users submitted.
         self.of_users: set[str] = set()
 

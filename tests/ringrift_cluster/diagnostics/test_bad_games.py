@@ -17,14 +17,14 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
+    change_setting,
+    define_template,
     digest_of,
-    failed,
+    fail_job,
     given,
-    learnt,
-    node,
-    played,
-    setting,
-    template,
+    join_node,
+    play_games,
+    produce_models,
 )
 
 FILES = ("own", "imported", "newest")
@@ -34,15 +34,16 @@ LOOP = GameConfig(STAGE, Selfplay(STAGE, ahead_games=20), Training(STAGE, games_
 
 def stuck(stage: str, error: str) -> StateMachineCluster:
     config = replace(LOOP, steps=(Step("export", STAGE),) if stage == "export" else ())
-    cluster = given(RaiseFeatureLevel(4), node("a"), template(), setting(f"config/{CONFIG}", config))
+    cluster = given(RaiseFeatureLevel(4), join_node("a"), define_template(), change_setting(f"config/{CONFIG}", config))
     cluster.apply_steps(
-        *learnt(add_work("first", "initial"), "m"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
+        *produce_models(add_work("first", "initial"), "m"),
+        PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")),
     )
     cluster.apply_steps(
-        *played("own"), AddGames(digest_of("imported"), 9, CONFIG, "a", 10, "old.db"), *played("newest")
+        *play_games("own"), AddGames(digest_of("imported"), 9, CONFIG, "a", 10, "old.db"), *play_games("newest")
     )
     commands = queue_training(cluster.state)
-    cluster.apply_steps(*commands, assign_work(commands[0].work, "a"), failed(commands[0].work, error=error))
+    cluster.apply_steps(*commands, assign_work(commands[0].work, "a"), fail_job(commands[0].work, error=error))
     return cluster
 
 

@@ -11,7 +11,7 @@ from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Timing
 from tests.support.gangs import gang_item, gang_node, placed
 from tests.support.messages import mentions
-from tests.support.state_machine import StateMachineCluster, assign_work, given, setting
+from tests.support.state_machine import StateMachineCluster, assign_work, change_setting, given
 
 TIMING = Timing(heartbeat_ms=2_000, suspect_after_ms=10_000, dead_after_ms=20_000, start_within_ms=60_000)
 RETIRE = "ringrift-node retire gone"
@@ -24,7 +24,7 @@ def explanation(cluster: StateMachineCluster) -> str:
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize("remedy", ["wait", "retire"])
 def test_why_states_the_remaining_wait_and_the_command_that_ends_it(nodes: int, remedy: str) -> None:
-    cluster = given(RaiseFeatureLevel(5), setting("timing", TIMING), gang_node("gone"), gang_node("up"))
+    cluster = given(RaiseFeatureLevel(5), change_setting("timing", TIMING), gang_node("gone"), gang_node("up"))
     cluster.apply_steps(gang_item("w", nodes), assign_work("w", "gone") if nodes == 1 else placed("w", "up", "gone"))
     cluster.advance_time(12_000, beating=["up"])
     assert all(mentions(explanation(cluster), value) for value in ("suspect", 48))

@@ -30,19 +30,19 @@ from tests.support.fleet import Fleet
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    add_claimable_work,
     add_work,
     assign_work,
-    claimable,
-    claimed,
-    completed,
-    failed,
-    game_config,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
+    fail_job,
     given,
-    node,
-    setting,
-    started,
-    template,
-    trained,
+    join_node,
+    start_job,
+    train_candidate,
 )
 
 GIB = 1 << 30
@@ -63,19 +63,19 @@ def reason(cluster: StateMachineCluster, work: str = "w1") -> tuple[str, str]:
 
 
 def placed(*steps: object, **more: object) -> StateMachineCluster:
-    return given(template(), *steps, add_work("w1", template="run", **more))  # type: ignore[arg-type]
+    return given(define_template(), *steps, add_work("w1", template="run", **more))  # type: ignore[arg-type]
 
 
 def test_work_goes_to_the_nodes_that_have_its_program() -> None:
     lacks = RecordHeartbeats((Beat("a", 1, programs={"run": "/opt/tree"}),))
-    cluster = placed(node("a"), lacks, add_work("t1", "training", template="run"))
+    cluster = placed(join_node("a"), lacks, add_work("t1", "training", template="run"))
     for work in ("w1", "t1"):
         sentence, code = reason(cluster, work)
         assert code == "program"
         assert "/opt/tree" in sentence
     assert not place_work(cluster.state)
     assert cluster.when(PlaceWork("w1", "a", 1)).last.code == "ineligible"
-    assert {one.peer for one in place_work(cluster.when(node("b")).state)} == {"b"}
+    assert {one.peer for one in place_work(cluster.when(join_node("b")).state)} == {"b"}
 
 
 # Properties of any state
@@ -158,9 +158,9 @@ def test_the_reasons_of_a_fleet_are_what_placement_does(
 
 
 def test_nodes_that_never_take_such_work_are_no_reason() -> None:
-    voters = [node(name, slots=0) for name in ("v1", "v2", "v3", "v4", "v5")]
+    voters = [join_node(name, slots=0) for name in ("v1", "v2", "v3", "v4", "v5")]
     cluster = placed(
-        *voters, node("a", slots=1), node("b", slots=1), add_work("x"), add_work("y"), assign_work("x", "a")
+        *voters, join_node("a", slots=1), join_node("b", slots=1), add_work("x"), add_work("y"), assign_work("x", "a")
     )
     cluster.apply_steps(assign_work("y", "b"))
     found = why(cluster)
@@ -169,62 +169,62 @@ def test_nodes_that_never_take_such_work_are_no_reason() -> None:
 
 def test_every_waiting_item_can_say_why() -> None:
     assert reason(placed())[1] == "no_peers"
-    sentence, code = reason(placed(node("a"), PauseCluster(True, "new racks")))
+    sentence, code = reason(placed(join_node("a"), PauseCluster(True, "new racks")))
     assert code == "paused"
     assert all(value in sentence for value in ("new racks", "ringrift-node resume"))
-    assert reason(given(claimable("w1")))[1] == "unclaimed"
+    assert reason(given(add_claimable_work("w1")))[1] == "unclaimed"
     assert reason(placed(depends_on=("w0",)))[1] == "dependency_missing"
     assert reason(placed(add_work("w0"), depends_on=("w0",)))[1] == "dependency"
     training = given(
-        add_work("t1", "training"), add_work("w1", "training", ""), add_work("w0", "training", ""), claimed("c1")
+        add_work("t1", "training"), add_work("w1", "training", ""), add_work("w0", "training", ""), claim_work("c1")
     )
-    training.apply_steps(claimed("c2"))
+    training.apply_steps(claim_work("c2"))
     assert reason(training, "w0")[1] == "exclusive"
-    assert reason(given(add_work("w1"), claimed("c1"), failed("w1")))[1] == "backoff"
-    off = placed(node("a"), setting("controller/placement", Controller(enabled=False)))
+    assert reason(given(add_work("w1"), claim_work("c1"), fail_job("w1")))[1] == "backoff"
+    off = placed(join_node("a"), change_setting("controller/placement", Controller(enabled=False)))
     assert reason(off)[1] == "placement_off"
 
 
 @pytest.mark.parametrize(
     ("peer", "needs", "code"),
     [
-        (node("a", slots=0), Needs(), "slots"),
-        (node("a"), Needs(labels=("x",)), "label"),
-        (node("a"), Needs(gpus=1), "gpu"),
-        (node("a"), Needs(ram_bytes=2**50), "ram"),
-        (node("a", disk_bytes=2**30), Needs(disk_bytes=2**31), "disk"),
+        (join_node("a", slots=0), Needs(), "slots"),
+        (join_node("a"), Needs(labels=("x",)), "label"),
+        (join_node("a"), Needs(gpus=1), "gpu"),
+        (join_node("a"), Needs(ram_bytes=2**50), "ram"),
+        (join_node("a", disk_bytes=2**30), Needs(disk_bytes=2**31), "disk"),
     ],
 )
 def test_what_no_node_could_ever_run_says_so(peer: object, needs: Needs, code: str) -> None:
     found = why(placed(peer, needs=needs))
     (first,) = found.reasons
     assert first.code == code
-    never = why(placed(node("a", slots=0)))
+    never = why(placed(join_node("a", slots=0)))
     assert found.sentence.removesuffix(first.detail) == never.sentence.removesuffix(never.reasons[0].detail)
-    later = why(placed(node("a", not_ready="no shim")))
+    later = why(placed(join_node("a", not_ready="no shim")))
     assert found.sentence.removesuffix(first.detail) != later.sentence.removesuffix(later.reasons[0].detail)
 
 
 def test_temporary_reason_reports_when_it_clears() -> None:
-    assert "no shim" in why(placed(node("a", not_ready="no shim"))).sentence
-    drained = placed(node("a", slots=0), node("b", slots=0), node("c"), DrainPeer("c", True))
+    assert "no shim" in why(placed(join_node("a", not_ready="no shim"))).sentence
+    drained = placed(join_node("a", slots=0), join_node("b", slots=0), join_node("c"), DrainPeer("c", True))
     found = why(drained)
     assert [(one.code, one.count) for one in found.reasons] == [("draining", 1)]
     assert "ringrift-node undrain c" in found.sentence
-    full = placed(node("a", disk_bytes=2**40, disk_free_bytes=2**30), needs=Needs(disk_bytes=2**31))
+    full = placed(join_node("a", disk_bytes=2**40, disk_free_bytes=2**30), needs=Needs(disk_bytes=2**31))
     assert reason(full)[1] == "disk"
-    assert reason(placed(node("a")).advance_time(46_000))[1] == "peer_suspect"
+    assert reason(placed(join_node("a")).advance_time(46_000))[1] == "peer_suspect"
 
 
 def test_a_host_for_tournaments_gets_other_work_only_when_the_item_asks_for_it() -> None:
     def host(**needs: tuple[str, ...]) -> str:
-        joins = replace(node("h1", labels=("ssh", "tournament")), role="ssh")
+        joins = replace(join_node("h1", labels=("ssh", "tournament")), role="ssh")
         return reason(placed(joins, needs=Needs(**needs)))[1]
 
     assert host() == "tournament_host"
     assert [host(peers=("h1",)), host(labels=("ssh",)), host(labels=("tournament",))] == ["", "", ""]
-    assert reason(placed(node("a", labels=("tournament",))))[1] == ""
-    assert reason(placed(replace(node("h1", labels=("ssh",)), role="ssh")))[1] == ""
+    assert reason(placed(join_node("a", labels=("tournament",))))[1] == ""
+    assert reason(placed(replace(join_node("h1", labels=("ssh",)), role="ssh")))[1] == ""
 
 
 def test_a_host_that_its_gateway_never_reached_is_named() -> None:
@@ -233,19 +233,19 @@ def test_a_host_that_its_gateway_never_reached_is_named() -> None:
         return ChangeSetting(f"host/{name}", json.dumps(value))
 
     hosts = (host("far"), host("off", enabled=False), host("labelled", labels=["x"]), host("there"))
-    there = node("there", labels=("ssh",), slots=0)
-    tournament = placed(node("a"), there, *hosts, needs=Needs(labels=("ssh",)))
+    there = join_node("there", labels=("ssh",), slots=0)
+    tournament = placed(join_node("a"), there, *hosts, needs=Needs(labels=("ssh",)))
     sentence, code = reason(tournament)
     assert code == "host_absent"
     assert "far" in sentence
     assert why(tournament).reasons[0].count == 2
-    assert reason(placed(node("a"), *hosts, needs=Needs(peers=("labelled",))))[1] == "host_absent"
-    assert reason(placed(node("a"), *hosts, needs=Needs(peers=("b",))))[1] == "not_chosen"
-    assert reason(placed(node("a", slots=0), *hosts))[1] == "slots"
+    assert reason(placed(join_node("a"), *hosts, needs=Needs(peers=("labelled",))))[1] == "host_absent"
+    assert reason(placed(join_node("a"), *hosts, needs=Needs(peers=("b",))))[1] == "not_chosen"
+    assert reason(placed(join_node("a", slots=0), *hosts))[1] == "slots"
 
 
 def test_item_ahead_in_the_queue_is_named() -> None:
-    cluster = placed(node("gpu-1", slots=1), add_work("urgent", priority=90), priority=10)
+    cluster = placed(join_node("gpu-1", slots=1), add_work("urgent", priority=90), priority=10)
     sentence, code = reason(cluster, "urgent")
     assert (code, "gpu-1" in sentence) == ("", True)
     sentence, code = reason(cluster)
@@ -254,7 +254,7 @@ def test_item_ahead_in_the_queue_is_named() -> None:
 
 
 def test_the_next_match_of_a_new_model_is_awaited() -> None:
-    cluster = given(template(), node("a"), *trained("m"), add_work("w1"))
+    cluster = given(define_template(), join_node("a"), *train_candidate("m"), add_work("w1"))
     assert reason(cluster)[1] == "verdict"
     assert idle(cluster).reasons[0].code == "verdict"
     assert why(cluster.advance_time(5_000, beating=("a",))).reasons == ()
@@ -285,18 +285,18 @@ def test_a_gpu_that_gains_nothing_by_another_job_is_a_reason() -> None:
 
 
 def test_items_that_run_or_are_over_say_so_too() -> None:
-    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
     assert (why(cluster).status, "w1.1" in why(cluster).sentence) == ("running", True)
     cluster.apply_steps(StopJob("w1.1", 1, "preempted"))
     assert "preempted" in why(cluster).sentence
-    cluster.apply_steps(completed("w1"))
+    cluster.apply_steps(complete_job("w1"))
     assert (why(cluster).status, why(cluster).reasons) == ("completed", ())
     assert reason(given(add_work("w1"), CancelWork("w1", "typo")))[0] == "typo"
 
 
 def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
     fleet = Fleet(peers=0, profile=Profile.FLEET)
-    fleet.apply(claimable("w1", config="hex_2p"), claimable("w2", "selfpaly", "hex8_2p"))
+    fleet.apply(add_claimable_work("w1", config="hex_2p"), add_claimable_work("w2", "selfpaly", "hex8_2p"))
     assert all(name in why(fleet).sentence for name in ("hex_2p", "hex8_2p"))
     assert all(name in why(fleet, "w2").sentence for name in ("selfpaly", "selfplay"))
 
@@ -304,22 +304,22 @@ def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
 def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
     cluster = given()
     assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
-    cluster.apply_steps(claimable("w1"))
+    cluster.apply_steps(add_claimable_work("w1"))
     found = SchedulingExplainer(cluster.state).explain_stalled_queue()
     assert found is not None
     assert (found.reasons[0].code, "w1" in found.sentence) == ("unclaimed", True)
-    cluster.apply_steps(add_work("w2"), claimed("c1"))
+    cluster.apply_steps(add_work("w2"), claim_work("c1"))
     assert SchedulingExplainer(cluster.state).explain_stalled_queue() is None
-    for before in ((), (claimable("w0"),)):
-        assert SchedulingExplainer(placed(node("a"), *before).state).explain_stalled_queue() is None, (
+    for before in ((), (add_claimable_work("w0"),)):
+        assert SchedulingExplainer(placed(join_node("a"), *before).state).explain_stalled_queue() is None, (
             "one starts in a moment"
         )
 
 
 def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_SAMPLE_SIZE", 100)
-    cluster = given(template(), add_work("w1"))
-    row = node("p", slots=0)
+    cluster = given(define_template(), add_work("w1"))
+    row = join_node("p", slots=0)
     for number in range(250):
         cluster.apply_steps(msgspec.structs.replace(row, peer=f"p{number}"))
     assert [one.count for one in why(cluster).reasons] == [84]
@@ -329,7 +329,7 @@ def test_large_fleet_is_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_an_idle_node_says_why_no_game_gives_it_work() -> None:
-    cluster = given(template(), game_config(), node("a"))
+    cluster = given(define_template(), define_game_config(), join_node("a"))
     found = idle(cluster)
     assert [one.code for one in found.reasons] == ["no_work"]
     assert CONFIG in found.sentence
@@ -337,17 +337,17 @@ def test_an_idle_node_says_why_no_game_gives_it_work() -> None:
 
 
 def test_an_idle_node_says_what_it_lacks() -> None:
-    assert "ringrift-node pipeline" in idle(given(node("a"))).sentence
-    without = idle(given(node("a", slots=0)))
+    assert "ringrift-node pipeline" in idle(given(join_node("a"))).sentence
+    without = idle(given(join_node("a", slots=0)))
     assert without.reasons[0].code == "no_offer"
     assert "--cpu-slots" in without.sentence
-    assert idle(placed(node("a"), PauseCluster(True, "new racks"))).reasons[0].code == "paused"
-    assert "undrain a" in idle(placed(node("a"), DrainPeer("a", True, "a new disk"))).sentence
-    starting = idle(placed(node("a")))
+    assert idle(placed(join_node("a"), PauseCluster(True, "new racks"))).reasons[0].code == "paused"
+    assert "undrain a" in idle(placed(join_node("a"), DrainPeer("a", True, "a new disk"))).sentence
+    starting = idle(placed(join_node("a")))
     assert (starting.reasons, "w1" in starting.sentence) == ((), True)
-    lacking = idle(placed(node("a"), needs=Needs(gpus=1)))
+    lacking = idle(placed(join_node("a"), needs=Needs(gpus=1)))
     assert (lacking.reasons[0].code, "w1" in lacking.sentence) == ("gpu", True)
-    busy = idle(placed(node("a", slots=1), add_work("w0"), assign_work("w0", "a")))
+    busy = idle(placed(join_node("a", slots=1), add_work("w0"), assign_work("w0", "a")))
     assert (busy.reasons[0].code, "w1" in busy.sentence) == ("slots", True)
 
 

@@ -19,18 +19,18 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     Step,
+    add_claimable_work,
     add_work,
     assign_work,
-    claimable,
-    claimed,
-    completed,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
-    node,
-    started,
-    template,
+    join_node,
+    start_job,
 )
 
 LATE_MS = st.Timing().alarm_after_ms
@@ -42,7 +42,7 @@ def late(cluster: StateMachineCluster, more_ms: int = 0) -> tuple[Alarm, ...]:
 
 
 def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() -> None:
-    cluster = given(template(), node("a", slots=1), add_work("s"), assign_work("s", "a"), started("s"))
+    cluster = given(define_template(), join_node("a", slots=1), add_work("s"), assign_work("s", "a"), start_job("s"))
     cluster.apply_steps(
         add_work("t1", "training", template="run"), add_work("t2", "training", config="hex8_3p", template="run")
     )
@@ -60,8 +60,16 @@ RATING = add_work("rating", "evaluation", config=CONFIG)
 
 def busy(*steps: Step, slots: int = 1) -> StateMachineCluster:
     """Return a cluster whose node runs selfplay for the next training job while a rating item waits."""
-    play = add_work("s", config=CONFIG, priority=50), assign_work("s", "a"), started("s")
-    return given(RaiseFeatureLevel(2), game_config(), template(), node("a", slots=slots), *steps, *play, RATING)
+    play = add_work("s", config=CONFIG, priority=50), assign_work("s", "a"), start_job("s")
+    return given(
+        RaiseFeatureLevel(2),
+        define_game_config(),
+        define_template(),
+        join_node("a", slots=slots),
+        *steps,
+        *play,
+        RATING,
+    )
 
 
 def test_lower_priority_work_alerts_only_when_overdue() -> None:
@@ -74,7 +82,7 @@ def test_lower_priority_work_alerts_only_when_overdue() -> None:
 def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
     cluster = busy()
     assert late(cluster) == ()
-    cluster.apply_steps(completed("s"))
+    cluster.apply_steps(complete_job("s"))
     assert find_late_work_alerts(cluster.state) == ()
     assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
 
@@ -83,14 +91,14 @@ def test_work_given_capacity_alerts_only_if_it_does_not_start() -> None:
     ("why", "cluster"),
     [
         ("there is room", busy(slots=2)),
-        ("another node has room", busy(node("b"))),
+        ("another node has room", busy(join_node("b"))),
         ("its input is nowhere", busy(LOST).when(CancelWork("rating"), add_work("r", "evaluation", inputs=(INPUT,)))),
         (
             "no node could run it",
             busy().when(CancelWork("rating"), add_work("r", "evaluation", needs=Needs(labels=("x",)))),
         ),
         ("less urgent work has the room", busy().when(CancelWork("rating"), add_work("r", "evaluation", priority=90))),
-        ("workers claim it", busy().when(CancelWork("rating"), claimable("r", "evaluation"))),
+        ("workers claim it", busy().when(CancelWork("rating"), add_claimable_work("r", "evaluation"))),
     ],
 )
 def test_work_not_blocked_by_urgent_work_still_alerts(why: str, cluster: StateMachineCluster) -> None:
@@ -99,64 +107,74 @@ def test_work_not_blocked_by_urgent_work_still_alerts(why: str, cluster: StateMa
 
 def test_a_program_that_no_node_has_is_an_alarm_at_once_with_the_cause() -> None:
     lacks = Beat("a", 1, programs={"run": "/opt/tree"})
-    cluster = given(template(), node("a"), node("b", slots=0), RecordHeartbeats((lacks,)))
+    cluster = given(define_template(), join_node("a"), join_node("b", slots=0), RecordHeartbeats((lacks,)))
     (alarm,) = find_late_work_alerts(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_program", 1)
     assert "/opt/tree" in alarm.sentence
-    assert not find_late_work_alerts(cluster.when(node("c")).state)
+    assert not find_late_work_alerts(cluster.when(join_node("c")).state)
 
 
 def test_no_alert_for_a_work_type_with_running_jobs() -> None:
     cluster = given(
-        template(), node("a", slots=1), add_work("w1"), add_work("w2"), assign_work("w1", "a"), started("w1")
+        define_template(),
+        join_node("a", slots=1),
+        add_work("w1"),
+        add_work("w2"),
+        assign_work("w1", "a"),
+        start_job("w1"),
     )
     assert late(cluster) == ()
 
 
 def test_no_alert_for_work_waiting_on_a_dependency_or_operator() -> None:
-    cluster = given(template(), node("a"), claimable("first", "export"), claimed("c1"))
+    cluster = given(define_template(), join_node("a"), add_claimable_work("first", "export"), claim_work("c1"))
     cluster.apply_steps(add_work("w", depends_on=("first",)))
     assert late(cluster) == ()
-    cluster = given(template(), add_work("w"), PauseCluster(True, "a test"))
+    cluster = given(define_template(), add_work("w"), PauseCluster(True, "a test"))
     assert late(cluster) == ()
 
 
 def test_the_longest_wait_comes_first_and_only_some_are_explained() -> None:
-    cluster = given(*(claimable(f"w{n}", f"type{n}") for n in range(5)))
+    cluster = given(*(add_claimable_work(f"w{n}", f"type{n}") for n in range(5)))
     found = late(cluster)
     assert [alarm.work_type for alarm in found] == [f"type{n}" for n in range(5)]
     assert [bool(alarm.reasons) for alarm in found] == [True, True, True, False, False]
 
 
 def test_the_first_of_each_config_is_looked_at() -> None:
-    cluster = given(claimable("new", config="hex8_3p", priority=90)).advance_time(LATE_MS // 2)
-    cluster.apply_steps(claimable("late"))
+    cluster = given(add_claimable_work("new", config="hex8_3p", priority=90)).advance_time(LATE_MS // 2)
+    cluster.apply_steps(add_claimable_work("late"))
     (alarm,) = find_late_work_alerts(cluster.advance_time(LATE_MS // 2).state)
     assert (alarm.count, alarm.waited_ms) == (2, LATE_MS)
-    cluster = given(claimable("again"), claimed("c1", "worker"), claimable("old", config="hex8_3p")).advance_time(5_000)
-    cluster.apply_steps(failed("again", "stopped"))
+    cluster = given(
+        add_claimable_work("again"), claim_work("c1", "worker"), add_claimable_work("old", config="hex8_3p")
+    ).advance_time(5_000)
+    cluster.apply_steps(fail_job("again", "stopped"))
     assert late(cluster)[0].waited_ms == LATE_MS + 5_000
 
 
 def test_an_item_that_waits_for_another_hides_none_that_stands_behind_it() -> None:
     cluster = given(
-        template(), node("a", slots=0), add_work("first", depends_on=("nobody",), priority=90), add_work("behind")
+        define_template(),
+        join_node("a", slots=0),
+        add_work("first", depends_on=("nobody",), priority=90),
+        add_work("behind"),
     )
     (alarm,) = late(cluster)
     assert ("behind" in alarm.sentence, [r.code for r in alarm.reasons]) == (True, ["slots"])
     waiting = [add_work(f"w{n}", depends_on=("nobody",), priority=90) for n in range(MAX_ITEMS)]
-    assert late(given(template(), node("a", slots=0), *waiting, add_work("behind"))) == ()
+    assert late(given(define_template(), join_node("a", slots=0), *waiting, add_work("behind"))) == ()
 
 
 def test_a_peer_that_is_drained_is_counted_under_its_reason() -> None:
-    cluster = given(template(), node("a"), add_work("w"), DrainPeer("a", True, "new disk"))
+    cluster = given(define_template(), join_node("a"), add_work("w"), DrainPeer("a", True, "new disk"))
     (alarm,) = late(cluster)
     assert [(r.code, r.count) for r in alarm.reasons] == [("draining", 1)]
     assert "new disk" in alarm.sentence
 
 
 def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm() -> None:
-    cluster = given(template(), node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
+    cluster = given(define_template(), join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
     moon, young = Needs(labels=("moon",)), add_work("young", config="hex8_4p", needs=Needs(labels=("sun",)))
     cluster.apply_steps(
         add_work("w2", needs=moon), add_work("w3", config="hex8_3p", needs=moon), add_work("w4", config="", needs=moon)

@@ -24,11 +24,11 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
-    failed,
+    change_setting,
+    complete_job,
+    fail_job,
     given,
-    setting,
-    started,
+    start_job,
 )
 
 #: The first name in sort order, so that it wins every tie between nodes.
@@ -40,7 +40,7 @@ TIMING = Timing(
 
 
 def cluster_of(*names: str) -> StateMachineCluster:
-    settings = setting("timing", TIMING), setting("limits", Limits(failures_before_hold=1_000))
+    settings = change_setting("timing", TIMING), change_setting("limits", Limits(failures_before_hold=1_000))
     return given(RaiseFeatureLevel(5), *settings, *(gang_node(name, slots=1) for name in names)).advance_time(1)
 
 
@@ -73,12 +73,12 @@ def fail_starts(cluster: StateMachineCluster, name: str, work_type: str = "evalu
     """Make two consecutive jobs fail to start on a node, which suspends it."""
     for work in (f"{name}-1", f"{name}-2"):
         cluster.apply_steps(
-            add_work(work, work_type), assign_work(work, name), failed(work, "infrastructure"), CancelWork(work)
+            add_work(work, work_type), assign_work(work, name), fail_job(work, "infrastructure"), CancelWork(work)
         )
 
 
 def occupy(cluster: StateMachineCluster, name: str) -> None:
-    cluster.apply_steps(add_work(f"on-{name}", "export"), assign_work(f"on-{name}", name), started(f"on-{name}"))
+    cluster.apply_steps(add_work(f"on-{name}", "export"), assign_work(f"on-{name}", name), start_job(f"on-{name}"))
 
 
 def placements(cluster: StateMachineCluster) -> dict[str, set[str]]:
@@ -120,7 +120,7 @@ def test_an_item_waits_for_a_busy_node_rather_than_use_a_suspended_node(work_typ
     assert placements(cluster) == {}
     explanation = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w"])
     assert "not_starting" in {reason.code for reason in explanation.reasons}
-    cluster.apply_steps(completed("on-good1"), completed("on-good2"))
+    cluster.apply_steps(complete_job("on-good1"), complete_job("on-good2"))
     assert placements(cluster)["w"] <= {"good1", "good2"}
 
 
@@ -139,7 +139,7 @@ def test_a_node_keeps_the_work_types_that_start_on_it() -> None:
     occupy(cluster, BAD)
     occupy(cluster, "good")
     cluster.apply_steps(
-        completed(f"on-{BAD}"), add_work("urgent", "evaluation", priority=900), add_work("other", "report")
+        complete_job(f"on-{BAD}"), add_work("urgent", "evaluation", priority=900), add_work("other", "report")
     )
     assert placements(cluster) == {"other": {BAD}}
 

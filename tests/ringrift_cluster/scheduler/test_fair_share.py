@@ -23,11 +23,11 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    change_setting,
+    complete_job,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    start_job,
 )
 
 MINUTE = 60_000
@@ -41,9 +41,9 @@ def config(**more: object) -> GameConfig:
 def two_configs(**more: object) -> StateMachineCluster:
     return given(
         RaiseFeatureLevel(2),
-        node("a"),
-        setting(f"config/{CONFIG}", config(**more)),
-        setting("config/hex8_2p", config()),
+        join_node("a"),
+        change_setting(f"config/{CONFIG}", config(**more)),
+        change_setting("config/hex8_2p", config()),
     )
 
 
@@ -84,7 +84,7 @@ def test_terms_are_shown_one_by_one_and_bounded() -> None:
 
 def test_a_config_whose_selfplay_stands_still_rises() -> None:
     cluster = two_configs()
-    cluster.apply_steps(add_work("w"), assign_work("w", "a"), started("w"), completed("w"))
+    cluster.apply_steps(add_work("w"), assign_work("w", "a"), start_job("w"), complete_job("w"))
     assert config_priorities(cluster.state)[CONFIG].starvation == 0
     cluster.advance_time(24 * MINUTE, beating=("a",))
     assert config_priorities(cluster.state)[CONFIG].starvation == pytest.approx(2)
@@ -122,10 +122,10 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     cluster = two_configs()
     for n in range(4):
         key = (CONFIG, "hex8_2p")[n % 2]
-        cluster.apply_steps(add_work(f"s{n}", "export", key), assign_work(f"s{n}", "a"), started(f"s{n}"))
-        cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed(f"s{n}"))
-    cluster.apply_steps(add_work("search-0", "search", ""), assign_work("search-0", "a"), started("search-0"))
-    cluster.advance_time(1_000).apply_steps(completed("search-0"))
+        cluster.apply_steps(add_work(f"s{n}", "export", key), assign_work(f"s{n}", "a"), start_job(f"s{n}"))
+        cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job(f"s{n}"))
+    cluster.apply_steps(add_work("search-0", "search", ""), assign_work("search-0", "a"), start_job("search-0"))
+    cluster.advance_time(1_000).apply_steps(complete_job("search-0"))
     cluster.apply_steps(
         add_work("more", "export"), add_work("others", "export", "hex8_2p"), add_work("search-1", "search", "")
     )

@@ -28,11 +28,11 @@ from tests.support.state_machine import (
     Step,
     add_work,
     assign_work,
-    game_config,
+    change_setting,
+    define_game_config,
     given,
+    join_node,
     model_file,
-    node,
-    setting,
 )
 
 DAY_MS = 86_400_000
@@ -47,7 +47,7 @@ TIMING = Timing(
 
 
 def fleet(*steps: Step) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(4), setting("timing", TIMING), *steps)
+    return given(RaiseFeatureLevel(4), change_setting("timing", TIMING), *steps)
 
 
 def with_gpus(join: JoinPeer, *models: str) -> JoinPeer:
@@ -83,7 +83,7 @@ def codes(cluster: StateMachineCluster, work: str) -> set[str]:
 
 def test_a_gang_gets_one_network_and_one_gpu_model() -> None:
     cluster = fleet(
-        with_gpus(node("nat"), "H100"),
+        with_gpus(join_node("nat"), "H100"),
         with_gpus(gang_node("west", "west"), "H100"),
         with_gpus(gang_node("mixed"), "H100", "L4"),
         with_gpus(gang_node("plain"), "L4"),
@@ -165,7 +165,7 @@ def test_a_stream_of_more_urgent_training_does_not_starve_a_gang(work_type: str)
 )
 def test_gangs_over_their_fair_share_yield_to_selfplay(work: str, work_type: str, goes_first: bool) -> None:
     gangs = (gang_item(name, gpus=1, work_type=work_type) for name in ("first", work))
-    cluster = fleet(game_config(), gang_node("a", gpus=1), gang_node("b", gpus=1), *gangs)
+    cluster = fleet(define_game_config(), gang_node("a", gpus=1), gang_node("b", gpus=1), *gangs)
     schedule(cluster)
     members = start_gang(cluster, "first")
     cluster.apply_steps(gpu_item("s1"), gpu_item("s2"))
@@ -183,7 +183,7 @@ def test_gangs_over_their_fair_share_yield_to_selfplay(work: str, work_type: str
 
 
 def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:
-    cluster = fleet(node("nat", gpus=1), gang_item("w", gpus=1))
+    cluster = fleet(join_node("nat", gpus=1), gang_item("w", gpus=1))
     assert codes(cluster, "w") == {"gang_network"}
     cluster.apply_steps(
         gang_node("far", "west", gpus=1), gang_node("a", gpus=1), gang_node("b", gpus=1), *busy("old", "b", "task")

@@ -15,7 +15,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.types import Needs
 from statemachine.versioned_structs import as_known_at
-from tests.support.state_machine import StateMachineCluster, given, node, setting
+from tests.support.state_machine import StateMachineCluster, change_setting, given, join_node
 
 GIB = 1 << 30
 CARD = "NVIDIA GeForce RTX 4090"
@@ -75,7 +75,7 @@ def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -
 
 def test_a_node_has_as_many_jobs_as_its_gpus_hold_and_gain_from() -> None:
     cluster = measured(100, 80, 30)
-    cluster.apply_steps(node("cpu", slots=6), node("a", gpus=2))
+    cluster.apply_steps(join_node("cpu", slots=6), join_node("a", gpus=2))
     assert target_jobs_per_node(cluster.state, Needs(cpu_slots=2)) == {"cpu": 3, "a": 2}
     assert target_jobs_per_node(cluster.state, Needs(gpus=1, vram_bytes=4 * GIB)) == {"a": 2}
     cluster.state.speeds.update({key.replace(CARD, "L4"): r for key, r in cluster.state.speeds.items()})
@@ -92,7 +92,7 @@ def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
     cluster = given(RaiseFeatureLevel(2))
     config = settings_profiles.fleet_profile()["config/hex8_2p"]
     for number in range(configs):
-        cluster.apply_steps(setting(f"config/c{number}", as_known_at(config, 2)))
+        cluster.apply_steps(change_setting(f"config/c{number}", as_known_at(config, 2)))
     for number in range(played):
         row = Speed("selfplay", f"c{number}", CARD, 1, (100,) * jobs, cluster.now_ms)
         cluster.state.speeds[speed_key("selfplay", row.config, CARD, 1)] = row

@@ -12,7 +12,7 @@ from ringrift_cluster.scheduler.placement import AGING_PERIOD, STARVATION_THRESH
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.settings import Timing
 from statemachine.types import Needs
-from tests.support.state_machine import StateMachineCluster, add_work, completed, given, node, setting
+from tests.support.state_machine import StateMachineCluster, add_work, change_setting, complete_job, given, join_node
 
 GIB = 2**30
 SLOT, GPU, SHARE = Needs(), Needs(gpus=1), Needs(gpus=1, vram_bytes=6 * GIB)
@@ -39,9 +39,9 @@ def busy(small: Needs, nodes: int = 1, priority: int = 1) -> StateMachineCluster
         lease_ms={"default": FOREVER},
         timeout_ms={"default": FOREVER},
     )
-    machines = (node(f"n{n}", gpus=4, disk_free_bytes=100 * GIB) for n in range(nodes))
+    machines = (join_node(f"n{n}", gpus=4, disk_free_bytes=100 * GIB) for n in range(nodes))
     items = (add_work(f"s{n}", "task", needs=small, priority=priority) for n in range(150))
-    cluster = given(setting("timing", timing), *machines, *items)
+    cluster = given(change_setting("timing", timing), *machines, *items)
     cluster.apply_steps(*place_work(cluster.state))
     return cluster
 
@@ -58,7 +58,7 @@ def starts(cluster: StateMachineCluster, seed: int, within: int) -> bool:
     """End random jobs one by one, with a placement pass after each, until the item `large` is placed."""
     rng = random.Random(seed)
     for _ in range(within):
-        cluster.apply_steps(completed(rng.choice(running(cluster))))
+        cluster.apply_steps(complete_job(rng.choice(running(cluster))))
         cluster.apply_steps(*place_work(cluster.state))
         assert preempt_selfplay(cluster.state) == []
         if "large" in running(cluster):
@@ -79,12 +79,12 @@ def test_a_large_item_starts_before_the_small_ones_run_out(size, work_type):
 def test_small_items_that_have_waited_long_do_not_break_a_reservation(seed):
     cluster = busy(SLOT)
     advance(cluster, STARVATION_THRESHOLD_MS)
-    cluster.apply_steps(node("n1", slots=2))
+    cluster.apply_steps(join_node("n1", slots=2))
     cluster.apply_steps(*place_work(cluster.state), add_work("large", "task", needs=Needs(cpu_slots=4), priority=200))
     for work in [name for name in running(cluster) if cluster.job(name).peer == "n0"][1:]:
-        cluster.apply_steps(completed(work))
+        cluster.apply_steps(complete_job(work))
     for _ in range(15 + seed):
-        cluster.apply_steps(completed(next(name for name in running(cluster) if cluster.job(name).peer == "n1")))
+        cluster.apply_steps(complete_job(next(name for name in running(cluster) if cluster.job(name).peer == "n1")))
         commands = place_work(cluster.state)
         assert [command.peer for command in commands] == ["n1"]
         cluster.apply_steps(*commands)
@@ -108,13 +108,13 @@ def test_a_large_item_of_low_priority_yields_until_it_has_waited_long():
 )
 def test_an_item_that_cannot_run_reserves_nothing(impossible):
     cluster = busy(SLOT)
-    cluster.apply_steps(add_work("large", "task", priority=200, **impossible), completed("s0"))
+    cluster.apply_steps(add_work("large", "task", priority=200, **impossible), complete_job("s0"))
     assert len(place_work(cluster.state)) == 1
 
 
 def test_a_reservation_leaves_other_resources_free_and_is_explained():
     cluster = busy(SLOT)
-    cluster.apply_steps(add_work("large", "task", needs=Needs(cpu_slots=2), priority=200), completed("s0"))
+    cluster.apply_steps(add_work("large", "task", needs=Needs(cpu_slots=2), priority=200), complete_job("s0"))
     assert place_work(cluster.state) == []
     reasons, work = SchedulingExplainer(cluster.state), cluster.state.work
     large, small, idle = (

@@ -33,7 +33,7 @@ from tests.simulation.cluster.scenario import CONFIGS, PROJECT
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import MINUTE_MS
 from tests.simulation.cluster.world import World
-from tests.support.state_machine import digest_of, setting
+from tests.support.state_machine import change_setting, digest_of
 
 REASON = "the administrator asked for it"
 #: The time for which an alert is active before the administrator responds, and between two responses.
@@ -83,7 +83,7 @@ class Administrator:
         self._upload(version.digest, project_versions.PROJECT)
         project = state.project(PROJECT) or ProjectVersions((version,), version.digest)
         project = project_versions.add_and_select_version(project, version, project_versions.versions_in_use(state))
-        self._send(setting(f"project/{PROJECT}", project))
+        self._send(change_setting(f"project/{PROJECT}", project))
 
     def back_up(self) -> None:
         self._backup = self._world.cluster.back_up()
@@ -121,7 +121,7 @@ class Administrator:
             if key in state.branches:
                 self._send(EndBranch(key, "cancelled", REASON))
             else:
-                self._send(setting(f"config/{key}", replace(config, selfplay=replace(config.selfplay, stock=0))))
+                self._send(change_setting(f"config/{key}", replace(config, selfplay=replace(config.selfplay, stock=0))))
 
     # --- Responses to alerts ------------------------------------------------------------------------
 
@@ -213,4 +213,4 @@ class Administrator:
         machine = self._world.state.machines().get(name, Machine())
         rented = replace(machine.rented or Rented(type=""), ending=REASON)
         self._spending.requested_terminations.add(name)
-        self._send(setting(f"machine/{name}", replace(machine, rented=rented)))
+        self._send(change_setting(f"machine/{name}", replace(machine, rented=rented)))

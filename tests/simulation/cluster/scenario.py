@@ -16,7 +16,7 @@ from tests.simulation.cluster.cloud import OFFER
 from tests.simulation.cluster.machines import GANG_NETWORK, STORAGE, Defect, Machine, build_facts
 from tests.simulation.cluster.programs import PACK, SHUFFLE
 from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
-from tests.support.state_machine import digest_of, setting
+from tests.support.state_machine import change_setting, digest_of
 
 #: The first config trains on a gang of two nodes, the second on one GPU.
 GANG_CONFIG, SOLO_CONFIG = CONFIGS = ("go9_2p", "hex8_2p")
@@ -89,12 +89,14 @@ class Scenario:
         return [
             CreateToken(NODE_JOIN_TOKEN, Scope.JOIN, digest_of(NODE_JOIN_TOKEN)),
             CreateEphemeralJoinToken(POD_JOIN_TOKEN, digest_of(POD_JOIN_TOKEN)),
-            setting("template/run", Template(("run",), project=PROJECT)),
-            setting("template/train", Template(("train", "{state}"), project=PROJECT, state=True)),
-            setting(f"config/{GANG_CONFIG}", _build_config(nodes=2, promote="test", has_stages=True)),
-            setting(f"config/{SOLO_CONFIG}", _build_config(nodes=1, promote=self.promote, has_stages=self.has_stages)),
-            setting("retention", RETENTION),
-            setting("autoscaling", autoscaling),
+            change_setting("template/run", Template(("run",), project=PROJECT)),
+            change_setting("template/train", Template(("train", "{state}"), project=PROJECT, state=True)),
+            change_setting(f"config/{GANG_CONFIG}", _build_config(nodes=2, promote="test", has_stages=True)),
+            change_setting(
+                f"config/{SOLO_CONFIG}", _build_config(nodes=1, promote=self.promote, has_stages=self.has_stages)
+            ),
+            change_setting("retention", RETENTION),
+            change_setting("autoscaling", autoscaling),
         ]
 
 

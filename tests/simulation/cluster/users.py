@@ -24,7 +24,7 @@ from tests.simulation.cluster.scenario import CONFIGS, WINDOW_GAMES
 from tests.simulation.cluster.storage import Storage
 from tests.simulation.cluster.units import GIB, HOUR_MS, MINUTE_MS
 from tests.simulation.cluster.world import World
-from tests.support.state_machine import digest_of, setting
+from tests.support.state_machine import change_setting, digest_of
 
 REASON = "a user asked for it"
 
@@ -171,4 +171,6 @@ class Users:
             self._send(KeepModel(champion, True))
 
     def _change_price(self) -> None:
-        self._send(setting(f"machine/{self._choose_permanent_node()}", Machine(cents=self._rng.randrange(10, 200))))
+        self._send(
+            change_setting(f"machine/{self._choose_permanent_node()}", Machine(cents=self._rng.randrange(10, 200)))
+        )

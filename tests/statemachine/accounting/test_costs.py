@@ -10,21 +10,21 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import RemovePeer
 from statemachine.schema.models import Cost
 from statemachine.types import Needs
-from tests.support.state_machine import add_work, assign_work, completed, given, node, setting, started
+from tests.support.state_machine import add_work, assign_work, change_setting, complete_job, given, join_node, start_job
 
 HOUR = 3_600_000
 
 
 def machine(name="a", **fields):
-    return setting(f"machine/{name}", st.Machine(**fields))
+    return change_setting(f"machine/{name}", st.Machine(**fields))
 
 
 def an_hour_on(facts, needs, gpus=(), *steps):
     cluster = given(
-        RaiseFeatureLevel(3), node("a", **facts), *steps, add_work("w", needs=needs), assign_work("w", "a", gpus)
+        RaiseFeatureLevel(3), join_node("a", **facts), *steps, add_work("w", needs=needs), assign_work("w", "a", gpus)
     )
-    cluster.apply_steps(started("w"))
-    cluster.advance_time(HOUR, beating=("a",)).apply_steps(completed("w"))
+    cluster.apply_steps(start_job("w"))
+    cluster.advance_time(HOUR, beating=("a",)).apply_steps(complete_job("w"))
     return cluster
 
 
@@ -53,7 +53,7 @@ def test_a_job_costs_its_part_of_the_machine(facts, needs, gpus, cents):
         ((machine(cents=0),), 0),
         ((machine(cents=7),), 7),
         ((machine(cents=7, rented=st.Rented("l4", cents=9)),), 9),
-        ((machine(cents=7), setting("rentals", st.Rentals({"a": st.Rental("l4", 12, 0)}))), 12),
+        ((machine(cents=7), change_setting("rentals", st.Rentals({"a": st.Rental("l4", 12, 0)}))), 12),
     ],
     ids=["unknown", "not said", "free", "said", "rented", "billed"],
 )
@@ -69,7 +69,7 @@ def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
     job, end = cluster.job("w"), cluster.now_ms
     assert costs.job_cost(cluster.state, job, end - HOUR // 4) == Cost(HOUR // 4, 10 * HOUR // 4)
     assert costs.job_cost(cluster.state, job, end + 1) == Cost()
-    cluster.apply_steps(add_work("lost"), assign_work("lost", "a"), started("lost"))
+    cluster.apply_steps(add_work("lost"), assign_work("lost", "a"), start_job("lost"))
     cluster.advance_time(HOUR)
     lost = cluster.state.jobs["lost.1"]
     assert (lost.actual, costs.job_cost(cluster.state, lost)) == ("lost", Cost())

@@ -12,14 +12,14 @@ from statemachine.schema.models import Cost
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Needs
 from tests.statemachine.accounting.test_costs import machine
-from tests.support.state_machine import add_work, assign_work, completed, given, node, setting, started
+from tests.support.state_machine import add_work, assign_work, change_setting, complete_job, given, join_node, start_job
 
 MINUTE = 60_000
 
 
 def running_job(*steps, level=4):
-    job_steps = (add_work("w", needs=Needs()), assign_work("w", "a"), started("w"))
-    return given(RaiseFeatureLevel(level), node("a", slots=1, feature_level=4), *steps, *job_steps)
+    job_steps = (add_work("w", needs=Needs()), assign_work("w", "a"), start_job("w"))
+    return given(RaiseFeatureLevel(level), join_node("a", slots=1, feature_level=4), *steps, *job_steps)
 
 
 def job_cost(cluster):
@@ -33,7 +33,7 @@ def billed_flags(cluster, name="a"):
 def test_each_part_of_a_job_keeps_the_price_of_its_time():
     cluster = running_job(machine(cents=10))
     cluster.advance_time(MINUTE, beating=("a",)).apply_steps(machine(price_per_hour="0.384"))
-    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("w"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("w"))
     expected = Cost(2 * MINUTE, 10 * MINUTE + 384 * MINUTE // 10)
     assert job_cost(cluster) == expected
     cluster.apply_steps(machine(cents=10_000))
@@ -43,16 +43,16 @@ def test_each_part_of_a_job_keeps_the_price_of_its_time():
 
 def test_the_first_price_also_applies_to_earlier_time():
     cluster = running_job()
-    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("w"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("w"))
     assert job_cost(cluster) == Cost(MINUTE, 0, MINUTE)
     cluster.apply_steps(machine(cents=7), machine(cents=70))
     assert job_cost(cluster) == Cost(MINUTE, 7 * MINUTE)
 
 
 def test_the_history_starts_at_level_4_with_the_current_price():
-    rentals = setting("rentals", st.Rentals({"booting": st.Rental("l4", 12, 0)}))
-    cluster = running_job(node("dead"), machine(cents=7), rentals, level=3)
-    cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(completed("w"))
+    rentals = change_setting("rentals", st.Rentals({"booting": st.Rental("l4", 12, 0)}))
+    cluster = running_job(join_node("dead"), machine(cents=7), rentals, level=3)
+    cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(complete_job("w"))
     assert not cluster.state.prices
     cluster.apply_steps(RaiseFeatureLevel(4), machine(cents=70))
     assert job_cost(cluster) == Cost(10 * MINUTE, 70 * MINUTE)
@@ -60,14 +60,14 @@ def test_the_history_starts_at_level_4_with_the_current_price():
 
 
 def test_a_machine_is_billed_while_its_node_is_up_or_its_provider_lists_it():
-    cluster = given(RaiseFeatureLevel(4), machine(cents=1), machine("absent", cents=1), node("a"), node("a"))
+    cluster = given(RaiseFeatureLevel(4), machine(cents=1), machine("absent", cents=1), join_node("a"), join_node("a"))
     cluster.advance_time(10 * MINUTE)
     cluster.advance_time(MINUTE, beating=("a",))
     assert billed_flags(cluster) == [True, False, True]
-    cluster.apply_steps(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0)})))
+    cluster.apply_steps(change_setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0)})))
     cluster.advance_time(10 * MINUTE)
     assert billed_flags(cluster) == [True, False, True]
-    cluster.apply_steps(setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0, gone=True)})))
+    cluster.apply_steps(change_setting("rentals", st.Rentals({"a": st.Rental("l4", 1, 0, gone=True)})))
     assert billed_flags(cluster) == [True, False, True, False]
     assert list(cluster.state.prices) == ["a"]
 
@@ -79,9 +79,11 @@ def test_a_rented_machine_has_its_exact_price_until_the_provider_raises_it(renta
 
 
 def test_old_periods_and_the_histories_of_departed_machines_are_deleted(monkeypatch):
-    retention = setting("retention", st.Retention(work_ms=MINUTE))
-    cluster = given(RaiseFeatureLevel(4), retention, node("a"), node("gone"), machine(cents=1), machine(cents=2))
-    cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(node("new"), machine(cents=3))
+    retention = change_setting("retention", st.Retention(work_ms=MINUTE))
+    cluster = given(
+        RaiseFeatureLevel(4), retention, join_node("a"), join_node("gone"), machine(cents=1), machine(cents=2)
+    )
+    cluster.advance_time(10 * MINUTE, beating=("a",)).apply_steps(join_node("new"), machine(cents=3))
     assert sorted(cluster.state.prices) == ["a", "new"]
     assert [period.microcents for period in cluster.state.prices["a"].periods] == [2_000_000, 3_000_000]
     monkeypatch.setattr(prices, "MAX_PERIODS", 2)
@@ -99,13 +101,19 @@ def test_an_invalid_price_is_refused(value, level):
 
 
 def test_the_currency_is_a_setting():
-    assert given(RaiseFeatureLevel(4), setting("billing", st.Billing("EUR"))).state.billing.currency == "EUR"
+    assert given(RaiseFeatureLevel(4), change_setting("billing", st.Billing("EUR"))).state.billing.currency == "EUR"
 
 
 def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
-    steps = (node("a", slots=3), machine(cents=1), add_work("w", needs=Needs()), assign_work("w", "a"), started("w"))
+    steps = (
+        join_node("a", slots=3),
+        machine(cents=1),
+        add_work("w", needs=Needs()),
+        assign_work("w", "a"),
+        start_job("w"),
+    )
     cluster = given(RaiseFeatureLevel(3), *steps)
-    cluster.advance_time(2, beating=("a",)).advance_time(1).apply_steps(completed("w"))
+    cluster.advance_time(2, beating=("a",)).advance_time(1).apply_steps(complete_job("w"))
     expected = job_cost(cluster)
     assert expected == Cost(3, 1)
     cluster.advance_time(10 * MINUTE)
@@ -114,7 +122,7 @@ def test_a_job_on_a_dead_node_is_rounded_once_below_level_4():
 
 def test_a_pilot_is_not_billed_while_it_is_queued():
     def pilot(**times):
-        return setting("rentals", st.Rentals({"a": st.Rental("l4", 100, 0, **times)}))
+        return change_setting("rentals", st.Rentals({"a": st.Rental("l4", 100, 0, **times)}))
 
     cluster = given(RaiseFeatureLevel(4), pilot(queued_ms=1))
     assert not cluster.state.prices

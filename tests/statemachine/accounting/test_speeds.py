@@ -16,13 +16,13 @@ from tests.support.state_machine import (
     Step,
     add_work,
     assign_work,
-    claimed,
-    completed,
-    failed,
+    change_setting,
+    claim_work,
+    complete_job,
+    fail_job,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    start_job,
 )
 
 SHARED = Needs(gpus=1, vram_bytes=2**30)
@@ -33,11 +33,11 @@ def rules(job_ms: int = 10 * MINUTE) -> Step:
     stage = Stage(template="run")
     selfplay = Selfplay(stage, games_per_job=80, job_ms=job_ms)
     training = Training(stage, games_between=1_000)
-    return setting(f"config/{CONFIG}", GameConfig(stage, selfplay, training, Gate(stage)))
+    return change_setting(f"config/{CONFIG}", GameConfig(stage, selfplay, training, Gate(stage)))
 
 
 def learning(*steps: Step) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(2), rules(), node("a", slots=8, gpus=2), *steps)
+    return given(RaiseFeatureLevel(2), rules(), join_node("a", slots=8, gpus=2), *steps)
 
 
 def played(
@@ -53,9 +53,9 @@ def played(
         add_work(work, params={"games": "auto"}, needs=SHARED if gpus else None), assign_work(work, "a", gpus)
     )
     given_games = cluster.job(work).games
-    cluster.apply_steps(started(work))
+    cluster.apply_steps(start_job(work))
     if ends:
-        cluster.advance_time(minutes * MINUTE, beating=("a",)).apply_steps(completed(work, games))
+        cluster.advance_time(minutes * MINUTE, beating=("a",)).apply_steps(complete_job(work, games))
     return given_games
 
 
@@ -96,18 +96,18 @@ def test_a_speed_belongs_to_the_number_of_jobs_that_share_the_gpu():
     assert played(cluster, "second", games=40, minutes=10) == 30, "half of what one plays alone, until it was measured"
     assert speed(cluster, sharers=2) == 240
     played(cluster, "third", games=0, minutes=0, ends=False)
-    cluster.apply_steps(completed("stays", 40))
+    cluster.apply_steps(complete_job("stays", 40))
     alone = cluster.state.speeds[speed_key("selfplay", CONFIG, "L4", 1)]
     assert alone.games_per_hour == (360,), "a job that began alone and ended beside another says nothing"
 
 
 def test_a_worker_that_claims_items_gets_games_for_its_own_speed():
     cluster = learning(*(add_work(f"w{n}", params={"games": "auto", "seed": "7"}) for n in range(2)))
-    (first,) = cluster.apply_steps(claimed("c1", "theirs"))
+    (first,) = cluster.apply_steps(claim_work("c1", "theirs"))
     assert first["params"] == {"games": "10", "seed": "7"}
-    cluster.apply_steps(started("w0"))
-    cluster.advance_time(MINUTE).apply_steps(completed("w0", 2))
-    (second,) = cluster.apply_steps(claimed("c2", "theirs"))
+    cluster.apply_steps(start_job("w0"))
+    cluster.advance_time(MINUTE).apply_steps(complete_job("w0", 2))
+    (second,) = cluster.apply_steps(claim_work("c2", "theirs"))
     assert second["params"]["games"] == "20"
 
 
@@ -117,9 +117,9 @@ def test_a_retry_on_another_machine_gets_another_number_and_the_agent_is_told_it
     cluster.apply_steps(add_work("w", params={"games": "auto"}, needs=SHARED), assign_work("w", "a", ("gpu0",)))
     row = cluster.state.work["w"]
     assert speeds.copy_item_with_job_params(row, cluster.job("w")).spec.params == {"games": "600"}
-    cluster.apply_steps(failed("w", "infrastructure"))
+    cluster.apply_steps(fail_job("w", "infrastructure"))
     cluster.advance_time(MINUTE)
-    cluster.apply_steps(claimed("c", "theirs"))
+    cluster.apply_steps(claim_work("c", "theirs"))
     assert speeds.resolve_job_params(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
 
 
@@ -138,23 +138,23 @@ def test_without_a_time_a_job_plays_what_its_config_says(config, games):
 
 def test_below_feature_level_2_nothing_is_learnt():
     cluster = given(
-        node("a", gpus=1), add_work("w", params={"games": "auto"}, needs=SHARED), assign_work("w", "a", ("gpu0",))
+        join_node("a", gpus=1), add_work("w", params={"games": "auto"}, needs=SHARED), assign_work("w", "a", ("gpu0",))
     )
     assert cluster.job("w").games is UNSET
-    cluster.apply_steps(started("w"))
-    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("w", 10))
+    cluster.apply_steps(start_job("w"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("w", 10))
     assert not cluster.state.speeds
     assert not cluster.state.usage
 
 
 def test_jobs_without_games_or_without_a_start_or_of_an_unknown_config_say_nothing():
     cluster = learning(add_work("unstarted"), assign_work("unstarted", "a"))
-    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("unstarted"))
-    cluster.apply_steps(add_work("at-once"), assign_work("at-once", "a"), started("at-once"), completed("at-once"))
-    cluster.apply_steps(add_work("other", config="unheard"), assign_work("other", "a"), started("other"))
-    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("other"))
-    cluster.apply_steps(add_work("export", "export"), assign_work("export", "a"), started("export"))
-    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(completed("export", counts={"files": 3}))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("unstarted"))
+    cluster.apply_steps(add_work("at-once"), assign_work("at-once", "a"), start_job("at-once"), complete_job("at-once"))
+    cluster.apply_steps(add_work("other", config="unheard"), assign_work("other", "a"), start_job("other"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("other"))
+    cluster.apply_steps(add_work("export", "export"), assign_work("export", "a"), start_job("export"))
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("export", counts={"files": 3}))
     assert not cluster.state.speeds
 
 
@@ -162,10 +162,10 @@ def test_a_full_table_evicts_the_least_recently_written_entry(monkeypatch):
     monkeypatch.setattr(speeds, "MAX_ROWS", 2)
     cluster = learning()
     for worker in ("x", "y", "x", "z"):
-        cluster.apply_steps(add_work(f"w{cluster.index}"), claimed(f"c{cluster.index}", worker))
+        cluster.apply_steps(add_work(f"w{cluster.index}"), claim_work(f"c{cluster.index}", worker))
         (name,) = (job.work for job in cluster.state.jobs.values() if job.actual == "pending")
-        cluster.apply_steps(started(name))
-        cluster.advance_time(MINUTE).apply_steps(completed(name))
+        cluster.apply_steps(start_job(name))
+        cluster.advance_time(MINUTE).apply_steps(complete_job(name))
     assert [row.device for row in cluster.state.speeds.values()] == ["worker x", "worker z"]
 
 
@@ -180,7 +180,7 @@ def test_jobs_are_shorter_while_more_configs_wait_than_jobs_run():
     played(cluster, "known", games=60, minutes=1)
     cluster.apply_steps(add_work("other0", config="other0_2p"))
     assert played(cluster, "of-two", games=300, minutes=5) == 300, "five minutes instead of ten"
-    cluster.apply_steps(assign_work("other0", "a"), started("other0"))
+    cluster.apply_steps(assign_work("other0", "a"), start_job("other0"))
     assert played(cluster, "beside-it", games=600, minutes=10) == 600, "each config has a machine"
     cluster.apply_steps(*(add_work(f"more{n}", config=f"more{n}_2p") for n in range(20)))
     assert played(cluster, "of-many", games=150, minutes=3) == 150, "a quarter at least, since each start takes time"

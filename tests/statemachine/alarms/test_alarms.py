@@ -18,19 +18,19 @@ from tests.support.state_machine import (
     CONFIG,
     add_work,
     assign_work,
-    claimed,
-    completed,
+    build_pair_result,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
-    setting,
-    started,
-    template,
-    trained,
+    start_job,
+    train_candidate,
 )
 
 LATE_MS = st.Timing().alarm_after_ms
@@ -38,7 +38,12 @@ LATE_MS = st.Timing().alarm_after_ms
 
 def test_items_that_failed_for_good_are_an_alarm() -> None:
     cluster = given(
-        template(), node("a"), add_work("w", max_attempts=1), assign_work("w", "a"), started("w"), failed("w")
+        define_template(),
+        join_node("a"),
+        add_work("w", max_attempts=1),
+        assign_work("w", "a"),
+        start_job("w"),
+        fail_job("w"),
     )
     (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("dead_letters", 1)
@@ -47,40 +52,49 @@ def test_items_that_failed_for_good_are_an_alarm() -> None:
 def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> None:
     stage = Stage(template="mine")
     config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
-    cluster = given(RaiseFeatureLevel(3), node("trainer"), setting(f"config/{CONFIG}", config))
+    cluster = given(RaiseFeatureLevel(3), join_node("trainer"), change_setting(f"config/{CONFIG}", config))
     (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_template", 4)
     assert mentions(alarm.sentence, CONFIG, "template/mine")
     cluster.apply_steps(
-        *trained("m", work_type="initial"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
+        *train_candidate("m", work_type="initial"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
     )
     assert active_alarms(cluster.state)[0].count == 3, "it needs no first model any more"
-    cluster.apply_steps(setting(f"config/{CONFIG}", msgspec.structs.replace(config, enabled=False)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, enabled=False)))
     assert active_alarms(cluster.state) == ()
     step = Step("export", Stage("export"))
-    cluster.apply_steps(setting(f"config/{CONFIG}", msgspec.structs.replace(config, steps=(step,))), template("mine"))
+    cluster.apply_steps(
+        change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, steps=(step,))), define_template("mine")
+    )
     assert "template/export" in active_alarms(cluster.state)[0].sentence
-    cluster.apply_steps(template("export"))
+    cluster.apply_steps(define_template("export"))
     assert active_alarms(cluster.state) == ()
 
 
 def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons() -> None:
-    cluster = given(*(node(name, not_ready="low disk") for name in "abcd"), node("e"))
+    cluster = given(*(join_node(name, not_ready="low disk") for name in "abcd"), join_node("e"))
     (alarm,) = active_alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("not_ready", 4)
     assert (alarm.sentence.count("low disk"), integers_in(alarm.sentence)) == (3, [4, 1])
 
 
 def test_no_alert_for_a_node_that_is_schedulable_again_or_gone() -> None:
-    cluster = given(node("a", not_ready="low disk"), node("b"))
+    cluster = given(join_node("a", not_ready="low disk"), join_node("b"))
     assert [(alarm.kind, alarm.count) for alarm in active_alarms(cluster.state)] == [("not_ready", 1)]
     assert active_alarms(cluster.advance_time(st.Timing().dead_after_ms, beating=("b",)).state) == ()
-    cluster = given(node("a", not_ready="low disk"), node("a"))
+    cluster = given(join_node("a", not_ready="low disk"), join_node("a"))
     assert active_alarms(cluster.state) == ()
 
 
 def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verdict() -> None:
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("old"), *trained("new"), *trained("late"))
+    cluster = given(
+        RaiseFeatureLevel(2),
+        define_template(),
+        define_game_config(),
+        *train_candidate("old"),
+        *train_candidate("new"),
+        *train_candidate("late"),
+    )
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
 
     def found() -> list[Alarm]:
@@ -101,7 +115,14 @@ def test_candidates_whose_tests_failed_are_an_alarm_until_a_later_one_has_a_verd
 
 
 def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_next_promotion() -> None:
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("old"), *trained("new"), *trained("late"))
+    cluster = given(
+        RaiseFeatureLevel(2),
+        define_template(),
+        define_game_config(),
+        *train_candidate("old"),
+        *train_candidate("new"),
+        *train_candidate("late"),
+    )
     old, new, late = digest_of("old"), digest_of("new"), digest_of("late")
     cluster.apply_steps(PromoteModel(CONFIG, old, "", Evidence("initial")))
 
@@ -112,9 +133,11 @@ def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_ne
         games = 2 * (wins + losses)
         cluster.apply_steps(StartGauntlet(name, CONFIG, new, participant("old"), floor_games=2))
         cluster.apply_steps(
-            add_work(f"{name}-0", "evaluation", gauntlet=name), claimed(name, work_types=("evaluation",))
+            add_work(f"{name}-0", "evaluation", gauntlet=name), claim_work(name, work_types=("evaluation",))
         )
-        cluster.apply_steps(completed(f"{name}-0", match=pairs(participant("new"), participant("old"), wins, losses)))
+        cluster.apply_steps(
+            complete_job(f"{name}-0", match=build_pair_result(participant("new"), participant("old"), wins, losses))
+        )
         evidence = Evidence("gauntlet", name, games, games // 2, 3_000, -2_944, 2_944)
         cluster.apply_steps(ConcludeGauntlet(name, verdict, evidence))
         return evidence

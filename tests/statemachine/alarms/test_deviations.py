@@ -21,15 +21,15 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    build_pair_result,
+    complete_job,
+    define_game_config,
     digest_of,
-    game_config,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
     rows_digest,
-    trained,
+    train_candidate,
 )
 
 
@@ -51,7 +51,7 @@ def test_few_or_equal_results_tell_nothing():
 
 
 def match(number: int, peer: str, wins: int, losses: int, draws: int = 0) -> RecordMatch:
-    return RecordMatch(f"m{number}", CONFIG, pairs("heuristic", "random", wins, losses, draws), peer)
+    return RecordMatch(f"m{number}", CONFIG, build_pair_result("heuristic", "random", wins, losses, draws), peer)
 
 
 def fleet(odd_score: float, nodes: int = 5, seed: int = 1) -> StateMachineCluster:
@@ -105,13 +105,13 @@ def test_only_the_matches_of_one_node_in_a_period_are_voided():
 
 
 def test_voiding_the_matches_of_a_node_corrects_gauntlets_that_still_run():
-    cluster = given(node("a"), node("b"), game_config(), *trained("m"))
+    cluster = given(join_node("a"), join_node("b"), define_game_config(), *train_candidate("m"))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
     for number, peer in enumerate("ab"):
-        result = pairs(participant("m"), "random", wins=number + 1)
+        result = build_pair_result(participant("m"), "random", wins=number + 1)
         work = f"e{number}"
         cluster.apply_steps(
-            add_work(work, "evaluation", gauntlet="g"), assign_work(work, peer), completed(work, match=result)
+            add_work(work, "evaluation", gauntlet="g"), assign_work(work, peer), complete_job(work, match=result)
         )
     cluster.apply_steps(VoidNodeMatches("b", "broken"))
     assert cluster.state.gauntlets["g"].histogram == (0, 0, 0, 0, 1)
@@ -143,17 +143,19 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
 
 def repeated(first: MatchResult, second: MatchResult) -> StateMachineCluster:
     """Build a cluster with an evaluation on node `a` and its audit on node `b`."""
-    cluster = given(RaiseFeatureLevel(2), node("a"), node("b"), game_config())
-    cluster.apply_steps(add_work("e", "evaluation"), assign_work("e", "a"), completed("e", match=first))
+    cluster = given(RaiseFeatureLevel(2), join_node("a"), join_node("b"), define_game_config())
+    cluster.apply_steps(add_work("e", "evaluation"), assign_work("e", "a"), complete_job("e", match=first))
     (name,) = cluster.state.matches
     again = add_work("audit/1", "audit", params={"audited": name})
-    cluster.apply_steps(again, assign_work("audit/1", "b"), completed("audit/1", match=second))
+    cluster.apply_steps(again, assign_work("audit/1", "b"), complete_job("audit/1", match=second))
     return cluster
 
 
 @pytest.mark.parametrize(("wins", "losses", "verdict"), [(60, 40, "equal"), (61, 39, "similar"), (20, 80, "different")])
 def test_a_repeated_evaluation_is_compared_and_counts_nowhere(wins, losses, verdict):
-    cluster = repeated(pairs("heuristic", "random", 60, 40), pairs("heuristic", "random", wins, losses))
+    cluster = repeated(
+        build_pair_result("heuristic", "random", 60, 40), build_pair_result("heuristic", "random", wins, losses)
+    )
     (found,) = deviations.compare_repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", verdict)
     (standing,) = cluster.state.standings.values()

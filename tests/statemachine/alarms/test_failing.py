@@ -11,14 +11,14 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
-    failed,
-    game_config,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
+    fail_job,
     games_file,
     given,
-    setting,
-    template,
 )
 
 MINUTE = 60_000
@@ -28,7 +28,7 @@ def fail(cluster: StateMachineCluster, *names: str) -> None:
     for name in names:
         work = f"selfplay-{CONFIG}-{name}"
         cluster.apply_steps(
-            add_work(work, max_attempts=1), claimed(f"claim-{name}"), failed(work, error="no such flag")
+            add_work(work, max_attempts=1), claim_work(f"claim-{name}"), fail_job(work, error="no such flag")
         )
 
 
@@ -38,13 +38,13 @@ def pause_ms(cluster: StateMachineCluster) -> int:
 
 
 def hopeless() -> StateMachineCluster:
-    cluster = given(template(), game_config()).advance_time(MINUTE)
+    cluster = given(define_template(), define_game_config()).advance_time(MINUTE)
     fail(cluster, *"abc")
     return cluster
 
 
 def test_one_failure_or_two_change_nothing() -> None:
-    cluster = given(template(), game_config()).advance_time(MINUTE)
+    cluster = given(define_template(), define_game_config()).advance_time(MINUTE)
     fail(cluster, *"ab")
     assert len("ab") < MIN_CONSECUTIVE_FAILURES
     assert find_selfplay_failures(cluster.state, CONFIG) is None
@@ -77,11 +77,11 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
 
 def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:
     cluster = hopeless().advance_time(MINUTE)
-    cluster.apply_steps(add_work("good"), claimed("c"), completed("good", outputs=(games_file("g", 10),)))
+    cluster.apply_steps(add_work("good"), claim_work("c"), complete_job("good", outputs=(games_file("g", 10),)))
     assert find_selfplay_failures(cluster.state, CONFIG) is None
     stage = Stage(template="run")
     more = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), weight=20)
-    for change in (setting(f"config/{CONFIG}", more), template(nice=5)):
+    for change in (change_setting(f"config/{CONFIG}", more), define_template(nice=5)):
         cluster = hopeless().advance_time(MINUTE)
         cluster.apply_steps(change)
         assert find_selfplay_failures(cluster.state, CONFIG) is None
@@ -91,8 +91,8 @@ def test_new_games_a_setting_change_or_a_retry_reset_the_backoff() -> None:
 
 
 def test_failures_of_what_people_added_do_not_count() -> None:
-    cluster = given(template(), game_config()).advance_time(MINUTE)
+    cluster = given(define_template(), define_game_config()).advance_time(MINUTE)
     for name in "abcd":
-        cluster.apply_steps(add_work(name, max_attempts=1), claimed(f"claim-{name}"), failed(name))
+        cluster.apply_steps(add_work(name, max_attempts=1), claim_work(f"claim-{name}"), fail_job(name))
     assert find_selfplay_failures(cluster.state, CONFIG) is None
     assert find_selfplay_failures(cluster.state, "nothing") is None

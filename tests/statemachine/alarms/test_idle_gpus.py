@@ -10,12 +10,12 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    beat,
-    completed,
+    complete_job,
+    define_template,
     given,
-    node,
-    started,
-    template,
+    join_node,
+    send_heartbeats,
+    start_job,
 )
 
 
@@ -24,8 +24,8 @@ def report(*gpus: str) -> RecordHeartbeats:
 
 
 def running(level: int = 4) -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(level), template(), node("a", gpus=2, feature_level=4))
-    return cluster.when(add_work("w", needs=Needs(gpus=1)), assign_work("w", "a", ("gpu0",)), started("w"))
+    cluster = given(RaiseFeatureLevel(level), define_template(), join_node("a", gpus=2, feature_level=4))
+    return cluster.when(add_work("w", needs=Needs(gpus=1)), assign_work("w", "a", ("gpu0",)), start_job("w"))
 
 
 def counts(cluster: StateMachineCluster) -> list[int]:
@@ -33,16 +33,16 @@ def counts(cluster: StateMachineCluster) -> list[int]:
 
 
 def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> None:
-    cluster = running().when(report("gpu0", "gpu1"), beat("a"))
+    cluster = running().when(report("gpu0", "gpu1"), send_heartbeats("a"))
     (alarm,) = idle_gpu_alarms(cluster.copy_via_snapshot().state)
     assert (alarm.kind, alarm.count) == ("idle_gpus", 1)
     assert all(name in alarm.sentence for name in ("gpu0", "w.1"))
     assert counts(cluster.when(report())) == []
-    assert counts(cluster.when(report("gpu0"), completed("w"))) == []
+    assert counts(cluster.when(report("gpu0"), complete_job("w"))) == []
 
 
 def test_a_report_ends_when_its_node_restarts_or_is_silent() -> None:
-    assert counts(running().when(report("gpu0"), node("a", gpus=2, incarnation=2, feature_level=4))) == []
+    assert counts(running().when(report("gpu0"), join_node("a", gpus=2, incarnation=2, feature_level=4))) == []
     assert counts(running().when(report("gpu0")).advance_time(60_000)) == []
 
 

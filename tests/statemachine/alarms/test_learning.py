@@ -24,17 +24,17 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     given,
     model_file,
-    pairs,
     participant,
-    setting,
-    template,
-    trained,
+    train_candidate,
 )
 
 GUESSING = {"constant_value_loss": "0.6931", "constant_policy_loss": "1.9"}
@@ -44,7 +44,9 @@ MINUTE_MS = 60_000
 
 def learning(*trainings: dict[str, str]) -> StateMachineCluster:
     """Build a cluster with a champion and one trained model for each set of metrics."""
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("first", work_type="initial"))
+    cluster = given(
+        RaiseFeatureLevel(2), define_template(), define_game_config(), *train_candidate("first", work_type="initial")
+    )
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
     for number, metrics in enumerate(trainings):
         train(cluster, f"m{number}", metrics)
@@ -53,20 +55,22 @@ def learning(*trainings: dict[str, str]) -> StateMachineCluster:
 
 def train(cluster: StateMachineCluster, name: str, metrics: dict[str, str]) -> None:
     work = f"train-{name}"
-    cluster.apply_steps(add_work(work, "training"), claimed(f"claim-{work}", "trainer", work_types=("training",)))
-    cluster.apply_steps(completed(work, counts={}, metrics=metrics, outputs=(model_file(name),)))
+    cluster.apply_steps(add_work(work, "training"), claim_work(f"claim-{work}", "trainer", work_types=("training",)))
+    cluster.apply_steps(complete_job(work, counts={}, metrics=metrics, outputs=(model_file(name),)))
 
 
 def reject(cluster: StateMachineCluster, name: str) -> None:
     cluster.apply_steps(StartGauntlet(name, CONFIG, digest_of(name), participant("first"), floor_games=2))
     row = cluster.state.config(CONFIG)
     assert row is not None
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(row, gate=replace(row.gate, floor_games=2))))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(row, gate=replace(row.gate, floor_games=2))))
     evaluation = f"{name}-0"
     cluster.apply_steps(
-        add_work(evaluation, "evaluation", gauntlet=name), claimed(evaluation, work_types=("evaluation",))
+        add_work(evaluation, "evaluation", gauntlet=name), claim_work(evaluation, work_types=("evaluation",))
     )
-    cluster.apply_steps(completed(evaluation, match=pairs(participant(name), participant("first"), losses=9)))
+    cluster.apply_steps(
+        complete_job(evaluation, match=build_pair_result(participant(name), participant("first"), losses=9))
+    )
     cluster.apply_steps(ConcludeGauntlet(name, "rejected", Evidence("gauntlet", name, 18, 9, -3_000, -2_944, 2_944)))
 
 
@@ -92,7 +96,7 @@ def test_every_config_is_counted_and_those_that_are_off_are_not() -> None:
     cluster = learning(*[{**LEARNT, "validation_value_loss": "1"}] * WORSE_IN_A_ROW)
     row = cluster.state.config(CONFIG)
     assert row is not None
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(row, enabled=False)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(row, enabled=False)))
     assert found(cluster) == {}
 
 

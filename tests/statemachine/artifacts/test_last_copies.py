@@ -17,7 +17,7 @@ from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.query_results import Alarm
 from statemachine.schema.peers import PREEMPTED
 from statemachine.settings import Artifacts, Machine, Rental, Rentals, Rented
-from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node, setting
+from tests.support.state_machine import CONFIG, StateMachineCluster, change_setting, digest_of, given, join_node
 
 X = digest_of("x")
 STORAGE = ("storage",)
@@ -26,7 +26,7 @@ DRAIN = DrainPeer("w", True)
 
 def holding(*steps, kind: str = "model") -> StateMachineCluster:
     """A cluster in which node `w` has a file of 500 bytes."""
-    return given(RaiseFeatureLevel(4), node("w"), RegisterArtifact(X, 500, kind, CONFIG, "w"), *steps)
+    return given(RaiseFeatureLevel(4), join_node("w"), RegisterArtifact(X, 500, kind, CONFIG, "w"), *steps)
 
 
 def targets(cluster: StateMachineCluster) -> list[str]:
@@ -42,12 +42,12 @@ def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
     rng = random.Random(seed)
     cluster = given(
         RaiseFeatureLevel(4),
-        *(node(name) for name in ("a", "b", "drained", "dead", "ending")),
-        node("preempted", not_ready=f"{PREEMPTED}: soon"),
-        replace(node("ssh"), role="ssh"),
+        *(join_node(name) for name in ("a", "b", "drained", "dead", "ending")),
+        join_node("preempted", not_ready=f"{PREEMPTED}: soon"),
+        replace(join_node("ssh"), role="ssh"),
         DrainPeer("drained", True),
         LeavePeer("dead", 1),
-        setting("machine/ending", Machine(rented=Rented("small", 5, 1, "idle"))),
+        change_setting("machine/ending", Machine(rented=Rented("small", 5, 1, "idle"))),
     )
     holders = [*cluster.state.peers, "store:bucket"]
     for number in range(10):
@@ -74,7 +74,7 @@ def test_a_summary_lists_models_first_and_counts_everything():
 
 @pytest.mark.parametrize("kind", ["model", "games", "checkpoint", "project"])
 def test_last_copies_of_any_kind_are_copied_without_a_storage_node(kind):
-    cluster = holding(node("other"), setting("artifacts", Artifacts(copies={"default": 0})), kind=kind)
+    cluster = holding(join_node("other"), change_setting("artifacts", Artifacts(copies={"default": 0})), kind=kind)
     assert targets(cluster) == []
     cluster.apply_steps(DRAIN)
     assert targets(cluster) == ["other"]
@@ -92,30 +92,33 @@ def test_last_copies_of_any_kind_are_copied_without_a_storage_node(kind):
     ],
 )
 def test_another_node_takes_a_last_copy_only_if_the_storage_nodes_are_full(storage, expected):
-    assert targets(holding(node("s", labels=STORAGE, **storage), node("other"), DRAIN)) == expected
+    assert targets(holding(join_node("s", labels=STORAGE, **storage), join_node("other"), DRAIN)) == expected
 
 
 def test_a_bucket_takes_a_last_copy_in_place_of_a_worker():
-    assert targets(holding(node("other", labels=("store:bucket",)), DRAIN)) == ["store:bucket"]
+    assert targets(holding(join_node("other", labels=("store:bucket",)), DRAIN)) == ["store:bucket"]
 
 
 def test_last_copies_come_first_in_the_plan_and_do_not_overfill_a_target():
     older, second = (RegisterArtifact(digest_of(n), 500, "games", CONFIG, n) for n in ("a", "w"))
-    cluster = given(node("w"), node("a", store_bytes=1_100), node("b"), older, second)
+    cluster = given(join_node("w"), join_node("a", store_bytes=1_100), join_node("b"), older, second)
     cluster.apply_steps(RegisterArtifact(X, 500, "model", CONFIG, "w"), DRAIN)
     assert [(c.digest, c.target) for c in plan_copies(cluster.state).copies] == [(X, "b"), (second.digest, "a")]
 
 
 def test_every_other_node_becomes_the_fallback_in_turn():
-    cluster, seen = holding(*map(node, "abc"), setting("artifacts", Artifacts(collect_ms=1_000)), DRAIN), set()
+    cluster, seen = (
+        holding(*map(join_node, "abc"), change_setting("artifacts", Artifacts(collect_ms=1_000)), DRAIN),
+        set(),
+    )
     for _ in range(2):
         seen |= {copy.target for copy in plan_copies(cluster.advance_time(FALLBACK_FOR * 1_000).state).fallbacks}
     assert (targets(cluster), seen) == (["a"], {"b", "c"})
 
 
 def test_copying_that_does_not_finish_raises_an_alert_with_the_hourly_cost():
-    cluster = holding(node("other"), setting("machine/w", Machine(rented=Rented("gpu", 249, 1, "idle"))))
-    cluster.apply_steps(setting("rentals", Rentals({"w": Rental("gpu", 249, 0, "joined", ending_ms=1)})))
+    cluster = holding(join_node("other"), change_setting("machine/w", Machine(rented=Rented("gpu", 249, 1, "idle"))))
+    cluster.apply_steps(change_setting("rentals", Rentals({"w": Rental("gpu", 249, 0, "joined", ending_ms=1)})))
     cluster.advance_time(COPY_MS, beating=["w", "other"]).apply_steps(DRAIN)
     assert alert(cluster, "last_copies") is None
     raised = alert(cluster.advance_time(6 * COPY_MS, beating=["w", "other"]), "last_copies")
@@ -130,13 +133,13 @@ def test_copying_that_does_not_finish_raises_an_alert_with_the_hourly_cost():
 def test_copying_that_is_impossible_raises_the_alert_at_once():
     assert targets(holding(DRAIN)) == []
     assert alert(holding(DRAIN), "last_copies")
-    rented = setting("machine/w", Machine(rented=Rented("gpu", 249, 1)))
-    assert alert(holding(node("other"), rented, LeavePeer("w", 1)), "last_copies")
-    assert not alert(holding(node("other"), LeavePeer("w", 1)), "last_copies")
+    rented = change_setting("machine/w", Machine(rented=Rented("gpu", 249, 1)))
+    assert alert(holding(join_node("other"), rented, LeavePeer("w", 1)), "last_copies")
+    assert not alert(holding(join_node("other"), LeavePeer("w", 1)), "last_copies")
 
 
 def test_a_model_that_stays_under_replicated_raises_an_alert():
-    cluster = holding(node("s1", labels=STORAGE), node("s2", labels=STORAGE), AddHolder(X, "s1"))
+    cluster = holding(join_node("s1", labels=STORAGE), join_node("s2", labels=STORAGE), AddHolder(X, "s1"))
 
     def raised() -> bool:
         return alert(cluster, "under_replicated_models") is not None
@@ -157,5 +160,5 @@ def test_a_model_that_stays_under_replicated_raises_an_alert():
 
 
 def test_a_single_node_cannot_have_more_copies():
-    cluster = given(replace(node("v"), role="voter"), RegisterArtifact(X, 1, "model", CONFIG, "v"))
+    cluster = given(replace(join_node("v"), role="voter"), RegisterArtifact(X, 1, "model", CONFIG, "v"))
     assert alert(cluster.advance_time(COPY_MS, beating=["v"]), "under_replicated_models") is None

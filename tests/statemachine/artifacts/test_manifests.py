@@ -17,14 +17,14 @@ from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     add_work,
-    claimed,
-    completed,
+    claim_work,
+    complete_job,
+    define_template,
     digest_of,
     games_file,
     given,
-    node,
-    template,
-    trained,
+    join_node,
+    train_candidate,
 )
 
 X, Y, M = digest_of("x"), digest_of("y"), digest_of("m")
@@ -36,7 +36,9 @@ def file(digest: str, peer: str, size: int = 500, kind: str = "games") -> Regist
 
 
 def test_a_manifest_counts_what_a_node_holds_by_kind_and_config():
-    cluster = given(node("a", store_bytes=9_000), node("b"), file(X, "a"), file(Y, "a", 70), file(M, "a", 5, "model"))
+    cluster = given(
+        join_node("a", store_bytes=9_000), join_node("b"), file(X, "a"), file(Y, "a", 70), file(M, "a", 5, "model")
+    )
     cluster.apply_steps(AddHolder(X, "b"), AddHolder(X, S3), DoubtHolder(X, "b", "a"), AddHolder(Y, "worker"))
     games = Share("games", CONFIG, 1, 500)
     rows, after = list_holder_manifests(cluster.state, "", 10)
@@ -57,7 +59,7 @@ def test_a_manifest_counts_what_a_node_holds_by_kind_and_config():
 
 
 def test_a_manifest_is_read_in_pages_by_name():
-    cluster = given(*(node(name) for name in "cab"))
+    cluster = given(*(join_node(name) for name in "cab"))
     first, after = list_holder_manifests(cluster.state, "", 2)
     assert ([row.node_id for row in first], after) == (["a", "b"], "b")
     second, after = list_holder_manifests(cluster.state, after, 2)
@@ -65,7 +67,7 @@ def test_a_manifest_is_read_in_pages_by_name():
 
 
 def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
-    cluster = given(add_work("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),)))
+    cluster = given(add_work("w1"), claim_work("c1", "a"), complete_job("w1", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
     assert manifest_file(row, "a") == File("x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False)
     cluster.apply_steps(DoubtHolder(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
@@ -75,7 +77,13 @@ def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
 
 
 def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_it_say_so():
-    cluster = given(template(), node("a"), node("b"), *trained("m"), PromoteModel(CONFIG, M, "", Evidence("initial")))
+    cluster = given(
+        define_template(),
+        join_node("a"),
+        join_node("b"),
+        *train_candidate("m"),
+        PromoteModel(CONFIG, M, "", Evidence("initial")),
+    )
     cluster.apply_steps(*(DropHolder(M, holder) for holder in cluster.state.artifacts[M].holders))
     cluster.apply_steps(AddHolder(M, "a"))
     cluster.apply_steps(add_work("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
@@ -96,18 +104,18 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     assert unheld.sentence != lost.sentence
     cluster.apply_steps(AddHolder(M, S3))
     assert active_alarms(cluster.state), "nobody who is there has access to the store"
-    cluster.apply_steps(node("c", labels=(S3,)))
+    cluster.apply_steps(join_node("c", labels=(S3,)))
     assert active_alarms(cluster.state) == ()
     assert queries.resolve_input(cluster.state, "model", M).store_nodes == (("c", "http://c:8770"),)
 
 
 def test_the_alarm_of_a_lost_champion_names_the_last_one_that_can_be_had():
     names = ("first", "second", "third", "lost")
-    cluster = given(node("a"))
+    cluster = given(join_node("a"))
     for number, name in enumerate(names):
         before = digest_of(names[number - 1]) if number else ""
         cluster.apply_steps(
-            *trained(name), PromoteModel(CONFIG, digest_of(name), before, Evidence("operator", note="by hand"))
+            *train_candidate(name), PromoteModel(CONFIG, digest_of(name), before, Evidence("operator", note="by hand"))
         )
         cluster.advance_time(1_000, beating=("a",))
     cluster.apply_steps(AddHolder(digest_of("first"), "a"), AddHolder(digest_of("second"), "a"))

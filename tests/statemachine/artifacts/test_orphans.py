@@ -17,14 +17,14 @@ from statemachine.errors import Code
 from statemachine.schema.models import Cost, Derivation, ModelStatus
 from statemachine.types import Evidence
 from statemachine.work.window import select_training_window
-from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
 OLD, NEW, OWN = digest_of("old"), digest_of("new"), digest_of("own")
 CHAMPION, FORMER, CANDIDATE = ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.CANDIDATE
 
 
 def cluster_with(*steps: Any) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(4), node("a"), node("b"), *steps)
+    return given(RaiseFeatureLevel(4), join_node("a"), join_node("b"), *steps)
 
 
 def model(digest: str, config: str = CONFIG, **fields: Any) -> RegisterOrphan:

@@ -16,14 +16,14 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
+    build_pair_result,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     games_file,
     given,
-    node,
-    pairs,
-    ran,
-    template,
+    join_node,
+    run_work,
 )
 
 SGF = replace(games_file("sgf", 10), kind="records")
@@ -31,10 +31,12 @@ SGF = replace(games_file("sgf", 10), kind="records")
 
 def with_games(level: int = 4) -> StateMachineCluster:
     """Build a cluster with one self-play job that wrote games and records, and one evaluation that wrote games."""
-    cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
-    cluster.apply_steps(*ran(add_work("play"), games=10, outputs=(games_file("rows", 10), SGF)))
+    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), join_node("a"))
+    cluster.apply_steps(*run_work(add_work("play"), games=10, outputs=(games_file("rows", 10), SGF)))
     cluster.apply_steps(
-        *ran(add_work("test", "evaluation"), match=pairs("x", "y", wins=2), outputs=(games_file("match", 4),))
+        *run_work(
+            add_work("test", "evaluation"), match=build_pair_result("x", "y", wins=2), outputs=(games_file("match", 4),)
+        )
     )
     return cluster
 
@@ -46,7 +48,7 @@ def test_evaluation_games_stay_out_of_the_window_from_level_4(level: int, expect
 
 def test_repeated_records_do_not_reduce_the_game_total() -> None:
     cluster = with_games()
-    cluster.apply_steps(*ran(add_work("again"), games=10, outputs=(games_file("more", 10), SGF)))
+    cluster.apply_steps(*run_work(add_work("again"), games=10, outputs=(games_file("more", 10), SGF)))
     assert cluster.state.totals[CONFIG].games == 20
 
 
@@ -58,7 +60,7 @@ def test_the_listing_shows_each_game_once() -> None:
 
     assert names() == ["match.npz", "sgf.npz", "rows.npz"]
     assert names(after=SGF.digest) == names(kind="games") == ["rows.npz"]
-    cluster.apply_steps(template(outputs=(OutputRule("*.sgf", "records"),)))
+    cluster.apply_steps(define_template(outputs=(OutputRule("*.sgf", "records"),)))
     assert names() == names(kind="records") == ["match.npz", "sgf.npz"]
 
 

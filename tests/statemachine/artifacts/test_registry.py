@@ -26,16 +26,16 @@ from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,
     add_work,
-    claimed,
-    completed,
+    change_setting,
+    claim_work,
+    complete_job,
     digest_of,
     games_file,
     given,
+    join_node,
     model_file,
-    node,
     rows_digest,
-    setting,
-    trained,
+    train_candidate,
 )
 
 X = digest_of("x")
@@ -49,14 +49,14 @@ def made(*names: str):
     """Return steps for self-play items that each produce one file."""
     steps = []
     for name in names:
-        steps += [add_work(name), claimed(f"c-{name}"), completed(name, outputs=(games_file("x", 10),))]
+        steps += [add_work(name), claim_work(f"c-{name}"), complete_job(name, outputs=(games_file("x", 10),))]
     return given(*steps)
 
 
 def test_a_counted_attempt_registers_its_files_with_where_they_came_from():
     model = Input("model", digest_of("champion"))
     cluster = given(
-        add_work("w1", inputs=(model,)), claimed("c1", "a"), completed("w1", outputs=(games_file("x", 10),))
+        add_work("w1", inputs=(model,)), claim_work("c1", "a"), complete_job("w1", outputs=(games_file("x", 10),))
     )
     row = cluster.state.artifacts[X]
     assert (row.kind, row.config, row.size_bytes, row.counts) == ("games", CONFIG, 500, {"games": 10})
@@ -70,7 +70,7 @@ def test_a_counted_attempt_registers_its_files_with_where_they_came_from():
 
 
 def test_an_uploaded_model_is_a_candidate_of_its_config():
-    cluster = given(*trained("first"))
+    cluster = given(*train_candidate("first"))
     brought = RegisterArtifact(X, 500, "model", CONFIG, "a")
     assert cluster.apply_steps(brought) is True
     model = cluster.state.models[X]
@@ -93,8 +93,8 @@ def test_a_file_known_as_something_else_does_not_become_a_model():
 
 
 def test_the_same_bytes_made_twice_are_one_file_with_two_holders():
-    cluster = given(add_work("w1"), claimed("c1", "b"), completed("w1", outputs=(games_file("x", 10),)))
-    cluster.apply_steps(add_work("w2"), claimed("c2", "a"), completed("w2", outputs=(games_file("x", 10),)))
+    cluster = given(add_work("w1"), claim_work("c1", "b"), complete_job("w1", outputs=(games_file("x", 10),)))
+    cluster.apply_steps(add_work("w2"), claim_work("c2", "a"), complete_job("w2", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
     assert (row.holders, row.job) == (("a", "b"), "w1.1")
 
@@ -108,7 +108,7 @@ def test_a_file_that_no_job_made_is_registered_once():
 
 
 def test_the_games_of_a_file_that_no_job_made_count_once():
-    cluster = given(add_work("w1"), claimed("c1", "a"), completed("w1", outputs=(games_file("y", 10),)))
+    cluster = given(add_work("w1"), claim_work("c1", "a"), complete_job("w1", outputs=(games_file("y", 10),)))
     before = cluster.state.totals[CONFIG].games
     added = AddGames(X, 500, CONFIG, "a", 740, "old.db")
     assert [cluster.apply_steps(added), cluster.apply_steps(replace(added, peer="b", games=9))] == [True, False]
@@ -166,14 +166,14 @@ def test_a_file_that_an_open_item_reads_is_kept():
     cluster = made("w1")
     cluster.apply_steps(add_work("t1", "training", inputs=(Input("games", X),)))
     cluster.assert_refused(ForgetArtifact(X), Code.CONFLICT, X, 1)
-    cluster.apply_steps(claimed("c1"))
+    cluster.apply_steps(claim_work("c1"))
     cluster.assert_refused(ForgetArtifact(X), Code.CONFLICT, X)
-    cluster.apply_steps(completed("t1", counts={}, outputs=(games_file("y", 1), model_file("m"))))
+    cluster.apply_steps(complete_job("t1", counts={}, outputs=(games_file("y", 1), model_file("m"))))
     cluster.apply_steps(ForgetArtifact(X))
 
 
 def test_a_model_is_kept_until_it_is_rejected():
-    cluster = given(*trained("m"), *trained("n"))
+    cluster = given(*train_candidate("m"), *train_candidate("n"))
     m = digest_of("m")
     cluster.assert_refused(ForgetArtifact(m), Code.CONFLICT, m, "candidate")
     cluster.apply_steps(
@@ -185,14 +185,14 @@ def test_a_model_is_kept_until_it_is_rejected():
 
 def test_the_latest_former_champions_are_kept_and_one_that_was_forgotten_does_not_return():
     names = ("m1", "m2", "m3", "m4")
-    cluster = given(*(step for name in names for step in trained(name)))
+    cluster = given(*(step for name in names for step in train_candidate(name)))
     for before, name in zip(("", *names), names, strict=False):
         evidence = Evidence("operator", note="by hand")
         cluster.apply_steps(PromoteModel(CONFIG, digest_of(name), digest_of(before) if before else "", evidence))
         cluster.advance_time(1_000)
     cluster.assert_refused(ForgetArtifact(digest_of("m4")), Code.CONFLICT, "champion")
     cluster.assert_refused(ForgetArtifact(digest_of("m1")), Code.CONFLICT, "former")
-    cluster.apply_steps(setting("retention", Retention(former_models=2)), ForgetArtifact(digest_of("m1")))
+    cluster.apply_steps(change_setting("retention", Retention(former_models=2)), ForgetArtifact(digest_of("m1")))
     cluster.assert_refused(ForgetArtifact(digest_of("m2")), Code.CONFLICT, "former")
     back = RollbackModel(CONFIG, digest_of("m1"), digest_of("m4"), "worse")
     cluster.assert_refused(back, Code.CONFLICT, back.model[:12])
@@ -201,7 +201,7 @@ def test_the_latest_former_champions_are_kept_and_one_that_was_forgotten_does_no
 
 def stored(*labels_of: tuple[str, str], holders: str = "ab"):
     """Build a cluster from (node name, label) pairs, and store file X on the nodes in `holders`."""
-    steps = [node(name, labels=(label,) if label else ()) for name, label in labels_of]
+    steps = [join_node(name, labels=(label,) if label else ()) for name, label in labels_of]
     return given(*steps, *(registered(peer) for peer in holders))
 
 
@@ -281,15 +281,15 @@ def test_all_nodes_see_a_file_scan_request():
 
 
 LEAVING = {
-    "ephemeral": JoinEphemeralPeer(*astuple(node("b", feature_level=5))),
-    "preempted": node("b", feature_level=5, not_ready=f"{PREEMPTED}: in two minutes"),
-    "terminating": setting("machine/b", Machine(rented=Rented("gpu", ending="idle"))),
+    "ephemeral": JoinEphemeralPeer(*astuple(join_node("b", feature_level=5))),
+    "preempted": join_node("b", feature_level=5, not_ready=f"{PREEMPTED}: in two minutes"),
+    "terminating": change_setting("machine/b", Machine(rented=Rented("gpu", ending="idle"))),
 }
 
 
 @pytest.mark.parametrize("leaving", LEAVING.values(), ids=LEAVING)
 def test_a_copy_on_a_leaving_node_allows_no_release_from_level_5_on(leaving):
-    cluster = given(RaiseFeatureLevel(4), node("a", feature_level=5), node("b", feature_level=5), leaving)
+    cluster = given(RaiseFeatureLevel(4), join_node("a", feature_level=5), join_node("b", feature_level=5), leaving)
     cluster.apply_steps(registered("a"), registered("b"))
     assert cluster.copy_via_snapshot().apply_steps(ReleaseHolder(X, "a")) is True
     cluster.apply_steps(RaiseFeatureLevel(5))

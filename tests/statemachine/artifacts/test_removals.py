@@ -19,19 +19,19 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    build_game_inputs,
+    complete_job,
+    define_game_config,
+    define_project,
+    define_template,
     digest_of,
-    files,
-    game_config,
     given,
-    learnt,
+    join_node,
     model_file,
-    node,
     participant,
-    played,
-    project,
-    template,
-    trained,
+    play_games,
+    produce_models,
+    train_candidate,
 )
 
 UNIQUE = f"training/{CONFIG}"
@@ -43,7 +43,7 @@ def removal(*names: str) -> RemoveArtifacts:
 
 def with_games() -> StateMachineCluster:
     """Ten played games in `own`, and a hundred imported ones in `old`."""
-    cluster = given(RaiseFeatureLevel(4), node("a"), template(), game_config(), *played("own"))
+    cluster = given(RaiseFeatureLevel(4), join_node("a"), define_template(), define_game_config(), *play_games("own"))
     cluster.apply_steps(AddGames(digest_of("old"), 9, CONFIG, "a", 100))
     return cluster
 
@@ -72,21 +72,23 @@ def test_the_total_of_a_branch_is_not_reduced() -> None:
 def test_the_next_training_does_not_wait_for_removed_games_to_be_played_again(while_running: bool) -> None:
     cluster = with_games()
     cluster.apply_steps(
-        add_work("t", "training", inputs=files("own"), params={"games_seen": "110"}, unique=UNIQUE),
+        add_work("t", "training", inputs=build_game_inputs("own"), params={"games_seen": "110"}, unique=UNIQUE),
         assign_work("t", "a"),
     )
-    steps = [completed("t", counts={}, outputs=(model_file("m"),)), removal("old")]
-    cluster.apply_steps(*(steps[::-1] if while_running else steps), *played("later", 7))
+    steps = [complete_job("t", counts={}, outputs=(model_file("m"),)), removal("old")]
+    cluster.apply_steps(*(steps[::-1] if while_running else steps), *play_games("later", 7))
     assert cluster.state.totals[CONFIG].untrained_game_count == 7
 
 
 @pytest.mark.parametrize("export_done", [False, True])
 def test_a_training_that_reads_the_file_through_a_step_is_cancelled(export_done: bool) -> None:
     cluster = with_games()
-    cluster.apply_steps(add_work("t-export", "export", inputs=files("own", "old")), assign_work("t-export", "a"))
+    cluster.apply_steps(
+        add_work("t-export", "export", inputs=build_game_inputs("own", "old")), assign_work("t-export", "a")
+    )
     cluster.apply_steps(add_work("t", "training", depends_on=("t-export",), unique=UNIQUE))
     if export_done:
-        cluster.apply_steps(completed("t-export"))
+        cluster.apply_steps(complete_job("t-export"))
     assert cluster.apply_steps(removal("old"))["cancelled"] == (["t"] if export_done else ["t", "t-export"])
     assert cluster.status("t") == "cancelled"
     assert not cluster.state.index.readers
@@ -94,23 +96,26 @@ def test_a_training_that_reads_the_file_through_a_step_is_cancelled(export_done:
 
 GUARDS = {
     "an input of a user's item": [
-        add_work("mine", "analysis", inputs=files("x")),
+        add_work("mine", "analysis", inputs=build_game_inputs("x")),
         AddGames(digest_of("x"), 9, CONFIG, "a", 1),
     ],
-    "a candidate": trained("x"),
+    "a candidate": train_candidate("x"),
     "a checkpoint": [
         add_work("long", "analysis"),
         assign_work("long", "a"),
         lambda cluster: SaveCheckpoint("long.1", cluster.state.jobs["long.1"].fence, digest_of("x"), 9),
     ],
-    "listed code": [RegisterArtifact(digest_of("x"), 9, PROJECT, "", "a"), project(ProjectVersion(digest_of("x")))],
+    "listed code": [
+        RegisterArtifact(digest_of("x"), 9, PROJECT, "", "a"),
+        define_project(ProjectVersion(digest_of("x"))),
+    ],
     "the games of a kept model": [
-        *played("x"),
-        *learnt(add_work("m", "training", inputs=files("x")), "m"),
+        *play_games("x"),
+        *produce_models(add_work("m", "training", inputs=build_game_inputs("x")), "m"),
         KeepModel(digest_of("m"), keep=True),
     ],
     "a player of a tournament": [
-        *trained("x"),
+        *train_candidate("x"),
         RefuseModel(CONFIG, digest_of("x"), "weak"),
         StartPlan("cup", CONFIG, Format.FIXED, (participant("x"), "random"), 4),
     ],
@@ -120,7 +125,7 @@ GUARDS = {
 @pytest.mark.parametrize("guard", GUARDS)
 def test_nothing_is_removed_or_cancelled_if_one_file_is_needed(guard: str) -> None:
     cluster = with_games()
-    cluster.apply_steps(*GUARDS[guard], add_work("t", "training", inputs=files("old"), unique=UNIQUE))
+    cluster.apply_steps(*GUARDS[guard], add_work("t", "training", inputs=build_game_inputs("old"), unique=UNIQUE))
     cluster.assert_refused(removal("old", "x"), Code.CONFLICT, digest_of("x"))
 
 

@@ -8,7 +8,7 @@ from statemachine.artifacts import replication
 from statemachine.commands.artifacts import AddHolder, DoubtHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer
-from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
 X, Y, Z = digest_of("x"), digest_of("y"), digest_of("z")
 
@@ -18,7 +18,7 @@ def file(digest: str, peer: str, kind: str = "games") -> RegisterArtifact:
 
 
 def fleet(*storage: str, others: str = "w") -> StateMachineCluster:
-    return given(*(node(name, labels=("storage",)) for name in storage), *(node(name) for name in others))
+    return given(*(join_node(name, labels=("storage",)) for name in storage), *(join_node(name) for name in others))
 
 
 def planned(cluster: StateMachineCluster) -> list[tuple[str, str]]:
@@ -42,7 +42,7 @@ def test_files_are_spread_over_the_storage_nodes_and_stay_where_they_are_when_an
     cluster.apply_steps(*(file(digest_of(str(n)), "w") for n in range(60)))
     before = dict(planned(cluster))
     assert {"s1", "s2", "s3"} == set(before.values())
-    cluster.apply_steps(node("s4", labels=("storage",)))
+    cluster.apply_steps(join_node("s4", labels=("storage",)))
     after = dict(planned(cluster))
     moved = [digest for digest in before if before[digest] != after[digest]]
     assert 0 < len(moved) < 35
@@ -50,9 +50,9 @@ def test_files_are_spread_over_the_storage_nodes_and_stay_where_they_are_when_an
 
 
 def test_voters_store_copies_when_there_are_no_storage_nodes():
-    cluster = given(node("w"), replace(node("v"), role="voter"), file(X, "w"))
+    cluster = given(join_node("w"), replace(join_node("v"), role="voter"), file(X, "w"))
     assert planned(cluster) == [(X, "v")]
-    cluster.apply_steps(node("s", labels=("storage",)))
+    cluster.apply_steps(join_node("s", labels=("storage",)))
     assert planned(cluster) == [(X, "s")]
 
 
@@ -66,7 +66,9 @@ def test_an_unverified_copy_does_not_count_and_is_the_last_source():
 
 
 def test_a_node_that_drains_or_has_no_room_gets_nothing():
-    cluster = given(node("s1", labels=("storage",), not_ready="low disk"), node("s2", labels=("storage",)), node("w"))
+    cluster = given(
+        join_node("s1", labels=("storage",), not_ready="low disk"), join_node("s2", labels=("storage",)), join_node("w")
+    )
     cluster.apply_steps(file(X, "w"))
     assert planned(cluster) == [(X, "s2")]
     cluster.apply_steps(DrainPeer("s2", True))
@@ -107,7 +109,9 @@ def carried(cluster: StateMachineCluster) -> list[tuple[str, str, str]]:
 
 
 def test_a_file_goes_into_the_store_by_a_node_with_access_that_holds_it():
-    cluster = given(node("s1", labels=("storage", S3)), node("s2", labels=(S3,)), node("w"), file(X, "s2"))
+    cluster = given(
+        join_node("s1", labels=("storage", S3)), join_node("s2", labels=(S3,)), join_node("w"), file(X, "s2")
+    )
     assert carried(cluster) == [(X, "s1", ""), (X, S3, "s2")]
     cluster.apply_steps(DrainPeer("s2", True))
     assert carried(cluster) == [(X, "s1", ""), (X, S3, "s1")]
@@ -116,7 +120,7 @@ def test_a_file_goes_into_the_store_by_a_node_with_access_that_holds_it():
 
 
 def test_a_copy_in_the_store_counts_like_one_on_a_storage_node():
-    cluster = given(node("s1", labels=("storage", S3)), node("w"), file(X, "w"), file(Y, "w", "model"))
+    cluster = given(join_node("s1", labels=("storage", S3)), join_node("w"), file(X, "w"), file(Y, "w", "model"))
     cluster.apply_steps(AddHolder(X, S3), AddHolder(Y, S3))
     assert carried(cluster) == [(Y, "s1", "")]
     cluster.apply_steps(AddHolder(Y, "s1"))
@@ -127,7 +131,7 @@ def test_a_copy_in_the_store_counts_like_one_on_a_storage_node():
 
 def test_a_file_that_only_the_store_has_is_fetched_through_a_node_with_access():
     cluster = given(
-        node("s1", labels=("storage",)), node("g", labels=(S3,)), file(X, "gone", "model"), AddHolder(X, S3)
+        join_node("s1", labels=("storage",)), join_node("g", labels=(S3,)), file(X, "gone", "model"), AddHolder(X, S3)
     )
     (copy,) = replication.plan_copies(cluster.state).copies
     assert (copy.target, copy.sources, copy.store_nodes) == ("s1", (), (("g", "http://g:8770"),))
@@ -136,19 +140,21 @@ def test_a_file_that_only_the_store_has_is_fetched_through_a_node_with_access():
 
 
 def test_a_kind_that_wants_no_copies_is_not_put_into_the_store():
-    cluster = given(node("g", labels=(S3,)), file(X, "g"), ChangeSetting("artifacts", '{"copies": {"games": 0}}'))
+    cluster = given(join_node("g", labels=(S3,)), file(X, "g"), ChangeSetting("artifacts", '{"copies": {"games": 0}}'))
     assert carried(cluster) == []
 
 
 def test_which_nodes_have_access_follows_their_labels():
-    cluster = given(node("a", labels=(S3,)), node("b", labels=(S3, "store:other")))
+    cluster = given(join_node("a", labels=(S3,)), join_node("b", labels=(S3, "store:other")))
     assert cluster.state.index.store_nodes == {S3: {"a", "b"}, "store:other": {"b"}}
-    cluster.apply_steps(node("b", incarnation=2), node("a", incarnation=2, labels=("store:other",)))
+    cluster.apply_steps(join_node("b", incarnation=2), join_node("a", incarnation=2, labels=("store:other",)))
     assert cluster.state.index.store_nodes == {"store:other": {"a"}}
 
 
 def test_a_node_whose_quota_is_used_up_is_the_last_that_gets_a_file():
-    cluster = given(node("s1", labels=("storage",), store_bytes=600), node("s2", labels=("storage",)), node("w"))
+    cluster = given(
+        join_node("s1", labels=("storage",), store_bytes=600), join_node("s2", labels=("storage",)), join_node("w")
+    )
     cluster.apply_steps(file(Z, "s1"), *(file(digest_of(str(n)), "w") for n in range(8)))
     assert {target for _, target in planned(cluster)} == {"s2"}
     cluster.apply_steps(DrainPeer("s2", True))

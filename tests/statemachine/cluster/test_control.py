@@ -16,13 +16,13 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.types import VoterInfo
 from tests.support.state_machine import (
     StateMachineCluster,
-    claimable,
-    claimed,
-    completed,
-    game_config,
+    add_claimable_work,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
     given,
-    node,
-    setting,
+    join_node,
 )
 
 # --- clock ------------------------------------------------------------------------------------------
@@ -48,7 +48,7 @@ def test_one_step_of_the_clock_is_bounded():
 
 
 def test_nothing_expires_because_a_leader_was_missing():
-    cluster = given(node("a"), claimable("w1", ttl_ms=10_000)).advance_time(9_000)
+    cluster = given(join_node("a"), add_claimable_work("w1", ttl_ms=10_000)).advance_time(9_000)
     before = cluster.now_ms
     cluster.term, cluster.elapsed_ms = cluster.term + 1, 86_400_000
     cluster.apply()
@@ -82,7 +82,7 @@ def test_a_pause_emits_one_event_and_keeps_its_reason():
 
 
 def test_reports_go_on_while_the_cluster_is_paused():
-    cluster = given(claimable("w1"), claimed("c1"), PauseCluster(True), completed("w1"))
+    cluster = given(add_claimable_work("w1"), claim_work("c1"), PauseCluster(True), complete_job("w1"))
     assert cluster.status("w1") == "completed"
 
 
@@ -94,22 +94,24 @@ def test_the_feature_level_only_rises():
 
 
 def test_the_feature_level_waits_for_every_node_that_may_come_back():
-    cluster = given(node("old", release="1.0"), node("new", feature_level=2))
+    cluster = given(join_node("old", release="1.0"), join_node("new", feature_level=2))
     cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'old'", "1.0", 2)
-    cluster.apply_steps(node("old", incarnation=2, feature_level=2))
+    cluster.apply_steps(join_node("old", incarnation=2, feature_level=2))
     assert cluster.apply_steps(RaiseFeatureLevel(2)) == 2
 
 
 def test_of_many_nodes_that_hold_the_feature_level_back_some_are_named():
-    cluster = given(*(node(f"n{n:02}") for n in range(12)))
+    cluster = given(*(join_node(f"n{n:02}") for n in range(12)))
     told = cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'n00'", "'n09'", 2)
     assert "'n10'" not in told
 
 
 def test_a_dead_node_holds_the_feature_level_back_only_while_it_votes():
-    cluster = given(ConfigureVoters((voter("old"),)), node("old"), node("new", feature_level=2)).advance_time(200_000)
+    cluster = given(ConfigureVoters((voter("old"),)), join_node("old"), join_node("new", feature_level=2)).advance_time(
+        200_000
+    )
     assert cluster.state.peers["old"].status == "dead"
-    cluster.apply_steps(node("new", feature_level=2))
+    cluster.apply_steps(join_node("new", feature_level=2))
     cluster.assert_refused(RaiseFeatureLevel(2), Code.CONFLICT, "'old'")
     cluster.apply_steps(ConfigureVoters((voter("new"),)))
     assert cluster.apply_steps(RaiseFeatureLevel(2)) == 2
@@ -143,26 +145,28 @@ def test_added_removed_and_reinitialized_voters_emit_events():
 
 def test_a_setting_takes_effect_and_counts_its_versions():
     cluster = given()
-    assert cluster.apply_steps(setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
+    assert cluster.apply_steps(change_setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
     assert cluster.state.timing.backoff_ms == 77
-    assert cluster.apply_steps(setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
-    assert cluster.apply_steps(setting("timing", st.Timing(backoff_ms=78), version=1)) == {"version": 2}
+    assert cluster.apply_steps(change_setting("timing", st.Timing(backoff_ms=77))) == {"version": 1}
+    assert cluster.apply_steps(change_setting("timing", st.Timing(backoff_ms=78), version=1)) == {"version": 2}
     assert cluster.events("SettingChanged") == ["timing", "timing"]
 
 
 @pytest.mark.parametrize(("level", "told"), [(2, {}), (3, {"fields": "backoff_ms,grace_ms"})])
 def test_an_event_names_the_fields_of_a_setting_that_changed(level, told):
-    cluster = given(RaiseFeatureLevel(2), RaiseFeatureLevel(level), setting("timing", st.Timing(backoff_ms=77)))
-    cluster.apply_steps(setting("timing", replace(st.Timing(), grace_ms=9_000)))
+    cluster = given(RaiseFeatureLevel(2), RaiseFeatureLevel(level), change_setting("timing", st.Timing(backoff_ms=77)))
+    cluster.apply_steps(change_setting("timing", replace(st.Timing(), grace_ms=9_000)))
     first, second = (event.detail for event in cluster.state.events.values() if event.kind == "SettingChanged")
     assert "fields" not in first
     assert second.items() - first.items() == {("version", "2"), *told.items()}
 
 
 def test_two_operators_do_not_overwrite_each_other_unseen():
-    cluster = given(setting("limits", st.Limits(events=50)))
-    cluster.assert_refused(setting("limits", st.Limits(events=60), version=0), Code.CONFLICT, "'limits'", "1", "0")
-    cluster.apply_steps(setting("limits", st.Limits(events=60), version=1))
+    cluster = given(change_setting("limits", st.Limits(events=50)))
+    cluster.assert_refused(
+        change_setting("limits", st.Limits(events=60), version=0), Code.CONFLICT, "'limits'", "1", "0"
+    )
+    cluster.apply_steps(change_setting("limits", st.Limits(events=60), version=1))
 
 
 @pytest.mark.parametrize(
@@ -191,11 +195,11 @@ def test_an_invalid_value_is_rejected_with_the_setting_name(name, value, word):
 
 
 def test_a_gate_whose_cap_is_below_its_floor_is_refused():
-    cluster = given(game_config())
+    cluster = given(define_game_config())
     config = cluster.state.config("square8_2p")
     assert config is not None
     bad = replace(config, gate=replace(config.gate, floor_games=10, cap_games=9))
-    cluster.assert_refused(setting("config/square8_2p", bad), Code.INVALID, "config/square8_2p", "floor_games")
+    cluster.assert_refused(change_setting("config/square8_2p", bad), Code.INVALID, "config/square8_2p", "floor_games")
 
 
 def test_a_lease_without_an_entry_of_its_own_is_the_default():
@@ -210,14 +214,18 @@ def test_a_config_whose_selfplay_would_stop_before_the_next_training_is_refused(
 
     def bounded(ahead_games):
         selfplay, training = Selfplay(stage, ahead_games=ahead_games), Training(stage, games_between=1_000)
-        return setting("config/hex8_2p", GameConfig(stage, selfplay, training, Gate(stage)))
+        return change_setting("config/hex8_2p", GameConfig(stage, selfplay, training, Gate(stage)))
 
     cluster = given(bounded(0), bounded(1_000))
     cluster.assert_refused(bounded(999), Code.INVALID, "hex8_2p", "ahead_games")
 
 
 def test_keyed_settings_are_found_by_their_key():
-    cluster = given(game_config("b"), game_config("a"), setting("controller/judge", st.Controller(enabled=False)))
+    cluster = given(
+        define_game_config("b"),
+        define_game_config("a"),
+        change_setting("controller/judge", st.Controller(enabled=False)),
+    )
     assert [*cluster.state.configs()["a"].stages] == ["initial", "selfplay", "training", "evaluation"]
     state = cluster.state
     assert list(state.configs()) == ["a", "b"]
@@ -228,21 +236,26 @@ def test_keyed_settings_are_found_by_their_key():
 
 def test_ssh_hosts_are_looked_up_by_their_gateway():
     near, far = (st.Host(gateway=name, address="10.0.0.1", user="u") for name in ("a", "b"))
-    state = given(setting("host/y", near), setting("host/x", near), setting("host/z", far), game_config("a")).state
+    state = given(
+        change_setting("host/y", near),
+        change_setting("host/x", near),
+        change_setting("host/z", far),
+        define_game_config("a"),
+    ).state
     assert list(state.hosts_of_gateway("a")) == ["x", "y"]
     assert (state.host("z"), state.host("w")) == (far, None)
 
 
 def test_machines_are_found_by_name_however_long_it_is():
     long = "lambda-gh200-training-in-the-second-rack"
-    cluster = given(RaiseFeatureLevel(2), *(setting(f"machine/{name}", st.Machine()) for name in (long, "a")))
+    cluster = given(RaiseFeatureLevel(2), *(change_setting(f"machine/{name}", st.Machine()) for name in (long, "a")))
     assert list(cluster.state.machines()) == ["a", long]
 
 
 def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
-    cluster = given(setting("controller/judge", st.Controller()))
+    cluster = given(change_setting("controller/judge", st.Controller()))
     cluster.assert_refused(ChangeSetting("machine/a", ""), Code.INVALID, "machine/a")
-    cluster.apply_steps(RaiseFeatureLevel(2), setting("machine/a", st.Machine()))
+    cluster.apply_steps(RaiseFeatureLevel(2), change_setting("machine/a", st.Machine()))
     cluster.assert_refused(ChangeSetting("machine/a", "", expected_version=2), Code.CONFLICT, "'machine/a'")
     assert cluster.apply_steps(ChangeSetting("machine/a", "", expected_version=1, by="ann")) == {"version": 0}
     assert cluster.apply_steps(ChangeSetting("machine/a", "")) == {"version": 0}
@@ -255,7 +268,7 @@ def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
 
 
 def test_the_setting_of_a_controller_can_be_removed_from_feature_level_4():
-    cluster = given(setting("controller/judge", st.Controller(enabled=False)), *map(RaiseFeatureLevel, (2, 3)))
+    cluster = given(change_setting("controller/judge", st.Controller(enabled=False)), *map(RaiseFeatureLevel, (2, 3)))
     cluster.assert_refused(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
     cluster.apply_steps(RaiseFeatureLevel(4), ChangeSetting("controller/judge", ""))
     assert "controller/judge" not in cluster.state.settings
@@ -265,22 +278,24 @@ def test_the_setting_of_a_controller_can_be_removed_from_feature_level_4():
 def test_autoscaling_is_off_until_somebody_turns_it_on():
     cluster = given(RaiseFeatureLevel(2))
     assert not cluster.state.autoscaling.enabled
-    cluster.apply_steps(setting("autoscaling", st.Autoscaling(enabled=True, max_nodes=5)))
+    cluster.apply_steps(change_setting("autoscaling", st.Autoscaling(enabled=True, max_nodes=5)))
     assert cluster.state.autoscaling.max_nodes == 5
     cluster.assert_refused(ChangeSetting("autoscaling", '{"min_nodes": 51}'), Code.INVALID, "min_nodes", "max_nodes")
 
 
 def test_a_changed_timeout_applies_to_peers_that_are_silent_already():
-    cluster = given(node("a")).advance_time(40_000)
-    cluster.apply_steps(setting("timing", st.Timing(heartbeat_ms=1_000, suspect_after_ms=20_000, dead_after_ms=30_000)))
+    cluster = given(join_node("a")).advance_time(40_000)
+    cluster.apply_steps(
+        change_setting("timing", st.Timing(heartbeat_ms=1_000, suspect_after_ms=20_000, dead_after_ms=30_000))
+    )
     cluster.advance_time(1_000)
     assert cluster.state.peers["a"].status == "dead"
 
 
 def test_a_changed_retention_applies_to_what_is_finished_already():
-    cluster = given(claimable("w1"), CancelWork("w1"), setting("retention", st.Retention(work_ms=5_000))).advance_time(
-        5_000
-    )
+    cluster = given(
+        add_claimable_work("w1"), CancelWork("w1"), change_setting("retention", st.Retention(work_ms=5_000))
+    ).advance_time(5_000)
     assert cluster.state.work == {}
 
 
@@ -292,7 +307,7 @@ def once(command, request="r1", expires=60_000) -> Once:
 
 
 def test_a_retried_request_takes_effect_once_and_is_answered_alike():
-    cluster = given(claimable("w1"), claimable("w2"))
+    cluster = given(add_claimable_work("w1"), add_claimable_work("w2"))
     first = cluster.apply_steps(once(ClaimWork("c1", "worker")))
     assert cluster.state.requests["r1"].kind == "work.claim"
     assert cluster.apply_steps(once(ClaimWork("c2", "worker"))) == first
@@ -300,38 +315,40 @@ def test_a_retried_request_takes_effect_once_and_is_answered_alike():
 
 
 def test_a_request_id_is_not_used_for_another_kind_of_command():
-    cluster = given(claimable("w1"), once(CancelWork("w1")))
+    cluster = given(add_claimable_work("w1"), once(CancelWork("w1")))
     cluster.assert_refused(once(ClaimWork("c1", "worker")), Code.CONFLICT, "'r1'", "work.cancel")
 
 
 def test_a_refused_request_is_not_remembered_so_it_may_be_tried_again():
     cluster = given()
     cluster.assert_refused(once(CancelWork("w1")), Code.NOT_FOUND)
-    cluster.apply_steps(claimable("w1"))
+    cluster.apply_steps(add_claimable_work("w1"))
     assert cluster.apply_steps(once(CancelWork("w1"))) == "cancelled"
 
 
 def test_a_request_past_its_expiry_is_refused_and_not_run():
-    cluster = given(claimable("w1")).advance_time(59_000)
+    cluster = given(add_claimable_work("w1")).advance_time(59_000)
     cluster.assert_refused(once(CancelWork("w1"), expires=cluster.now_ms), Code.EXPIRED, "'r1'", str(cluster.now_ms))
     assert cluster.status("w1") == "pending"
 
 
 def test_a_request_is_forgotten_at_its_expiry_and_refused_from_then_on():
-    cluster = given(claimable("w1"), once(CancelWork("w1"))).advance_time(60_000)
+    cluster = given(add_claimable_work("w1"), once(CancelWork("w1"))).advance_time(60_000)
     assert cluster.state.requests == {}
     cluster.assert_refused(once(CancelWork("w1")), Code.EXPIRED)
 
 
 def test_the_memory_for_requests_is_bounded():
-    cluster = given(setting("limits", st.Limits(requests=1)), claimable("w1"), once(CancelWork("w1")))
+    cluster = given(change_setting("limits", st.Limits(requests=1)), add_claimable_work("w1"), once(CancelWork("w1")))
     cluster.assert_refused(once(CancelWork("w1"), "r2"), Code.LIMIT, 1)
     assert cluster.apply_steps(once(CancelWork("w1"))) == "cancelled"
 
 
 def test_a_result_and_its_request_id_are_stored_atomically():
     cluster = StateMachineCluster()
-    results = cluster.apply(once(claimable("w1")), once(claimable("w1")), once(claimable("w2")))
+    results = cluster.apply(
+        once(add_claimable_work("w1")), once(add_claimable_work("w1")), once(add_claimable_work("w2"))
+    )
     assert isinstance(results[0], Done)
     assert results[0] == results[1] == results[2]
     assert list(cluster.state.work) == ["w1"]

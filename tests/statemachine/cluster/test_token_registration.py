@@ -14,13 +14,13 @@ from statemachine.errors import Code
 from statemachine.feature_levels import REGISTRATION_DEADLINES
 from statemachine.nodes.peers import EPHEMERAL_RETENTION_MS
 from statemachine.types import Scope, VoterInfo
-from tests.support.state_machine import StateMachineCluster, Step, digest_of, given, node, setting
+from tests.support.state_machine import StateMachineCluster, Step, change_setting, digest_of, given, join_node
 
 DEAD_MS = st.Timing().dead_after_ms + 2_000
-SHORT_RETENTION = setting("retention", st.Retention(token_ms=60_000, dead_peer_ms=2 * REGISTRATION_MS))
+SHORT_RETENTION = change_setting("retention", st.Retention(token_ms=60_000, dead_peer_ms=2 * REGISTRATION_MS))
 JOIN_VALUE = CreateEphemeralJoinToken("value", digest_of("value"), uses=1)
 JOIN_TOKEN = CreateToken("value", Scope.JOIN, digest_of("value"), uses=1)
-PERMANENT_JOIN = node("pod", feature_level=REGISTRATION_DEADLINES)
+PERMANENT_JOIN = join_node("pod", feature_level=REGISTRATION_DEADLINES)
 EPHEMERAL_JOIN = JoinEphemeralPeer(*astuple(PERMANENT_JOIN))
 either_join_token = pytest.mark.parametrize("join_token", [JOIN_VALUE, JOIN_TOKEN], ids=["ephemeral", "ordinary"])
 
@@ -136,7 +136,9 @@ def test_the_secret_of_a_revoked_token_is_never_valid_again():
     [CreateEphemeralJoinToken("value", digest_of("value")), CreateToken("value", Scope.JOIN, digest_of("value"))],
 )
 def test_a_crash_loop_does_not_fill_the_token_table(join_token: Step):
-    cluster = given(RaiseFeatureLevel(REGISTRATION_DEADLINES), setting("limits", st.Limits(tokens=3)), join_token)
+    cluster = given(
+        RaiseFeatureLevel(REGISTRATION_DEADLINES), change_setting("limits", st.Limits(tokens=3)), join_token
+    )
     cluster.apply_steps(redeem("0", "pod-0"), redeem("1", "pod-1"))
     cluster.assert_refused(redeem("2", "pod-2"), Code.LIMIT)
     cluster.advance_time(REGISTRATION_MS).apply_steps(redeem("2", "pod-2"), redeem("3", "pod-3"))

@@ -13,7 +13,14 @@ from statemachine.commands.peers import DrainPeer, JoinPeer, RemovePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code, Done
 from statemachine.types import Scope, VoterInfo
-from tests.support.state_machine import StateMachineCluster, claimable, digest_of, given, node, setting
+from tests.support.state_machine import (
+    StateMachineCluster,
+    add_claimable_work,
+    change_setting,
+    digest_of,
+    given,
+    join_node,
+)
 
 SECRET = digest_of("secret")
 
@@ -57,7 +64,7 @@ def test_an_invalid_token_definition_is_rejected(command: CreateToken, words: tu
 
 
 def test_the_number_of_tokens_is_bounded():
-    cluster = given(setting("limits", st.Limits(tokens=1)), token())
+    cluster = given(change_setting("limits", st.Limits(tokens=1)), token())
     cluster.assert_refused(token("two"), Code.LIMIT, "limits.tokens")
 
 
@@ -76,7 +83,9 @@ def test_a_revoked_token_is_over_at_once_and_its_name_is_free_again():
 
 
 def test_a_token_expires_by_the_clock_and_is_forgotten_after_the_retention():
-    cluster = given(setting("retention", st.Retention(token_ms=5_000)), token(expires_in_ms=10_000), token("for-ever"))
+    cluster = given(
+        change_setting("retention", st.Retention(token_ms=5_000)), token(expires_in_ms=10_000), token("for-ever")
+    )
     cluster.advance_time(8_000)
     assert cluster.state.tokens["ops"].ended == ""
     cluster.advance_time(2_000)
@@ -111,8 +120,8 @@ def test_only_a_good_join_token_lets_a_node_in():
 
 
 def test_no_join_token_makes_somebody_a_voter():
-    voter: JoinPeer = replace(node("v1"), role="voter")
-    cluster = given(join_token(), voter, node("f1"))
+    voter: JoinPeer = replace(join_node("v1"), role="voter")
+    cluster = given(join_token(), voter, join_node("f1"))
     cluster.assert_refused(RedeemToken("welcome", "v1", SECRET), Code.CONFLICT, "'v1'", "voter")
     cluster.apply(ConfigureVoters((VoterInfo("v2", "10.0.0.2:8771"),), "r"))
     cluster.assert_refused(RedeemToken("welcome", "v2", SECRET), Code.CONFLICT, "'v2'", "voter")
@@ -121,7 +130,7 @@ def test_no_join_token_makes_somebody_a_voter():
 
 def test_a_removed_node_is_shut_out_with_its_tokens_and_a_forgotten_one_is_not():
     bound = [token(name, Scope.NODE, peer=peer) for name, peer in (("x", "a"), ("y", "a"), ("z", "b"), ("w", "c"))]
-    cluster = given(node("a"), node("b"), *bound, token(), RevokeToken("y"))
+    cluster = given(join_node("a"), join_node("b"), *bound, token(), RevokeToken("y"))
     cluster.apply_steps(DrainPeer("a", True))
     cluster.advance_time(cluster.state.timing.suspect_after_ms)
     cluster.apply_steps(RemovePeer("a"))
@@ -139,7 +148,7 @@ def acts(cluster: StateMachineCluster) -> list[tuple[str, dict[str, str]]]:
 
 
 def test_a_signed_command_leaves_its_event_in_the_same_step():
-    cluster = given(node("a"), Signed("ops", DrainPeer("a", True, "new disk")))
+    cluster = given(join_node("a"), Signed("ops", DrainPeer("a", True, "new disk")))
     assert cluster.state.peers["a"].draining
     assert acts(cluster) == [("ops", {"act": "peer.drain", "target": "a"})]
 
@@ -160,7 +169,7 @@ def test_a_signed_command_under_a_request_id_is_noted_once():
 
 
 def test_an_unsigned_command_has_no_audit_event():
-    assert acts(given(node("a"), DrainPeer("a", True), Signed("", claimable("w")))) == []
+    assert acts(given(join_node("a"), DrainPeer("a", True), Signed("", add_claimable_work("w")))) == []
 
 
 def test_an_action_without_a_command_is_audited():

@@ -44,16 +44,16 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     given,
-    pairs,
     participant,
-    setting,
-    template,
-    trained,
+    train_candidate,
 )
 
 
@@ -197,9 +197,9 @@ def test_wins_and_losses_add_up_over_the_table():
 
 def test_the_same_counts_give_the_same_table_in_any_order_of_matches():
     matches = [
-        RecordMatch("m1", CONFIG, pairs("a", "random", wins=5, draws=1)),
-        RecordMatch("m2", CONFIG, pairs("b", "a", wins=3, losses=2)),
-        RecordMatch("m3", CONFIG, pairs("random", "b", losses=9)),
+        RecordMatch("m1", CONFIG, build_pair_result("a", "random", wins=5, draws=1)),
+        RecordMatch("m2", CONFIG, build_pair_result("b", "a", wins=3, losses=2)),
+        RecordMatch("m3", CONFIG, build_pair_result("random", "b", losses=9)),
     ]
     tables = [
         rankings(config_results(given(*(matches[n] for n in order)).state, CONFIG))
@@ -212,17 +212,21 @@ def test_the_same_counts_give_the_same_table_in_any_order_of_matches():
 
 
 def test_a_voided_match_is_gone_from_the_ratings():
-    cluster = given(RecordMatch("m1", CONFIG, pairs("a", "random", wins=5)))
+    cluster = given(RecordMatch("m1", CONFIG, build_pair_result("a", "random", wins=5)))
     before = rankings(config_results(cluster.state, CONFIG))
-    cluster.apply_steps(RecordMatch("m2", CONFIG, pairs("a", "random", losses=90)), VoidMatch("m2", "broken"))
+    cluster.apply_steps(
+        RecordMatch("m2", CONFIG, build_pair_result("a", "random", losses=90)), VoidMatch("m2", "broken")
+    )
     assert rankings(config_results(cluster.state, CONFIG)) == before
     cluster.apply_steps(VoidMatch("m1", "broken too"))
     assert rankings(config_results(cluster.state, CONFIG)) == []
 
 
 def test_a_table_holds_one_config_and_knows_its_models():
-    cluster = given(*trained("m"), RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=5)))
-    cluster.apply_steps(RecordMatch("m2", "hex8_3p", pairs("a", "b", wins=5)))
+    cluster = given(
+        *train_candidate("m"), RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=5))
+    )
+    cluster.apply_steps(RecordMatch("m2", "hex8_3p", build_pair_result("a", "b", wins=5)))
     best, worst = rankings(config_results(cluster.state, CONFIG))
     assert (best.participant, best.generation, best.status) == (participant("m"), 1, "candidate")
     assert (worst.participant, worst.model, worst.generation, worst.status) == ("random", "", -1, "baseline")
@@ -345,15 +349,17 @@ def test_two_players_who_never_met_a_baseline_share_the_error_of_their_differenc
 
 def promoted_by_test(fresh: int) -> StateMachineCluster:
     """Build a model that was promoted after winning 100 pairs, and then scored 50 % in `fresh` further pairs."""
-    cluster = given(RaiseFeatureLevel(2), *trained("old"), *trained("new"))
+    cluster = given(RaiseFeatureLevel(2), *train_candidate("old"), *train_candidate("new"))
     old, new = participant("old"), participant("new")
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("new"), old), add_work("e", "evaluation", gauntlet="g"))
-    cluster.apply_steps(claimed("c", work_types=("evaluation",)), completed("e", match=pairs(new, old, wins=100)))
+    cluster.apply_steps(
+        claim_work("c", work_types=("evaluation",)), complete_job("e", match=build_pair_result(new, old, wins=100))
+    )
     evidence = Evidence("gauntlet", "g", 200, 100, 3_000, -2_944, 2_944)
     cluster.apply_steps(ConcludeGauntlet("g", "accepted", evidence))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
-    cluster.apply_steps(RecordMatch("later", CONFIG, pairs(old, new, wins=fresh // 2, losses=fresh // 2)))
+    cluster.apply_steps(RecordMatch("later", CONFIG, build_pair_result(old, new, wins=fresh // 2, losses=fresh // 2)))
     return cluster
 
 
@@ -411,27 +417,33 @@ def test_games_that_tell_most_make_a_ladder_more_certain_than_games_of_the_newes
 
 
 def test_the_sums_of_a_config_are_read_again_only_after_one_of_them_was_written():
-    cluster = given(*trained("m"), RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=5)))
+    cluster = given(
+        *train_candidate("m"), RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=5))
+    )
     table = config_results(cluster.state, CONFIG)
-    cluster.apply_steps(RecordMatch("m2", "hex8_2p", pairs("heuristic", "random", wins=5)))
+    cluster.apply_steps(RecordMatch("m2", "hex8_2p", build_pair_result("heuristic", "random", wins=5)))
     assert config_results(cluster.state, CONFIG) is table
-    cluster.apply_steps(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=1)))
+    cluster.apply_steps(RecordMatch("m3", CONFIG, build_pair_result(participant("m"), "random", wins=1)))
     assert [row.matches for row in config_results(cluster.state, CONFIG).standings] == [2]
 
 
 def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
-    cluster = given(RaiseFeatureLevel(3), template(), game_config(), *trained("m"), *trained("n"))
+    cluster = given(
+        RaiseFeatureLevel(3), define_template(), define_game_config(), *train_candidate("m"), *train_candidate("n")
+    )
     assert target_reached_reason(cluster.state, "hex8_4p") == ""
     config = replace(cluster.state.configs()[CONFIG], target_elo=600)
-    cluster.apply_steps(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     assert target_reached_reason(cluster.state, CONFIG) == "", "it has no champion"
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
-    cluster.apply_steps(RecordMatch("m1", CONFIG, pairs(participant("m"), participant("n"), wins=90, losses=10)))
+    cluster.apply_steps(
+        RecordMatch("m1", CONFIG, build_pair_result(participant("m"), participant("n"), wins=90, losses=10))
+    )
     assert target_reached_reason(cluster.state, CONFIG) == "", "no games tie it to a baseline"
-    cluster.apply_steps(RecordMatch("m2", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
+    cluster.apply_steps(RecordMatch("m2", CONFIG, build_pair_result(participant("m"), "random", wins=90, losses=10)))
     rating, target = integers_in(target_reached_reason(cluster.state, CONFIG))
     assert (rating // 100, target) == (7, 600)
-    cluster.apply_steps(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=10, losses=90)))
+    cluster.apply_steps(RecordMatch("m3", CONFIG, build_pair_result(participant("m"), "random", wins=10, losses=90)))
     assert target_reached_reason(cluster.state, CONFIG) == ""
 
 
@@ -457,10 +469,12 @@ def test_weights_of_a_heuristic_are_rated_and_are_no_model():
 
 
 def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
-    cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("m"), *trained("n"))
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
+    cluster = given(
+        RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("m"), *train_candidate("n")
+    )
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
-    cluster.apply_steps(RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
+    cluster.apply_steps(RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=90, losses=10)))
     assert not target_reached_reason(cluster.state, CONFIG)
     for rating, reached in ((599, False), (600, True), (None, False)):
         cluster.apply_steps(RecordRating(CONFIG, digest_of("m"), rating))

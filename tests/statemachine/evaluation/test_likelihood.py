@@ -19,7 +19,7 @@ from statemachine.evaluation.progress import plan_results, read
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.evaluation.sprt import Sprt, evaluate_sprt
 from statemachine.types import Format, Tally
-from tests.support.state_machine import CONFIG, digest_of, given, pairs, trained
+from tests.support.state_machine import CONFIG, build_pair_result, digest_of, given, train_candidate
 
 ONE_SIDED = StartPlan2("t", CONFIG, Format.SEQUENTIAL, ("new", "base"), 4_000, sprt=OneSidedSprt(-1_750, 30_250))
 
@@ -79,7 +79,7 @@ def test_the_expected_length_depends_on_the_bounds_and_for_logistic_elo_on_the_d
 
 @pytest.mark.parametrize(("level", "exact", "gauntlet_llr"), [(3, False, 1777), (4, True, 35.86)])
 def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, gauntlet_llr):
-    cluster = given(RaiseFeatureLevel(level), *trained("new"))
+    cluster = given(RaiseFeatureLevel(level), *train_candidate("new"))
     cluster.apply_steps(
         StartGauntlet("g", CONFIG, digest_of("new"), "random"),
         StartPlan("t", CONFIG, Format.SEQUENTIAL, ("a", "b"), 100),
@@ -97,7 +97,7 @@ def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, 
 )
 def test_a_one_sided_test_names_the_player_to_keep(wins, losses, over, winner):
     cluster = given(RaiseFeatureLevel(4), ONE_SIDED)
-    cluster.apply_steps(RecordMeeting("m", "t", "test", pairs("new", "base", wins, losses)))
+    cluster.apply_steps(RecordMeeting("m", "t", "test", build_pair_result("new", "base", wins, losses)))
     outcome = read(cluster.state.plans["t"], plan_results(cluster.state, "t"))
     assert (outcome.over, outcome.winner) == (over, winner)
 

@@ -19,13 +19,13 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    claim_work,
+    complete_job,
     digest_of,
     given,
-    pairs,
     participant,
-    trained,
+    train_candidate,
 )
 
 A, B = participant("a"), participant("b")
@@ -33,14 +33,14 @@ START = StartPlan("cup", CONFIG, Format.ROUND_ROBIN, (A, B, "random"), 4)
 
 
 def cup() -> StateMachineCluster:
-    return given(*trained("a"), *trained("b"), START)
+    return given(*train_candidate("a"), *train_candidate("b"), START)
 
 
 def played(cluster: StateMachineCluster, work: str, meeting: str, result: MatchResult) -> StateMachineCluster:
     cluster.apply_steps(
         add_work(work, "evaluation", gauntlet="cup", params={"meeting": meeting} if meeting else {}),
-        claimed(f"claim-{work}", work_types=("evaluation",)),
-        completed(work, match=result),
+        claim_work(f"claim-{work}", work_types=("evaluation",)),
+        complete_job(work, match=result),
     )
     return cluster
 
@@ -63,12 +63,12 @@ def test_a_plan_is_started_once():
     ],
 )
 def test_a_plan_that_could_not_be_played_is_refused(change, code, word):
-    cluster = given(*trained("a"), *trained("b"), StartGauntlet("g", CONFIG, digest_of("a"), "random"))
+    cluster = given(*train_candidate("a"), *train_candidate("b"), StartGauntlet("g", CONFIG, digest_of("a"), "random"))
     cluster.assert_refused(replace(START, **change), code, word)
 
 
 def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
-    cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
+    cluster = played(cup(), "e1", "1.1", build_pair_result(B, "random", wins=2))
     (match,) = cluster.state.matches.values()
     assert (match.counted, match.gauntlet) == (InPlan("cup", "1.1"), "")
     assert [*plan_results(cluster.state, "cup")] == [("1.1", *sorted((B, "random")))]
@@ -77,14 +77,14 @@ def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
 
 
 def test_an_evaluation_that_names_no_match_counts_for_the_ratings_alone():
-    cluster = played(cup(), "e1", "", pairs(B, "random", wins=2))
+    cluster = played(cup(), "e1", "", build_pair_result(B, "random", wins=2))
     assert [m.counted for m in cluster.state.matches.values()] == [UNSET]
     assert plan_results(cluster.state, "cup") == {}
 
 
 def test_a_result_that_does_not_fit_the_plan_is_refused():
-    cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
-    stranger = RecordMeeting("m1", "cup", "1.1", pairs("heuristic", "random", wins=2))
+    cluster = played(cup(), "e1", "1.1", build_pair_result(B, "random", wins=2))
+    stranger = RecordMeeting("m1", "cup", "1.1", build_pair_result("heuristic", "random", wins=2))
     cluster.assert_refused(stranger, Code.INVALID, "heuristic")
     wide = MatchResult(B, "random", (Tally(1, 1, 4, 0, 0),), (0,) * 8 + (1,))
     cluster.assert_refused(RecordMeeting("m1", "cup", "1.1", wide), Code.INVALID, "1.1", 2)
@@ -93,7 +93,7 @@ def test_a_result_that_does_not_fit_the_plan_is_refused():
 
 def test_games_from_outside_count_once():
     cluster = cup()
-    found = RecordMeeting("m1", "cup", "1.1", pairs("random", B, wins=2), "arena")
+    found = RecordMeeting("m1", "cup", "1.1", build_pair_result("random", B, wins=2), "arena")
     assert cluster.apply_steps(found) == {"match": "m1"}
     assert cluster.apply_steps(found) == {"match": "m1", "repeat": True}
     (row,) = plan_results(cluster.state, "cup").values()
@@ -104,8 +104,8 @@ def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
     cluster = cup()
     cluster.apply_steps(
         RecordMeeting("m2", "cup", "1.1", MatchResult(B, "random", (Tally(1, 1, 1, 0, 0),))),
-        RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)),
-        RecordMeeting("m3", "cup", "1.2", pairs(A, "random", wins=2)),
+        RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)),
+        RecordMeeting("m3", "cup", "1.2", build_pair_result(A, "random", wins=2)),
         VoidMatch("m1", "broken engine"),
     )
     check_indexes(cluster.state)
@@ -119,11 +119,11 @@ def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
 
 def test_a_match_that_is_over_stays_as_it_is():
     cluster = cup()
-    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
+    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))
     cluster.assert_refused(
-        RecordMeeting("m2", "cup", "1.1", pairs("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1"
+        RecordMeeting("m2", "cup", "1.1", build_pair_result("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1"
     )
-    played(cluster, "late", "1.1", pairs("random", B, wins=9))
+    played(cluster, "late", "1.1", build_pair_result("random", B, wins=9))
     (row,) = plan_results(cluster.state, "cup").values()
     assert row.matches == 1
     assert [m.counted for m in cluster.state.matches.values()] == [InPlan("cup", "1.1"), UNSET]
@@ -147,7 +147,7 @@ def test_a_forfeit_is_recorded_once_for_a_player_and_once_for_a_match():
 
 def test_a_plan_is_completed_by_what_its_games_say():
     cluster = cup()
-    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
+    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))
     cluster.assert_refused(EndPlan("cup", "completed", winner=B, games=2), Code.EVIDENCE, 4, 2)
     cluster.assert_refused(EndPlan("cup", "running"), Code.INVALID, "'running'")
     cluster.assert_refused(EndPlan("cap", "cancelled"), Code.NOT_FOUND, "'cap'")
@@ -155,24 +155,26 @@ def test_a_plan_is_completed_by_what_its_games_say():
     assert [cluster.apply_steps(end), cluster.apply_steps(end)] == ["completed", "completed"]
     cluster.assert_refused(EndPlan("cup", "cancelled"), Code.ILLEGAL_TRANSITION, "completed")
     cluster.assert_refused(ForfeitMatch("cup", "1.1", "late"), Code.ILLEGAL_TRANSITION)
-    cluster.assert_refused(RecordMeeting("m2", "cup", "1.1", pairs(B, "random", wins=2)), Code.ILLEGAL_TRANSITION)
-    assert cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))["repeat"]
+    cluster.assert_refused(
+        RecordMeeting("m2", "cup", "1.1", build_pair_result(B, "random", wins=2)), Code.ILLEGAL_TRANSITION
+    )
+    assert cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))["repeat"]
     assert (cluster.state.plans["cup"].winner, cluster.events("PlanEnded")) == (B, ["cup"])
 
 
 def test_games_that_end_after_the_plan_count_for_the_ratings_alone():
     cluster = cup()
     cluster.apply_steps(EndPlan("cup", "cancelled", "not needed"))
-    played(cluster, "e1", "1.1", pairs(B, "random", wins=2))
+    played(cluster, "e1", "1.1", build_pair_result(B, "random", wins=2))
     assert plan_results(cluster.state, "cup") == {}
     assert len(cluster.state.standings) == 1
 
 
 def test_a_plan_is_the_same_after_a_snapshot():
-    cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
+    cluster = played(cup(), "e1", "1.1", build_pair_result(B, "random", wins=2))
     twin = cluster.copy_via_snapshot()
     for one in (cluster, twin):
-        played(one, "e2", "2.1", pairs(A, "random", wins=1, losses=1))
+        played(one, "e2", "2.1", build_pair_result(A, "random", wins=1, losses=1))
     readings = [read(one.state.plans["cup"], plan_results(one.state, "cup")) for one in (cluster, twin)]
     assert readings[0] == readings[1]
     assert readings[0].meetings[0].over

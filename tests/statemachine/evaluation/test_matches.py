@@ -11,14 +11,14 @@ from statemachine.types import MatchResult, Tally
 from tests.support.state_machine import (
     CONFIG,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    claim_work,
+    complete_job,
     digest_of,
     given,
-    pairs,
     participant,
     rows_digest,
-    trained,
+    train_candidate,
 )
 
 
@@ -28,7 +28,7 @@ def record(name, result, config=CONFIG) -> RecordMatch:
 
 def test_a_match_is_counted_once_by_its_id():
     cluster = given()
-    once = record("m1", pairs("heuristic", "random", wins=3))
+    once = record("m1", build_pair_result("heuristic", "random", wins=3))
     assert cluster.apply_steps(once) == {"match": "m1"}
     assert cluster.apply_steps(once) == {"match": "m1", "repeat": True}
     (standing,) = cluster.state.standings.values()
@@ -50,15 +50,17 @@ def test_a_score_is_read_from_what_a_program_counts(counts, score):
 
 
 def test_the_same_id_with_other_results_is_refused():
-    cluster = given(record("m1", pairs("heuristic", "random", wins=3)))
-    cluster.assert_refused(record("m1", pairs("heuristic", "random", wins=4)), Code.CONFLICT, "'m1'")
-    cluster.assert_refused(record("m1", pairs("heuristic", "random", wins=3), "hex8_3p"), Code.CONFLICT, "'m1'")
+    cluster = given(record("m1", build_pair_result("heuristic", "random", wins=3)))
+    cluster.assert_refused(record("m1", build_pair_result("heuristic", "random", wins=4)), Code.CONFLICT, "'m1'")
+    cluster.assert_refused(
+        record("m1", build_pair_result("heuristic", "random", wins=3), "hex8_3p"), Code.CONFLICT, "'m1'"
+    )
 
 
 def test_a_pair_has_one_standing_whoever_was_named_first():
     cluster = given(
-        record("m1", pairs("heuristic", "random", wins=3, draws=1)),
-        record("m2", pairs("random", "heuristic", wins=2, losses=5)),
+        record("m1", build_pair_result("heuristic", "random", wins=3, draws=1)),
+        record("m2", build_pair_result("random", "heuristic", wins=2, losses=5)),
     )
     (standing,) = cluster.state.standings.values()
     assert (standing.a, standing.b, standing.matches) == ("heuristic", "random", 2)
@@ -75,22 +77,22 @@ def test_games_with_other_numbers_of_seats_are_summed_apart():
 
 
 def test_a_match_without_games_is_no_result():
-    given().assert_refused(record("m1", pairs("a", "b")), Code.INVALID)
+    given().assert_refused(record("m1", build_pair_result("a", "b")), Code.INVALID)
 
 
 def test_nobody_plays_against_oneself_for_a_rating():
-    given().assert_refused(record("m1", pairs("a", "a", wins=1)), Code.INVALID)
+    given().assert_refused(record("m1", build_pair_result("a", "a", wins=1)), Code.INVALID)
 
 
 def test_a_participant_whose_model_is_unknown_is_refused():
     given().assert_refused(
-        record("m1", pairs(participant("ghost"), "random", wins=1)), Code.NOT_FOUND, digest_of("ghost")[:20]
+        record("m1", build_pair_result(participant("ghost"), "random", wins=1)), Code.NOT_FOUND, digest_of("ghost")[:20]
     )
 
 
 def test_a_two_player_model_never_enters_a_four_player_table():
-    cluster = given(*trained("m2p"))
-    result = pairs(participant("m2p"), "random", wins=1)
+    cluster = given(*train_candidate("m2p"))
+    result = build_pair_result(participant("m2p"), "random", wins=1)
     cluster.assert_refused(record("m1", result, "square8_4p"), Code.INVALID, CONFIG, "square8_4p")
     cluster.apply_steps(record("m1", result))
 
@@ -108,7 +110,7 @@ def test_a_match_without_groups_is_a_result_for_the_table():
 
 
 def test_a_bad_workers_match_is_taken_back_exactly():
-    cluster = given(record("m1", pairs("a", "b", wins=3, draws=1)))
+    cluster = given(record("m1", build_pair_result("a", "b", wins=3, draws=1)))
     before = dict(cluster.state.standings)
     cluster.apply_steps(record("m2", MatchResult("b", "a", (Tally(1, 2, 5, 4, 3),))))
     assert cluster.apply_steps(VoidMatch("m2", "its engine was broken")) is True
@@ -118,13 +120,17 @@ def test_a_bad_workers_match_is_taken_back_exactly():
 
 
 def test_voiding_the_only_match_of_a_pair_leaves_no_trace_in_the_table():
-    cluster = given(record("m1", pairs("a", "b", wins=3)), VoidMatch("m1", ""))
+    cluster = given(record("m1", build_pair_result("a", "b", wins=3)), VoidMatch("m1", ""))
     assert cluster.state.standings == {}
     assert cluster.state.matches["m1"].voided == "void"
 
 
 def test_a_match_is_voided_once():
-    cluster = given(record("m1", pairs("a", "b", wins=3)), record("m2", pairs("a", "b", wins=1)), VoidMatch("m1", "x"))
+    cluster = given(
+        record("m1", build_pair_result("a", "b", wins=3)),
+        record("m2", build_pair_result("a", "b", wins=1)),
+        VoidMatch("m1", "x"),
+    )
     before = rows_digest(cluster.state)
     assert cluster.apply_steps(VoidMatch("m1", "x")) is False
     assert rows_digest(cluster.state) == before
@@ -133,12 +139,12 @@ def test_a_match_is_voided_once():
 
 def test_an_item_queued_anew_under_an_old_name_records_a_match_of_its_own():
     cluster = given(
-        record("e1", pairs("x", "y", wins=1)), add_work("e1", "evaluation"), claimed("c1"),
-        completed("e1", match=pairs("a", "b", wins=2)),
+        record("e1", build_pair_result("x", "y", wins=1)), add_work("e1", "evaluation"), claim_work("c1"),
+        complete_job("e1", match=build_pair_result("a", "b", wins=2)),
     )  # fmt: skip
     assert list(cluster.state.matches) == ["e1", "e1.1@1"]
 
 
 def test_a_model_is_known_by_its_bytes_and_not_by_its_file_name():
-    cluster = given(*trained("m1"), *trained("m2"))
+    cluster = given(*train_candidate("m1"), *train_candidate("m2"))
     assert {digest_of("m1"), digest_of("m2")} == set(cluster.state.models)

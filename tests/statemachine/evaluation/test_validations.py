@@ -8,16 +8,16 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
-    pairs,
     participant,
-    template,
-    trained,
+    train_candidate,
 )
 
 MODEL = digest_of("m1")
@@ -26,22 +26,27 @@ MODEL = digest_of("m1")
 def play(cluster: StateMachineCluster, outcome: object) -> None:
     """Run the model's next baseline check with the given outcome."""
     name = validation_items(cluster.state, CONFIG, MODEL)[1]
-    cluster.apply_steps(add_work(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
+    cluster.apply_steps(
+        add_work(name, "evaluation", max_attempts=1), claim_work(f"c-{name}", work_types=("evaluation",))
+    )
     cluster.apply_steps(outcome(name))  # type: ignore[operator]
 
 
 def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> None:
-    cluster = given(template(), game_config(), *trained("m0"), *trained("m1"))
+    cluster = given(define_template(), define_game_config(), *train_candidate("m0"), *train_candidate("m1"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m0"), "", Evidence("initial")))
     assert failed_validation(cluster.state, CONFIG, MODEL) is None
     assert failed_validation(cluster.state, CONFIG, digest_of("m0")) is None, "a champion is no candidate"
-    play(cluster, failed)
+    play(cluster, fail_job)
     rows, following = validation_items(cluster.state, CONFIG, MODEL)
     assert ([row.work for row in rows], following) == ([rows[0].work], f"{rows[0].work}-1")
     assert next_retry_ms(rows) == rows[0].finished_at_ms + MIN_BACKOFF_MS
     (found,) = candidates_with_failed_evaluation(cluster.state, CONFIG, 5)
     assert (found.digest, found.at_ms) == (MODEL, rows[0].finished_at_ms)
     assert "it broke" in found.reason
-    play(cluster, lambda name: completed(name, counts={}, match=pairs(participant("m1"), "random", wins=1)))
+    play(
+        cluster,
+        lambda name: complete_job(name, counts={}, match=build_pair_result(participant("m1"), "random", wins=1)),
+    )
     assert failed_validation(cluster.state, CONFIG, MODEL) is None
     assert [*candidates_with_failed_evaluation(cluster.state, CONFIG, 5)] == []

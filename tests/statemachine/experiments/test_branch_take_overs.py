@@ -25,19 +25,21 @@ from tests.support.state_machine import (
     TEMPLATE,
     add_work,
     assign_work,
-    completed,
+    change_setting,
+    complete_job,
     digest_of,
     given,
-    node,
-    setting,
+    join_node,
 )
 
 FAST = f"{CONFIG}.fast"
 
 
 def learning(level=4, **settings):
-    cluster = given(RaiseFeatureLevel(level), node("a", slots=50), setting(f"template/{TEMPLATE}", Template(("run",))))
-    cluster.apply_steps(setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
+    cluster = given(
+        RaiseFeatureLevel(level), join_node("a", slots=50), change_setting(f"template/{TEMPLATE}", Template(("run",)))
+    )
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
     return cluster
 
 
@@ -48,7 +50,7 @@ def take_over(cluster, branch, changes, model, previous):
 
 def training(name, key, weights):
     output = Output("model.pt", digest_of(weights), 1_000, "model")
-    return add_work(name, "training", config=key), assign_work(name, "a"), completed(name, 0, outputs=(output,))
+    return add_work(name, "training", config=key), assign_work(name, "a"), complete_job(name, 0, outputs=(output,))
 
 
 @pytest.mark.parametrize(("stage", "kind", "name"), [("play", "model", "second"), ("show", "games", "ours")])
@@ -63,15 +65,15 @@ def test_files_of_a_finished_branch_use_the_programs_of_its_parent(stage, kind, 
 
 def test_the_code_of_a_finished_branch_is_protected_and_never_silently_left_out():
     cluster = learning()
-    cluster.apply_steps(setting("retention", Retention(work_ms=10_000)))
-    cluster.apply_steps(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=10_000)))
+    cluster.apply_steps(change_setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
     cluster.apply_steps(StartBranches((spec(version=NEW.digest),)), *promoted("second", "first", SLOW))
     cluster.advance_time(1)
     cluster.apply_steps(EndBranch(SLOW, "completed", "done"))
     assert NEW.digest in versions_in_use(cluster.state)
     cluster.advance_time(11_000)
     assert NEW.digest not in versions_in_use(cluster.state)
-    cluster.apply_steps(setting("project/othello", ProjectVersions((OLD,), selected=OLD.digest)))
+    cluster.apply_steps(change_setting("project/othello", ProjectVersions((OLD,), selected=OLD.digest)))
     cluster.assert_refused(TakeOverBranch(SLOW, "late"), Code.CONFLICT)
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")
 
@@ -79,7 +81,7 @@ def test_the_code_of_a_finished_branch_is_protected_and_never_silently_left_out(
 @pytest.mark.parametrize(("level", "status", "alerts"), [(4, BranchStatus.CANCELLED, 0), (3, BranchStatus.RUNNING, 1)])
 def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, status, alerts):
     cluster = learning(level)
-    cluster.apply_steps(setting("retention", Retention(former_models=1)))
+    cluster.apply_steps(change_setting("retention", Retention(former_models=1)))
     take_over(cluster, SLOW, None, "second", "first")
     cluster.apply_steps(*promoted("third", "second"), *promoted("fourth", "third"), ForgetArtifact(digest_of("second")))
     cluster.apply_steps(AddHolder(digest_of("fourth"), "a"), TakeBackBranch(SLOW, "late"))
@@ -108,9 +110,9 @@ def test_undoing_a_take_over_replaces_a_champion_that_the_branch_has_gained_sinc
 )
 def test_a_branch_whose_training_states_have_expired_does_not_resume(level, has_state, delay_ms, status):
     cluster = learning(level)
-    cluster.apply_steps(setting("retention", Retention(work_ms=10_000)))
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=10_000)))
     take_over(cluster, SLOW, {}, "second", "first")
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(("run",), state=has_state)))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(("run",), state=has_state)))
     cluster.advance_time(delay_ms).apply_steps(TakeBackBranch(SLOW, "late"))
     assert cluster.state.branches[SLOW].status is status
     assert queries.champion_digest(cluster.state, CONFIG) == digest_of("first")

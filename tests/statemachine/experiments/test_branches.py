@@ -36,17 +36,17 @@ from tests.support.state_machine import (
     TEMPLATE,
     add_work,
     assign_work,
-    claimed,
-    completed,
+    build_pair_result,
+    change_setting,
+    claim_work,
+    complete_job,
     digest_of,
     games_file,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
-    setting,
-    started,
-    trained,
+    start_job,
+    train_candidate,
 )
 
 SLOW = f"{CONFIG}.slow"
@@ -72,20 +72,24 @@ def played(name, games=10, key=CONFIG):
     return (
         add_work(name, config=key),
         assign_work(name, "a"),
-        completed(name, games, outputs=(games_file(name, games),)),
+        complete_job(name, games, outputs=(games_file(name, games),)),
     )
 
 
 def promoted(name, previous="", key=CONFIG):
     """Return steps that promote a model to champion."""
     evidence = Evidence(kind="operator", note="it is") if previous else Evidence(kind="initial")
-    return *trained(name, key), PromoteModel(key, digest_of(name), digest_of(previous) if previous else "", evidence)
+    return *train_candidate(name, key), PromoteModel(
+        key, digest_of(name), digest_of(previous) if previous else "", evidence
+    )
 
 
 def learning(**settings):
     """A cluster whose config has a champion and a file of games."""
-    cluster = given(RaiseFeatureLevel(3), node("a", slots=50), setting(f"template/{TEMPLATE}", Template(("run",))))
-    cluster.apply_steps(setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
+    cluster = given(
+        RaiseFeatureLevel(3), join_node("a", slots=50), change_setting(f"template/{TEMPLATE}", Template(("run",)))
+    )
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
     return cluster
 
 
@@ -108,7 +112,8 @@ def test_a_branch_inherits_everything_that_it_does_not_override():
 def test_inherited_settings_follow_the_parent_even_after_a_restart():
     cluster = learning()
     cluster.apply_steps(
-        StartBranches((spec(),)), setting(f"config/{CONFIG}", config(weight=33, gate=Gate(Stage(TEMPLATE), elo1=50)))
+        StartBranches((spec(),)),
+        change_setting(f"config/{CONFIG}", config(weight=33, gate=Gate(Stage(TEMPLATE), elo1=50))),
     )
     for state in (cluster.state, cluster.copy_via_snapshot().state):
         assert state.config(SLOW).weight == 33
@@ -144,16 +149,18 @@ def test_a_branch_does_nothing_while_its_changes_do_not_fit_its_parent():
     cluster.apply_steps(StartBranches((spec(changes={"selfplay.ahead_games": "2000"}),)))
     assert cluster.state.config(SLOW).enabled
     training = Training(Stage(TEMPLATE), games_between=3_000)
-    cluster.apply_steps(setting(f"config/{CONFIG}", config(training=training)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config(training=training)))
     assert not cluster.state.config(SLOW).enabled
-    cluster.apply_steps(setting(f"config/{CONFIG}", config()))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config()))
     assert cluster.state.config(SLOW).enabled
 
 
 def test_its_models_are_rated_together_with_those_of_its_parent():
     cluster = learning()
     cluster.apply_steps(StartBranches((spec(),)), *promoted("second", "first", SLOW))
-    cluster.apply_steps(RecordMatch("m", SLOW, pairs(participant("second"), participant("first"), wins=20, losses=10)))
+    cluster.apply_steps(
+        RecordMatch("m", SLOW, build_pair_result(participant("second"), participant("first"), wins=20, losses=10))
+    )
     table = config_results(cluster.state, SLOW)
     assert table.standings == config_results(cluster.state, CONFIG).standings
     assert [row.participant for row in rankings(table)] == [participant("second")]
@@ -198,8 +205,8 @@ def test_branches_that_share_their_games_learn_from_those_of_their_group():
 
 def test_its_jobs_run_its_own_version_of_the_project():
     cluster = learning()
-    cluster.apply_steps(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")))
+    cluster.apply_steps(change_setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(("run",), project="othello")))
     cluster.apply_steps(
         StartBranches((spec(changes={}, version=NEW.digest),)), *played("ours", key=SLOW), *played("theirs")
     )
@@ -209,7 +216,7 @@ def test_its_jobs_run_its_own_version_of_the_project():
 
 def test_taking_over_moves_settings_version_champion_and_games_in_one_step_and_back():
     cluster = learning()
-    cluster.apply_steps(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
+    cluster.apply_steps(change_setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
     cluster.apply_steps(
         StartBranches((spec(version=NEW.digest),)), *played("ours", key=SLOW), *promoted("second", "first", SLOW)
     )
@@ -251,7 +258,7 @@ def test_undoing_a_take_over_resumes_a_branch_that_was_running():
 def test_what_changed_since_is_not_taken_back():
     cluster = learning()
     cluster.apply_steps(
-        StartBranches((spec(),)), TakeOverBranch(SLOW, "why not"), setting(f"config/{CONFIG}", config(weight=5))
+        StartBranches((spec(),)), TakeOverBranch(SLOW, "why not"), change_setting(f"config/{CONFIG}", config(weight=5))
     )
     cluster.assert_refused(TakeBackBranch(SLOW, "no"), Code.CONFLICT, f"config/{CONFIG}")
     assert cluster.state.config(CONFIG).weight == 5
@@ -260,13 +267,16 @@ def test_what_changed_since_is_not_taken_back():
 def test_changes_that_no_longer_fit_are_not_taken_over():
     cluster = learning()
     cluster.apply_steps(StartBranches((spec(changes={"selfplay.ahead_games": "2000"}),)))
-    cluster.apply_steps(setting(f"config/{CONFIG}", config(training=Training(Stage(TEMPLATE), games_between=3_000))))
+    cluster.apply_steps(
+        change_setting(f"config/{CONFIG}", config(training=Training(Stage(TEMPLATE), games_between=3_000)))
+    )
     cluster.assert_refused(TakeOverBranch(SLOW, "why not"), Code.INVALID, "ahead_games")
     cluster.assert_refused(TakeBackBranch(SLOW, "why not"), Code.ILLEGAL_TRANSITION, SLOW)
-    cluster.apply_steps(setting(f"config/{CONFIG}", config(steps=(Step("export", Stage(TEMPLATE)),))))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config(steps=(Step("export", Stage(TEMPLATE)),))))
     export = f"{CONFIG}.export"
     cluster.apply_steps(
-        StartBranches((spec(export, {"steps.export.stage.priority": "7"}),)), setting(f"config/{CONFIG}", config())
+        StartBranches((spec(export, {"steps.export.stage.priority": "7"}),)),
+        change_setting(f"config/{CONFIG}", config()),
     )
     assert not cluster.state.config(export).enabled
     cluster.assert_refused(TakeOverBranch(export, "why not"), Code.INVALID, "steps")
@@ -286,13 +296,13 @@ def test_the_end_of_a_branch_cancels_its_items_and_tests_and_nothing_of_others()
     cluster = learning()
     cluster.apply_steps(
         StartBranches((spec(),)),
-        *trained("c", SLOW),
+        *train_candidate("c", SLOW),
         add_work("w", config=SLOW),
         add_work("r", config=SLOW),
         add_work("o"),
     )
     cluster.apply_steps(add_work("x", "export", SLOW, depends_on=("w",)))
-    cluster.apply_steps(assign_work("r", "a"), started("r"))
+    cluster.apply_steps(assign_work("r", "a"), start_job("r"))
     cluster.apply_steps(StartGauntlet("t", SLOW, digest_of("c"), participant("first")))
     cluster.apply_steps(EndBranch(SLOW, "completed", "its time is used"))
     status = {name: str(cluster.state.work[name].status) for name in ("w", "r", "o")}
@@ -315,7 +325,7 @@ def test_the_end_of_a_branch_cancels_its_items_and_tests_and_nothing_of_others()
 )
 def test_an_invalid_branch_is_rejected_and_none_of_its_group_starts(wrong, said):
     cluster = learning()
-    cluster.apply_steps(setting(f"config/{CONFIG}.taken", config()))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}.taken", config()))
     cluster.assert_refused(StartBranches((spec(), wrong)), Code.INVALID, said)
 
 
@@ -330,11 +340,11 @@ def test_a_repeat_starts_nothing_and_other_content_is_refused():
     assert cluster.apply_steps(start)["repeat"]
     cluster.assert_refused(StartBranches((spec(changes={}),)), Code.CONFLICT, SLOW)
     cluster.assert_refused(StartBranches((spec(f"{CONFIG}.b"), spec(f"{CONFIG}.b"))), Code.INVALID)
-    cluster.assert_refused(setting(f"config/{SLOW}", config()), Code.CONFLICT, SLOW)
+    cluster.assert_refused(change_setting(f"config/{SLOW}", config()), Code.CONFLICT, SLOW)
 
 
 def test_without_a_champion_only_a_branch_that_starts_anew_can_begin():
-    cluster = given(RaiseFeatureLevel(3), setting(f"config/{CONFIG}", config()))
+    cluster = given(RaiseFeatureLevel(3), change_setting(f"config/{CONFIG}", config()))
     cluster.assert_refused(StartBranches((spec(),)), Code.CONFLICT, CONFIG)
     cluster.apply_steps(StartBranches((spec(anew=True),)))
     assert cluster.state.branches[SLOW].model == ""
@@ -344,7 +354,7 @@ def test_a_finished_branch_can_be_taken_over_and_equal_values_stay():
     cluster = learning()
     cluster.apply_steps(StartBranches((spec(),)), EndBranch(SLOW, "completed", "its time is used"))
     rate = Training(Stage(TEMPLATE, params={"learning_rate": "3e-4"}))
-    cluster.apply_steps(setting(f"config/{CONFIG}", config(training=rate)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config(training=rate)))
     version = cluster.state.settings[f"config/{CONFIG}"].version
     assert cluster.apply_steps(TakeOverBranch(SLOW, "it learns faster"))["settings"] == []
     cluster.apply_steps(TakeBackBranch(SLOW, "it was chance"))
@@ -361,14 +371,14 @@ def test_machine_time_counts_by_the_speed_of_the_machine_and_ratings_count_nothi
         """Return the machine time that a job of 8 seconds adds."""
         before = state.totals[key].spent.machine_ms
         work = f"{key}-{worker}-{before}"
-        cluster.apply_steps(add_work(work, config=key), claimed(work, worker, configs=(key,)), started(work))
-        cluster.advance_time(8_000).apply_steps(completed(work, games))
+        cluster.apply_steps(add_work(work, config=key), claim_work(work, worker, configs=(key,)), start_job(work))
+        cluster.advance_time(8_000).apply_steps(complete_job(work, games))
         return state.totals[key].spent.machine_ms - before
 
     assert spent("fast", 100, CONFIG) == 8_000
     spent("slow", 25, CONFIG)
     assert spent("slow", 25, SLOW) == 2_000
     assert spent("unmeasured", 7, SLOW) == 8_000
-    cluster.apply_steps(add_work("e", "evaluation", SLOW), assign_work("e", "a"), started("e"))
+    cluster.apply_steps(add_work("e", "evaluation", SLOW), assign_work("e", "a"), start_job("e"))
     cluster.advance_time(8_000, beating=("a",))
     assert spending.compute_job_spending(state, cluster.job("e")) == Spent()

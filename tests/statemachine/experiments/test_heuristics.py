@@ -10,9 +10,9 @@ from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.errors import Code
 from statemachine.experiments.heuristics import selfplay_weights_digest, weights_player_name, weights_test_name
 from statemachine.types import Format
-from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node
+from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
-UPGRADED = (RaiseFeatureLevel(3), node("worker", feature_level=3))
+UPGRADED = (RaiseFeatureLevel(3), join_node("worker", feature_level=3))
 NEW, NEWER = digest_of("new"), digest_of("newer")
 
 
@@ -37,7 +37,7 @@ def test_only_a_file_of_weights_for_the_config_is_a_player(known: RegisterArtifa
 
 
 def test_weights_are_players_once_every_node_knows_that():
-    given(node("worker"), file(NEW)).assert_refused(meeting(NEW), Code.NOT_FOUND)
+    given(join_node("worker"), file(NEW)).assert_refused(meeting(NEW), Code.NOT_FOUND)
 
 
 def test_the_newest_weights_that_won_and_can_be_had_are_in_use():

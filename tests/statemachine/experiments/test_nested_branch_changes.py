@@ -8,7 +8,7 @@ from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
 from statemachine.settings.codec import MAX_DEPTH
-from tests.support.state_machine import CONFIG, game_config, given, template
+from tests.support.state_machine import CONFIG, define_game_config, define_template, given
 
 
 def nested(depth: int) -> StartBranches:
@@ -17,7 +17,7 @@ def nested(depth: int) -> StartBranches:
 
 
 def test_the_refusal_is_the_same_whether_or_not_the_decoder_runs_out_of_stack() -> None:
-    cluster = given(RaiseFeatureLevel(4), template(), game_config())
+    cluster = given(RaiseFeatureLevel(4), define_template(), define_game_config())
     decodable, too_deep = (cluster.assert_refused(nested(depth), Code.INVALID, MAX_DEPTH) for depth in (100, 2_000))
     assert decodable == too_deep
 
@@ -28,6 +28,6 @@ def test_a_stack_overflow_keeps_the_code_of_release_0_3_0_at_its_level(level: in
     def overflow(*_: object) -> str:
         raise RecursionError
 
-    cluster = given(RaiseFeatureLevel(level), template(), game_config())
+    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config())
     monkeypatch.setattr("statemachine.settings.branches._apply_changes", overflow)
     cluster.assert_refused(nested(2_000), code)

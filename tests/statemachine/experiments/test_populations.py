@@ -22,10 +22,10 @@ from tests.support.state_machine import (
     add_work,
     assign_work,
     digest_of,
-    failed,
+    fail_job,
     participant,
-    started,
-    trained,
+    start_job,
+    train_candidate,
 )
 
 NAME = f"{CONFIG}.p"
@@ -72,9 +72,9 @@ def test_members_share_the_new_games_where_trainings_take_most_of_the_machines()
     cluster = population()
     cluster.apply_steps(*played("x", 60, key=WEAK))
     assert totals_with_shared_games(cluster.state, STRONG).untrained_game_count == 70, "10 are those of the parent"
-    cluster.apply_steps(add_work("t", "training", WEAK), assign_work("t", "a"), started("t"))
+    cluster.apply_steps(add_work("t", "training", WEAK), assign_work("t", "a"), start_job("t"))
     cluster.advance_time(8_000, beating=("a",))
-    cluster.apply_steps(failed("t"))
+    cluster.apply_steps(fail_job("t"))
     found = totals_with_shared_games(cluster.state, STRONG)
     assert (found.untrained_game_count, found.champion_game_count) == (70 // 3, 70)
     cluster.apply_steps(EndBranch(THIRD, "cancelled", "test"))
@@ -86,10 +86,10 @@ def test_jobs_that_run_count_as_machine_time_of_their_member():
     cluster.apply_steps(
         add_work("w", config=WEAK),
         assign_work("w", "a"),
-        started("w"),
+        start_job("w"),
         add_work("o"),
         assign_work("o", "a"),
-        started("o"),
+        start_job("o"),
     )
     cluster.advance_time(8_000, beating=("a",))
     spent = spending.current_spending(cluster.state, [WEAK, STRONG, "chess"])
@@ -100,7 +100,7 @@ def test_jobs_that_run_count_as_machine_time_of_their_member():
 
 def test_the_weakest_goes_on_from_the_champion_of_the_strongest_with_nothing_left_of_its_own():
     cluster = population()
-    cluster.apply_steps(*promoted("w", "first", WEAK), *promoted("s", "first", STRONG), *trained("new", WEAK))
+    cluster.apply_steps(*promoted("w", "first", WEAK), *promoted("s", "first", STRONG), *train_candidate("new", WEAK))
     cluster.apply_steps(add_work("open", config=WEAK), StartGauntlet("t", WEAK, digest_of("new"), participant("w")))
     assert cluster.apply_steps(restart())
     for state in (cluster.state, cluster.copy_via_snapshot().state):

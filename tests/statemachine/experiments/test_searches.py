@@ -13,11 +13,11 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    build_pair_result,
+    complete_job,
+    define_template,
     given,
-    node,
-    pairs,
-    template,
+    join_node,
 )
 
 RATE = Dimension("rate", "0.001", "1", log=True)
@@ -91,7 +91,7 @@ def test_generations_follow_each_other(cluster: StateMachineCluster):
 def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: StateMachineCluster):
     first, second = (evaluation_name("s", 1, number) for number in (0, 1))
     cluster.apply_steps(
-        node("a"),
+        join_node("a"),
         add_work(first, "search"),
         add_work(second, "search"),
         assign_work(second, "a"),
@@ -142,11 +142,11 @@ def test_the_same_search_is_started_once(cluster: StateMachineCluster):
     ],
 )
 def test_a_space_that_makes_no_sense_is_refused_with_the_name_of_the_parameter(space, words):
-    given(node("a")).assert_refused(search(*space), Code.INVALID, "'s'", words)
+    given(join_node("a")).assert_refused(search(*space), Code.INVALID, "'s'", words)
 
 
 def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
-    cluster = given(template())
+    cluster = given(define_template())
     cluster.assert_refused(search(evaluation=add_work("w")), Code.INVALID, "measure")
     cluster.assert_refused(search(evaluation=add_work("w", template="x"), measure="loss"), Code.INVALID, "template/x")
     cluster.assert_refused(search(population=3), Code.INVALID, "population")
@@ -159,8 +159,8 @@ def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
 
 def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: StateMachineCluster):
     name = evaluation_name("s", 1, 0)
-    cluster.apply_steps(node("a"), add_work(name, "evaluation"), assign_work(name, "a"))
-    cluster.apply_steps(completed(name, match=pairs("tuned", "random", 3)))
+    cluster.apply_steps(join_node("a"), add_work(name, "evaluation"), assign_work(name, "a"))
+    cluster.apply_steps(complete_job(name, match=build_pair_result("tuned", "random", 3)))
     assert (cluster.status(name), cluster.state.matches, cluster.state.totals) == ("completed", {}, {})
 
 

@@ -13,7 +13,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.indexes import deadlines
 from statemachine.settings import codec as settings_codec
 from tests.statemachine.test_snapshot import busy
-from tests.support.state_machine import add_work, assign_work, given, node, template
+from tests.support.state_machine import add_work, assign_work, define_template, given, join_node
 
 SPANS = some.fixed_dictionaries({span: some.integers(1, 10**9) for span in deadlines.TABLE_BY_DURATION})
 ROWS = busy().state
@@ -71,7 +71,10 @@ def test_a_longer_retention_keeps_what_would_have_gone():
 def test_a_job_that_does_not_start_is_lost_after_the_present_span():
     timing = st.Timing(lease_ms={"default": 200_000})
     cluster = given(
-        ChangeSetting("timing", settings_codec.encode(timing)), template(), node("a"), add_work("w1", template="run")
+        ChangeSetting("timing", settings_codec.encode(timing)),
+        define_template(),
+        join_node("a"),
+        add_work("w1", template="run"),
     )
     cluster.apply_steps(assign_work("w1", "a"))
     cluster.apply_steps(ChangeSetting("timing", settings_codec.encode(replace(timing, start_within_ms=210_000))))

@@ -32,16 +32,16 @@ from tests.support.state_machine import (
     Step,
     add_work,
     assign_work,
-    beat,
-    claimed,
+    change_setting,
+    claim_work,
+    define_game_config,
     digest_of,
-    game_config,
     given,
+    join_node,
     model_file,
-    node,
     rows_digest,
-    setting,
-    trained,
+    send_heartbeats,
+    train_candidate,
 )
 
 NODES = ("a", "b", "c")
@@ -52,7 +52,7 @@ TIMING = Timing(
 
 def queued(*steps: Step) -> StateMachineCluster:
     nodes = (gang_node(name, gpus=1) for name in NODES)
-    return given(RaiseFeatureLevel(4), setting("timing", TIMING), *nodes, gang_item("w"), *steps)
+    return given(RaiseFeatureLevel(4), change_setting("timing", TIMING), *nodes, gang_item("w"), *steps)
 
 
 def running() -> tuple[StateMachineCluster, Job, Job]:
@@ -100,7 +100,7 @@ def test_each_member_has_its_own_job_fence_and_short_lease() -> None:
         ((), PlaceGang("w", (MemberPlacement("a", 1), MemberPlacement("b", 7))), Code.STALE_INCARNATION),
         ((DrainPeer("b", True),), placed("w", "a", "b"), Code.INELIGIBLE),
         ((gang_node("far", "west"),), placed("w", "a", "far"), Code.INELIGIBLE),
-        ((node("x"), node("y")), placed("w", "x", "y"), Code.INELIGIBLE),
+        ((join_node("x"), join_node("y")), placed("w", "x", "y"), Code.INELIGIBLE),
         ((replace(gang_node("host"), role="ssh"),), placed("w", "a", "host"), Code.INELIGIBLE),
         ((), gang_item("external", template=""), Code.INVALID),
     ],
@@ -119,7 +119,7 @@ def test_members_need_the_same_gpu_model() -> None:
 
 
 def test_an_external_worker_cannot_claim_a_gang() -> None:
-    assert queued().apply_steps(claimed("c1")) == []
+    assert queued().apply_steps(claim_work("c1")) == []
 
 
 def test_only_an_item_with_several_nodes_needs_level_4_or_changes_its_encoding() -> None:
@@ -163,7 +163,7 @@ def test_a_gang_whose_member_is_late_is_released_with_a_backoff() -> None:
 
 @pytest.mark.parametrize(("gang_lease_ms", "expected_ms"), [(12_000, 12_000), (1_000, 3 * TIMING.heartbeat_ms)])
 def test_a_gang_lease_lasts_at_least_three_heartbeats(gang_lease_ms: int, expected_ms: int) -> None:
-    cluster = queued(setting("timing", replace(TIMING, gang_lease_ms=gang_lease_ms)), placed("w", "a", "b"))
+    cluster = queued(change_setting("timing", replace(TIMING, gang_lease_ms=gang_lease_ms)), placed("w", "a", "b"))
     assert [member.lease_ms for member in start_gang(cluster, "w")] == [expected_ms, expected_ms]
 
 
@@ -303,14 +303,14 @@ def test_a_cancelled_gang_can_be_retried_only_after_all_members_end_and_is_delet
     cluster.apply_steps(succeeds(second), CancelWork("w"))
     assert desired_states(cluster) == ["stop", "stop"]
     cluster.assert_refused(RetryWork("w"), Code.CONFLICT)
-    cluster.apply_steps(fails(first, "stopped"), setting("retention", Retention(work_ms=2_000)))
+    cluster.apply_steps(fails(first, "stopped"), change_setting("retention", Retention(work_ms=2_000)))
     cluster.advance_time(4_000)
     assert not cluster.state.jobs
 
 
 def branch(changes: dict[str, str], level: int) -> tuple[StateMachineCluster, StartBranches]:
     promotion = PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
-    cluster = given(RaiseFeatureLevel(level), game_config(), *trained("m"), promotion)
+    cluster = given(RaiseFeatureLevel(level), define_game_config(), *train_candidate("m"), promotion)
     return cluster, StartBranches((BranchSpec(f"{CONFIG}.x", CONFIG, "x", changes),))
 
 
@@ -353,7 +353,7 @@ def test_any_order_of_commands_keeps_gangs_whole_with_one_result_per_item(seeds:
         for _ in range(250):
             if rng.random() < 0.04:
                 cluster.advance_time(rng.choice((2_000, 8_000, 14_000)), beating=rng.sample(NODES, rng.randint(1, 3)))
-                cluster.when(beat(*NODES))
+                cluster.when(send_heartbeats(*NODES))
             command = random_command(cluster, rng)
             before = {name: row.attempts for name, row in cluster.state.work.items()}
             (result,) = cluster.apply(command)

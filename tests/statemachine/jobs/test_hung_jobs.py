@@ -18,12 +18,12 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    claimed,
-    completed,
+    change_setting,
+    claim_work,
+    complete_job,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    start_job,
 )
 
 KIND = f"selfplay {CONFIG}"
@@ -52,15 +52,15 @@ def told(cluster: StateMachineCluster, work: str, games: int) -> RecordHeartbeat
 
 
 def fleet(floor_ms: int = 60_000) -> StateMachineCluster:
-    return given(setting("timing", Timing(hung_floor_ms=floor_ms)), node("a", slots=8))
+    return given(change_setting("timing", Timing(hung_floor_ms=floor_ms)), join_node("a", slots=8))
 
 
 def run_well(cluster: StateMachineCluster, silence_ms: int) -> None:
     name = f"well-{next(numbers)}"
-    cluster.apply_steps(add_work(name), assign_work(name, "a"), started(name))
+    cluster.apply_steps(add_work(name), assign_work(name, "a"), start_job(name))
     cluster.advance_time(silence_ms, beating=("a",))
     cluster.apply_steps(told(cluster, name, 1))
-    cluster.advance_time(1_000, beating=("a",)).apply_steps(completed(name))
+    cluster.advance_time(1_000, beating=("a",)).apply_steps(complete_job(name))
 
 
 def test_the_longest_silence_of_each_success_is_remembered_for_its_kind():
@@ -71,14 +71,14 @@ def test_the_longest_silence_of_each_success_is_remembered_for_its_kind():
 
 
 def test_a_run_without_progress_is_one_gap_and_an_unseen_run_is_ignored():
-    cluster = fleet().when(add_work("w1"), assign_work("w1", "a"), started("w1")).advance_time(30_000, beating=("a",))
-    cluster.apply_steps(completed("w1"), add_work("w2"), assign_work("w2", "a"), completed("w2"))
+    cluster = fleet().when(add_work("w1"), assign_work("w1", "a"), start_job("w1")).advance_time(30_000, beating=("a",))
+    cluster.apply_steps(complete_job("w1"), add_work("w2"), assign_work("w2", "a"), complete_job("w2"))
     assert cluster.state.paces[KIND].silences_ms == (30_000,)
 
 
 def test_a_part_and_progress_before_the_start_say_nothing_about_the_pace_of_a_kind():
     cluster = fleet().when(add_work("w1"), assign_work("w1", "a"))
-    cluster.apply_steps(told(cluster, "w1", 1), started("w1"))
+    cluster.apply_steps(told(cluster, "w1", 1), start_job("w1"))
     cluster.advance_time(30_000, beating=("a",))
     cluster.apply_steps(CompleteJob("w1.1", 1, counts={"games": 1}, stopped=True))
     assert cluster.state.paces == {}
@@ -90,7 +90,7 @@ def test_a_job_that_is_silent_for_too_long_hangs_and_the_evidence_says_how_long(
         run_well(cluster, 40_000)
     cluster.apply_steps(add_work("w1"), assign_work("w1", "a"))
     assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
-    cluster.apply_steps(started("w1"))
+    cluster.apply_steps(start_job("w1"))
     cluster.apply_steps(told(cluster, "w1", 7))
     cluster.advance_time(119_000, beating=("a",))
     assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
@@ -105,7 +105,7 @@ def test_nothing_hangs_while_its_node_is_not_heard_nor_right_after_it_came_back(
     cluster = fleet()
     for _ in range(3):
         run_well(cluster, 10_000)
-    cluster.apply_steps(add_work("w1"), assign_work("w1", "a"), started("w1"))
+    cluster.apply_steps(add_work("w1"), assign_work("w1", "a"), start_job("w1"))
     cluster.advance_time(100_000)
     assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""
     cluster.advance_time(1_000, beating=("a",))
@@ -119,6 +119,6 @@ def test_a_claimed_job_is_judged_by_its_own_renewals():
     cluster = fleet()
     for _ in range(3):
         run_well(cluster, 10_000)
-    cluster.apply_steps(add_work("w1"), claimed("c1", "stranger"), started("w1"))
+    cluster.apply_steps(add_work("w1"), claim_work("c1", "stranger"), start_job("w1"))
     cluster.advance_time(70_000)
     assert hung_jobs.explain_if_hung(cluster.state, cluster.job("w1")) == ""

@@ -18,15 +18,15 @@ from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
     add_work,
     assign_work,
-    beat,
-    claimed,
-    completed,
-    failed,
+    change_setting,
+    claim_work,
+    complete_job,
+    fail_job,
     games_file,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    send_heartbeats,
+    start_job,
 )
 
 
@@ -39,17 +39,17 @@ def test_a_count_halves_with_each_half_life(count, half_lives, left):
 
 
 def test_a_success_forgives_half_of_the_failures():
-    cluster = given(node("a"))
+    cluster = given(join_node("a"))
     for n in range(4):
-        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), failed(f"w{n}"))
-    cluster.apply_steps(add_work("w9"), assign_work("w9", "a"), completed("w9"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), fail_job(f"w{n}"))
+    cluster.apply_steps(add_work("w9"), assign_work("w9", "a"), complete_job("w9"))
     assert cluster.state.peers["a"].failures == 2
 
 
 def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_hold_is_over():
-    cluster = given(setting("limits", Limits(failures_before_hold=3)), node("a"))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=3)), join_node("a"))
     for n in range(3):
-        cluster.apply_steps(add_work(f"w{n}", max_attempts=1), assign_work(f"w{n}", "a"), failed(f"w{n}"))
+        cluster.apply_steps(add_work(f"w{n}", max_attempts=1), assign_work(f"w{n}", "a"), fail_job(f"w{n}"))
     assert cluster.events("PeerHeld") == ["a"]
     cluster.apply_steps(add_work("next"))
     cluster.assert_placement_refused(assign_work("next", "a"), "held", 3)
@@ -63,13 +63,13 @@ def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_
 
 def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back():
     peers = ("a", "b", "c")
-    cluster = given(setting("limits", Limits(failures_before_hold=4)), *(node(peer) for peer in peers))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=4)), *(join_node(peer) for peer in peers))
     items = [f"w{n}" for n in range(30)]
     cluster.apply_steps(*(add_work(work) for work in items))
     for turn in range(3):
         for n, work in enumerate(items):
             cluster.apply_steps(
-                assign_work(work, peers[(n + turn) % 3]), failed(work, "user" if n % 2 else "no_output")
+                assign_work(work, peers[(n + turn) % 3]), fail_job(work, "user" if n % 2 else "no_output")
             )
         cluster.advance_time(120_000, beating=peers)
     assert {cluster.status(work) for work in items} == {"failed"}
@@ -77,27 +77,27 @@ def test_a_broken_template_dead_letters_its_items_and_holds_no_node_back():
 
 
 def test_both_of_two_nodes_may_fail_at_a_program_but_one_alone_is_held_back():
-    cluster = given(setting("limits", Limits(failures_before_hold=3)), node("a"), node("b"))
-    cluster.apply_steps(add_work("b0"), assign_work("b0", "b"), failed("b0", "user"))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=3)), join_node("a"), join_node("b"))
+    cluster.apply_steps(add_work("b0"), assign_work("b0", "b"), fail_job("b0", "user"))
     for n in range(3):
-        cluster.apply_steps(add_work(f"a{n}"), assign_work(f"a{n}", "a"), failed(f"a{n}", "user"))
+        cluster.apply_steps(add_work(f"a{n}"), assign_work(f"a{n}", "a"), fail_job(f"a{n}", "user"))
     assert (cluster.state.peers["a"].failures, cluster.state.peers["b"].failures) == (0, 1)
     for n in range(3):
         # No job of this other config has failed on node `b`.
-        cluster.apply_steps(add_work(f"c{n}", config="hex8_3p"), assign_work(f"c{n}", "a"), failed(f"c{n}", "user"))
+        cluster.apply_steps(add_work(f"c{n}", config="hex8_3p"), assign_work(f"c{n}", "a"), fail_job(f"c{n}", "user"))
     assert cluster.events("PeerHeld") == ["a"]
 
 
 def test_a_failure_of_the_machine_counts_wherever_else_it_happens_at_level_1():
-    cluster = given(setting("limits", Limits(failures_before_hold=2)), node("a"), node("b"))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=2)), join_node("a"), join_node("b"))
     for work, peer in (("a0", "a"), ("b0", "b"), ("a1", "a"), ("b1", "b")):
-        cluster.apply_steps(add_work(work), assign_work(work, peer), failed(work, "cuda"))
+        cluster.apply_steps(add_work(work), assign_work(work, peer), fail_job(work, "cuda"))
     assert cluster.events("PeerHeld") == ["a", "b"]
 
 
 def fleet(*nodes, **limits):
     """A cluster at feature level 2."""
-    return given(setting("limits", Limits(**limits)), *nodes, RaiseFeatureLevel(2))
+    return given(change_setting("limits", Limits(**limits)), *nodes, RaiseFeatureLevel(2))
 
 
 CLASSES = ("user", "no_output", "oom", "cuda", "timeout", "hung", "infrastructure", "preempted", "stopped")
@@ -108,8 +108,8 @@ CLASSES = ("user", "no_output", "oom", "cuda", "timeout", "hung", "infrastructur
 def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_back_whatever_way_it_ends(error_class):
     """An empty error class cycles through all error classes."""
     names = ("a", "b", "c")
-    voter = node("v", slots=0, feature_level=2)
-    cluster = fleet(voter, *(node(name, feature_level=2) for name in names), failures_before_hold=4)
+    voter = join_node("v", slots=0, feature_level=2)
+    cluster = fleet(voter, *(join_node(name, feature_level=2) for name in names), failures_before_hold=4)
     items = [f"w{n}" for n in range(4)]
     cluster.apply_steps(*(add_work(work) for work in items))
     turn = 0
@@ -118,53 +118,56 @@ def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_
             row = cluster.state.work[work]
             if row.status == "pending" and row.ready_at_ms <= cluster.now_ms:
                 turn += 1
-                cluster.apply_steps(assign_work(work, names[turn % 3]), started(work))
-                cluster.apply_steps(failed(work, error_class or CLASSES[turn % len(CLASSES)]))
+                cluster.apply_steps(assign_work(work, names[turn % 3]), start_job(work))
+                cluster.apply_steps(fail_job(work, error_class or CLASSES[turn % len(CLASSES)]))
         cluster.advance_time(60_000, beating=("v", *names))
     assert {cluster.status(work) for work in items} == {"failed"}
     assert cluster.events("PeerHeld") == []
 
 
 def test_a_node_on_which_all_fails_is_held_back_while_others_do_the_same_work():
-    cluster = fleet(*(node(name, feature_level=2) for name in "abc"), failures_before_hold=3)
+    cluster = fleet(*(join_node(name, feature_level=2) for name in "abc"), failures_before_hold=3)
     for n in range(3):
-        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), failed(f"w{n}", "infrastructure"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), fail_job(f"w{n}", "infrastructure"))
     assert cluster.events("PeerHeld") == ["a"]
 
 
 def test_at_most_half_of_the_nodes_of_a_sort_are_held_back():
-    gpu_nodes = (node(name, gpus=1, feature_level=2) for name in ("g1", "g2"))
-    others = (node(name, feature_level=2) for name in ("a", "b", "c"))
-    cluster = fleet(*gpu_nodes, *others, node("v", slots=0, feature_level=2), failures_before_hold=2)
+    gpu_nodes = (join_node(name, gpus=1, feature_level=2) for name in ("g1", "g2"))
+    others = (join_node(name, feature_level=2) for name in ("a", "b", "c"))
+    cluster = fleet(*gpu_nodes, *others, join_node("v", slots=0, feature_level=2), failures_before_hold=2)
     for peer in ("g1", "g2", "a", "b", "c"):
         for n in range(6):
             # Each item has a different config, so failures cannot be compared between nodes.
             work = f"{peer}-{n}"
             cluster.apply_steps(add_work(work, config=work, max_attempts=1))
             if not cluster.state.peers[peer].held_until_ms:
-                cluster.apply_steps(assign_work(work, peer), failed(work))
+                cluster.apply_steps(assign_work(work, peer), fail_job(work))
     assert cluster.events("PeerHeld") == ["g1", "a"]
 
 
 def test_the_only_node_is_never_held_back_nor_is_the_only_one_with_gpus():
-    for fleet_of in ((node("a", feature_level=2),), (node("a", gpus=1, feature_level=2), node("b", feature_level=2))):
+    for fleet_of in (
+        (join_node("a", feature_level=2),),
+        (join_node("a", gpus=1, feature_level=2), join_node("b", feature_level=2)),
+    ):
         cluster = fleet(*fleet_of, failures_before_hold=1, flaps_before_hold=1)
-        cluster.apply_steps(add_work("w"), assign_work("w", "a"), failed("w"))
-        cluster.advance_time(50_000, beating=("b",)).apply_steps(beat("a"))
+        cluster.apply_steps(add_work("w"), assign_work("w", "a"), fail_job("w"))
+        cluster.advance_time(50_000, beating=("b",)).apply_steps(send_heartbeats("a"))
         assert (cluster.state.peers["a"].flaps, cluster.events("PeerHeld")) == (1, [])
 
 
 def test_a_job_without_a_process_does_not_count_against_its_node():
-    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"), failed("w1", "lost"))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"), fail_job("w1", "lost"))
     assert (cluster.state.peers["a"].failures, cluster.state.work["w1"].attempts) == (0, 0)
     assert cluster.status("w1") == "pending"
 
 
 def test_a_node_that_flaps_is_held_back_and_an_operator_may_lift_it():
-    cluster = given(setting("limits", Limits(flaps_before_hold=2)), node("a"), add_work("w1"))
+    cluster = given(change_setting("limits", Limits(flaps_before_hold=2)), join_node("a"), add_work("w1"))
     for _ in range(2):
         assert cluster.state.peers["a"].held_until_ms == 0
-        cluster.advance_time(50_000).apply_steps(beat("a"))
+        cluster.advance_time(50_000).apply_steps(send_heartbeats("a"))
     assert integers_in(cluster.state.peers["a"].held_reason) == [2]
     cluster.assert_placement_refused(assign_work("w1", "a"), "held", cluster.state.peers["a"].held_reason)
     cluster.apply_steps(DrainPeer("a", False), assign_work("w1", "a"))
@@ -173,15 +176,17 @@ def test_a_node_that_flaps_is_held_back_and_an_operator_may_lift_it():
 
 def test_returns_that_lie_far_apart_hold_nobody_back():
     timing = Timing(failure_half_life_ms=100_000)
-    cluster = given(setting("timing", timing), setting("limits", Limits(flaps_before_hold=2)), node("a"))
+    cluster = given(
+        change_setting("timing", timing), change_setting("limits", Limits(flaps_before_hold=2)), join_node("a")
+    )
     for _ in range(4):
-        cluster.advance_time(50_000).apply_steps(beat("a"))
+        cluster.advance_time(50_000).apply_steps(send_heartbeats("a"))
         cluster.advance_time(150_000, beating=("a",))
     assert cluster.events("PeerHeld") == []
 
 
 def test_a_worker_that_is_no_peer_is_neither_blamed_nor_credited():
-    cluster = given(add_work("w1"), claimed("c1", "stranger"), completed("w1"))
+    cluster = given(add_work("w1"), claim_work("c1", "stranger"), complete_job("w1"))
     assert cluster.state.peers == {}
 
 
@@ -189,7 +194,7 @@ def test_a_worker_that_is_no_peer_is_neither_blamed_nor_credited():
 
 
 def test_a_node_that_leaves_gives_its_work_back_at_once_and_is_expected_no_more():
-    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
     cluster.apply_steps(LeavePeer("a", 1, "the provider takes it back"), LeavePeer("a", 1))
     assert cluster.status("w1") == "pending"
     assert cluster.state.work["w1"].attempts == 0
@@ -197,18 +202,18 @@ def test_a_node_that_leaves_gives_its_work_back_at_once_and_is_expected_no_more(
     assert (row.status, row.left) == (PeerStatus.DEAD, "the provider takes it back")
     assert cluster.events("PeerLeft") == ["a"]
     cluster.assert_placement_refused(assign_work("w1", "a"), "peer_left", row.left)
-    assert cluster.apply_steps(beat("a")) == {"a": "not_found"}
+    assert cluster.apply_steps(send_heartbeats("a")) == {"a": "not_found"}
     cluster.apply_steps(RemovePeer("a", "sold"))
 
 
 def test_a_node_that_left_comes_back_by_joining():
-    cluster = given(node("a"), LeavePeer("a", 1), node("a", incarnation=2))
+    cluster = given(join_node("a"), LeavePeer("a", 1), join_node("a", incarnation=2))
     row = cluster.state.peers["a"]
     assert (row.status, row.left, row.flaps) == (PeerStatus.ALIVE, "", 0)
 
 
 def test_only_the_current_process_of_a_node_can_leave():
-    cluster = given(node("a", incarnation=2))
+    cluster = given(join_node("a", incarnation=2))
     cluster.assert_refused(LeavePeer("a", 1), Code.STALE_INCARNATION, "'a'", "2", "1")
     cluster.assert_refused(LeavePeer("z", 1), Code.NOT_FOUND, "'z'")
 
@@ -217,8 +222,10 @@ def test_only_the_current_process_of_a_node_can_leave():
 
 
 def test_a_job_that_is_stopped_because_it_hangs_ends_as_a_failure_with_the_evidence():
-    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
-    cluster.apply_steps(StopJob("w1.1", 1, "it made no progress for 900 s", "hung"), failed("w1", "stopped", "SIGTERM"))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
+    cluster.apply_steps(
+        StopJob("w1.1", 1, "it made no progress for 900 s", "hung"), fail_job("w1", "stopped", "SIGTERM")
+    )
     job = cluster.state.jobs["w1.1"]
     assert (job.actual, job.error_class) == (Actual.FAILED, "hung")
     assert mentions(job.error, job.reason, "SIGTERM")
@@ -228,7 +235,7 @@ def test_a_job_that_is_stopped_because_it_hangs_ends_as_a_failure_with_the_evide
 
 
 def test_what_a_hung_job_had_made_counts_and_its_node_is_blamed_all_the_same():
-    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
     cluster.apply_steps(StopJob("w1.1", 1, "no progress", "hung"))
     cluster.apply_steps(CompleteJob("w1.1", 1, counts={"games": 3}, outputs=(games_file("x", 3),), stopped=True))
     assert cluster.status("w1") == "completed"

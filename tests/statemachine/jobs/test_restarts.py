@@ -21,11 +21,11 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
-    failed,
+    complete_job,
+    fail_job,
     given,
-    node,
-    started,
+    join_node,
+    start_job,
 )
 
 
@@ -34,7 +34,7 @@ def restarted(count: int = 1, error_class: str = "cuda", error: str = "CUDA erro
 
 
 def running() -> StateMachineCluster:
-    return given(node("a"), node("b"), add_work("w"), assign_work("w", "a"), started("w"))
+    return given(join_node("a"), join_node("b"), add_work("w"), assign_work("w", "a"), start_job("w"))
 
 
 def told(cluster: StateMachineCluster, counts: dict[str, int], total: dict[str, int] | None = None) -> None:
@@ -52,7 +52,7 @@ def test_a_restart_records_the_error_and_consumes_no_attempt() -> None:
     assert not cluster.state.peers["a"].failures, "a failure that was healed speaks against nobody"
     cluster.apply_steps(restarted(2, "infrastructure", "killed"))
     assert cluster.job("w").times_restarted == 2
-    assert cluster.apply_steps(completed("w"))["published"]
+    assert cluster.apply_steps(complete_job("w"))["published"]
     assert cluster.state.work["w"].attempts == 1
 
 
@@ -67,7 +67,7 @@ def test_a_repeat_of_a_restart_is_answered_like_the_first_and_counts_once() -> N
 
 
 def test_a_program_that_failed_before_anybody_saw_it_run_has_started_all_the_same() -> None:
-    cluster = given(node("a"), add_work("w"), assign_work("w", "a"))
+    cluster = given(join_node("a"), add_work("w"), assign_work("w", "a"))
     assert cluster.apply_steps(restarted()) == "run"
     assert cluster.job("w").actual is Actual.RUNNING
     assert cluster.state.work["w"].attempts == 1
@@ -97,7 +97,7 @@ def test_a_restart_under_a_fence_that_is_over_is_refused() -> None:
     cluster = running()
     cluster.assert_refused(RestartJob("w.1", 7, 1, "cuda", "x"), Code.STALE_FENCE)
     cluster.assert_refused(RestartJob("w.9", 1, 1, "cuda", "x"), Code.NOT_FOUND)
-    cluster.apply_steps(failed("w", "user"))
+    cluster.apply_steps(fail_job("w", "user"))
     cluster.assert_refused(restarted(), Code.ILLEGAL_TRANSITION, "'w.1'", "failed")
     lost = running()
     lost.advance_time(400_000)

@@ -12,22 +12,22 @@ from tests.support.messages import mentions
 from tests.support.state_machine import (
     add_work,
     assign_work,
-    claimed,
-    failed,
+    change_setting,
+    claim_work,
+    fail_job,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    start_job,
 )
 
 
 def test_a_failure_returns_the_item_with_a_backoff_that_doubles_up_to_its_cap():
     timing = Timing(backoff_ms=10_000, backoff_cap_ms=25_000)
-    cluster = given(setting("timing", timing), setting("limits", Limits(poisoned_after_peers=99)))
-    cluster.apply_steps(node("a"), add_work("w1", max_attempts=9))
+    cluster = given(change_setting("timing", timing), change_setting("limits", Limits(poisoned_after_peers=99)))
+    cluster.apply_steps(join_node("a"), add_work("w1", max_attempts=9))
     waits = []
     for _ in range(4):
-        cluster.apply_steps(assign_work("w1", "a"), started("w1"), failed("w1"))
+        cluster.apply_steps(assign_work("w1", "a"), start_job("w1"), fail_job("w1"))
         wait = cluster.state.work["w1"].ready_at_ms - cluster.now_ms
         waits.append(wait)
         cluster.advance_time(wait, beating=("a",))
@@ -36,20 +36,20 @@ def test_a_failure_returns_the_item_with_a_backoff_that_doubles_up_to_its_cap():
 
 def test_items_that_failed_together_retry_at_different_times():
     timing = Timing(backoff_ms=10_000, backoff_jitter_percent=20)
-    cluster = given(node("a", slots=9), setting("timing", timing))
+    cluster = given(join_node("a", slots=9), change_setting("timing", timing))
     waits = set()
     for n in range(9):
-        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), started(f"w{n}"), failed(f"w{n}"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), start_job(f"w{n}"), fail_job(f"w{n}"))
         waits.add(cluster.state.work[f"w{n}"].ready_at_ms - cluster.now_ms)
     assert len(waits) > 5
     assert all(10_000 <= wait <= 12_000 for wait in waits)
 
 
 def test_an_item_out_of_attempts_is_a_dead_letter_with_its_reason():
-    cluster = given(node("a"), add_work("w1", max_attempts=2))
+    cluster = given(join_node("a"), add_work("w1", max_attempts=2))
     for answer in ("pending", "failed"):
-        cluster.apply_steps(assign_work("w1", "a"), started("w1"))
-        assert cluster.apply_steps(failed("w1", error="no such engine")) == answer
+        cluster.apply_steps(assign_work("w1", "a"), start_job("w1"))
+        assert cluster.apply_steps(fail_job("w1", error="no such engine")) == answer
         cluster.advance_time(20_000, beating=("a",))
     work = cluster.state.work["w1"]
     assert (work.status, work.attempts, work.error_class) == ("failed", 2, "user")
@@ -60,15 +60,15 @@ def test_an_item_out_of_attempts_is_a_dead_letter_with_its_reason():
 def test_a_process_that_dies_before_anybody_saw_it_run_still_burns_its_attempt():
     cluster = given(add_work("w1", max_attempts=2))
     for n in range(2):
-        cluster.apply_steps(claimed(f"c{n}"), failed("w1"))
+        cluster.apply_steps(claim_work(f"c{n}"), fail_job("w1"))
         cluster.advance_time(20_000)
     assert cluster.status("w1") == "failed"
 
 
 @pytest.mark.parametrize("error_class", ["infrastructure", "preempted", "stopped"])
 def test_a_failure_that_says_nothing_about_the_item_gives_the_attempt_back(error_class):
-    cluster = given(node("a"), node("b"), add_work("w1"), assign_work("w1", "a"), started("w1"))
-    assert cluster.apply_steps(failed("w1", error_class)) == "pending"
+    cluster = given(join_node("a"), join_node("b"), add_work("w1"), assign_work("w1", "a"), start_job("w1"))
+    assert cluster.apply_steps(fail_job("w1", error_class)) == "pending"
     work = cluster.state.work["w1"]
     assert (work.attempts, work.failed_on, work.error_class) == (0, (), error_class)
     assert work.ready_at_ms - cluster.now_ms == (10_000 if error_class == "infrastructure" else 0)
@@ -78,15 +78,17 @@ def killed(cluster, times, exit_code=137, error_class="user", nodes="a"):
     """Kill jobs of `w1` with a signal on each node in turn, and return the item's statuses."""
     statuses = []
     for n in range(times):
-        cluster.apply_steps(assign_work("w1", nodes[n % len(nodes)]), started("w1"))
-        statuses.append(cluster.apply_steps(failed("w1", error_class, "it was ended by signal 9 (SIGKILL)", exit_code)))
+        cluster.apply_steps(assign_work("w1", nodes[n % len(nodes)]), start_job("w1"))
+        statuses.append(
+            cluster.apply_steps(fail_job("w1", error_class, "it was ended by signal 9 (SIGKILL)", exit_code))
+        )
         cluster.advance_time(600_000, beating=nodes)
     return statuses
 
 
 @pytest.mark.parametrize(("error_class", "exit_code"), [("user", 137), ("user", 143), ("oom", 137)])
 def test_the_first_three_kills_from_outside_use_up_no_attempt_and_the_later_ones_do(error_class, exit_code):
-    cluster = given(RaiseFeatureLevel(3), node("a"), add_work("w1", max_attempts=2))
+    cluster = given(RaiseFeatureLevel(3), join_node("a"), add_work("w1", max_attempts=2))
     assert killed(cluster, 3, exit_code, error_class) == ["pending"] * 3
     assert cluster.state.work["w1"].attempts == 0
     assert killed(cluster, 2, exit_code, error_class) == ["pending", "failed"]
@@ -96,10 +98,10 @@ def test_the_first_three_kills_from_outside_use_up_no_attempt_and_the_later_ones
 
 
 def test_kills_on_three_nodes_hold_no_item_back_but_memory_that_ran_out_on_three_does():
-    cluster = given(RaiseFeatureLevel(3), *map(node, "abc"), add_work("w1", max_attempts=9))
+    cluster = given(RaiseFeatureLevel(3), *map(join_node, "abc"), add_work("w1", max_attempts=9))
     assert killed(cluster, 3, nodes="abc") == ["pending"] * 3
     assert cluster.state.work["w1"].failed_on == ()
-    cluster = given(RaiseFeatureLevel(3), *map(node, "abc"), add_work("w1", max_attempts=9))
+    cluster = given(RaiseFeatureLevel(3), *map(join_node, "abc"), add_work("w1", max_attempts=9))
     assert killed(cluster, 3, error_class="oom", nodes="abc") == ["pending", "pending", "failed"]
 
 
@@ -108,18 +110,18 @@ def test_kills_on_three_nodes_hold_no_item_back_but_memory_that_ran_out_on_three
     [(2, "user", 137), (3, "user", 1), (3, "user", 139), (3, "timeout", 137), (3, "hung", 143)],
 )
 def test_a_fault_of_the_program_uses_up_an_attempt_and_so_does_every_kill_below_level_3(level, error_class, exit_code):
-    cluster = given(RaiseFeatureLevel(level), node("a"), add_work("w1", max_attempts=2))
+    cluster = given(RaiseFeatureLevel(level), join_node("a"), add_work("w1", max_attempts=2))
     assert killed(cluster, 2, exit_code, error_class) == ["pending", "failed"]
 
 
 def test_an_item_that_fails_on_three_nodes_is_poison_whatever_attempts_are_left():
-    cluster = given(*(node(n) for n in "abc"), add_work("w1", max_attempts=50))
+    cluster = given(*(join_node(n) for n in "abc"), add_work("w1", max_attempts=50))
     for name in "abc":
-        cluster.apply_steps(assign_work("w1", name), started("w1"), failed("w1", "oom", f"out of memory on {name}"))
+        cluster.apply_steps(assign_work("w1", name), start_job("w1"), fail_job("w1", "oom", f"out of memory on {name}"))
         cluster.advance_time(60_000, beating=tuple("abc"))
         if name == "a":
             cluster.apply_steps(
-                assign_work("w1", "b"), started("w1"), failed("w1", "infrastructure", "its keeper was ended")
+                assign_work("w1", "b"), start_job("w1"), fail_job("w1", "infrastructure", "its keeper was ended")
             )
             cluster.advance_time(60_000, beating=tuple("abc"))
     work = cluster.state.work["w1"]
@@ -128,7 +130,7 @@ def test_an_item_that_fails_on_three_nodes_is_poison_whatever_attempts_are_left(
         assert f"out of memory on {name}" in work.reason
     assert mentions(work.reason, 3, "oom")
     assert "keeper" not in work.reason
-    cluster.apply_steps(RetryWork("w1"), assign_work("w1", "a"), started("w1"), failed("w1"))
+    cluster.apply_steps(RetryWork("w1"), assign_work("w1", "a"), start_job("w1"), fail_job("w1"))
     assert (cluster.status("w1"), cluster.state.work["w1"].error_class) == ("pending", "user")
 
 
@@ -136,13 +138,13 @@ def test_an_item_that_is_always_requeued_eventually_fails():
     cluster = given(add_work("w1", max_attempts=1))
     for n in range(20):
         assert cluster.status("w1") == "pending"
-        cluster.apply_steps(claimed(f"c{n}"), failed("w1", "preempted", "spot node taken away"))
+        cluster.apply_steps(claim_work(f"c{n}"), fail_job("w1", "preempted", "spot node taken away"))
     assert cluster.status("w1") == "failed"
     assert mentions(cluster.state.work["w1"].reason, 20)
 
 
 def test_a_retried_item_that_nobody_could_start_gets_as_many_bindings_again():
-    cluster = given(node("a"), add_work("w1", max_attempts=1))
+    cluster = given(join_node("a"), add_work("w1", max_attempts=1))
 
     def hand_back() -> str:
         cluster.advance_time(700_000, beating=("a",))

@@ -18,18 +18,18 @@ from tests.support.gangs import gang_item, gang_node, latest_members, placed, re
 from tests.support.state_machine import (
     StateMachineCluster,
     Step,
+    add_claimable_work,
     add_work,
     assign_work,
-    claimable,
-    claimed,
+    change_setting,
+    claim_work,
+    define_project,
+    define_template,
     digest_of,
-    failed,
+    fail_job,
     given,
-    node,
-    project,
-    setting,
-    started,
-    template,
+    join_node,
+    start_job,
 )
 
 NODES = ("a", "b", "c")
@@ -38,7 +38,7 @@ TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, l
 
 
 def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
-    settings = setting("timing", TIMING), setting("limits", Limits(failures_before_hold=1_000))
+    settings = change_setting("timing", TIMING), change_setting("limits", Limits(failures_before_hold=1_000))
     cluster = given(RaiseFeatureLevel(level), *settings, *map(gang_node, NODES)).advance_time(1)
     cluster.apply_steps(*steps)
     return cluster
@@ -50,7 +50,7 @@ def counts(cluster: StateMachineCluster, name: str = "a") -> dict[str, int]:
 
 
 def not_started(work: str, work_type: str = "selfplay") -> tuple[Step, ...]:
-    return add_work(work, work_type), assign_work(work, "a"), failed(work, "infrastructure")
+    return add_work(work, work_type), assign_work(work, "a"), fail_job(work, "infrastructure")
 
 
 def released(work: str) -> Step:
@@ -64,7 +64,7 @@ def test_a_job_that_does_not_start_counts_once_against_its_node(fault: str, leve
     if fault == "hangs":
         cluster.advance_time(2 * WINDOW_MS, beating=NODES)
     else:
-        cluster.apply_steps(failed("w", "infrastructure") if fault == "fails" else released("w"))
+        cluster.apply_steps(fail_job("w", "infrastructure") if fault == "fails" else released("w"))
     work = cluster.state.work["w"]
     assert (work.status, work.attempts, work.failed_on) == ("pending", 0, ())
     assert counts(cluster) == ({"selfplay": 1, ANY_WORK_TYPE: 1} if level == 5 else {})
@@ -75,10 +75,10 @@ def test_a_job_that_does_not_start_counts_once_against_its_node(fault: str, leve
 @pytest.mark.parametrize(
     "steps",
     [
-        (add_work("w"), assign_work("w", "a"), failed("w", "user")),
-        (add_work("w"), assign_work("w", "a"), started("w"), failed("w", "infrastructure")),
+        (add_work("w"), assign_work("w", "a"), fail_job("w", "user")),
+        (add_work("w"), assign_work("w", "a"), start_job("w"), fail_job("w", "infrastructure")),
         (add_work("w"), assign_work("w", "a"), CancelWork("w"), released("w")),
-        (claimable("w"), claimed("claim", "a"), released("w")),
+        (add_claimable_work("w"), claim_work("claim", "a"), released("w")),
     ],
     ids=["the item is invalid", "the job had started", "the item was cancelled", "an external worker"],
 )
@@ -128,15 +128,15 @@ def test_simultaneous_failures_and_quick_retries_count_once() -> None:
 def test_a_job_that_starts_clears_only_the_records_that_it_disproves() -> None:
     cluster = cluster_with(*not_started("w", "training"))
     cluster.apply_steps(
-        add_work("s1"), assign_work("s1", "a"), started("s1"), add_work("s2"), assign_work("s2", "a"), started("s2")
+        add_work("s1"), assign_work("s1", "a"), start_job("s1"), add_work("s2"), assign_work("s2", "a"), start_job("s2")
     )
     assert counts(cluster) == {"training": 1}
-    cluster.apply_steps(add_work("t", "training", "other"), assign_work("t", "a"), started("t"))
+    cluster.apply_steps(add_work("t", "training", "other"), assign_work("t", "a"), start_job("t"))
     assert counts(cluster) == {}
     assert cluster.state.index.start_failures == {}
 
 
-@pytest.mark.parametrize("reset", [(node("a", incarnation=2),), (DrainPeer("a", True), DrainPeer("a", False))])
+@pytest.mark.parametrize("reset", [(join_node("a", incarnation=2),), (DrainPeer("a", True), DrainPeer("a", False))])
 def test_a_restart_or_a_drain_resets_the_count(reset: tuple[Step, ...]) -> None:
     cluster = cluster_with(*not_started("w1"), *not_started("w2"), *reset)
     assert counts(cluster) == {}
@@ -146,7 +146,9 @@ def test_a_restart_or_a_drain_resets_the_count(reset: tuple[Step, ...]) -> None:
 
 def test_a_slow_build_counts_only_until_it_has_ended() -> None:
     version = ProjectVersion(digest_of("version"))
-    cluster = cluster_with(project(version), template(project="othello"), add_work("w"), assign_work("w", "a"))
+    cluster = cluster_with(
+        define_project(version), define_template(project="othello"), add_work("w"), assign_work("w", "a")
+    )
     cluster.advance_time(WINDOW_MS, beating=NODES)
     assert counts(cluster)["selfplay"] == 1
     cluster.apply_steps(RecordHeartbeats((Beat("a", 1, programs={version.digest: ""}),)))

@@ -13,13 +13,13 @@ from tests.support.gangs import gang_item, gang_node, latest_members, placed, st
 from tests.support.state_machine import (
     StateMachineCluster,
     Step,
+    add_claimable_work,
     add_work,
     assign_work,
-    claimable,
-    claimed,
+    change_setting,
+    claim_work,
     given,
-    setting,
-    started,
+    start_job,
 )
 
 WINDOW_MS, LEASE_MS = 10_000, 60_000
@@ -29,7 +29,7 @@ RENEWAL = RenewJobs((JobProgress("w.1", 1),))
 
 def cluster_with(*steps: Step, level: int = 5, timing: Timing = TIMING) -> StateMachineCluster:
     nodes = (gang_node(name, feature_level=5) for name in "ab")
-    return given(RaiseFeatureLevel(level), setting("timing", timing), *nodes, *steps)
+    return given(RaiseFeatureLevel(level), change_setting("timing", timing), *nodes, *steps)
 
 
 def assert_requeued_after(cluster: StateMachineCluster, wait_ms: int) -> None:
@@ -45,7 +45,7 @@ def test_the_item_of_a_dead_node_is_requeued_when_the_start_lease_expires(level:
     assert cluster.state.work["w"].attempts == 0
 
 
-@pytest.mark.parametrize("report", [RENEWAL, started("w")], ids=["renewed", "running"])
+@pytest.mark.parametrize("report", [RENEWAL, start_job("w")], ids=["renewed", "running"])
 def test_a_job_that_may_be_running_keeps_its_item_for_the_full_lease(report: Step) -> None:
     cluster = cluster_with(add_work("w"), assign_work("w", "a"), report, report)
     assert cluster.copy_via_snapshot().state.jobs == cluster.state.jobs
@@ -72,7 +72,7 @@ def test_a_start_lease_lasts_at_least_three_heartbeats() -> None:
 
 
 def test_an_external_worker_gets_the_full_lease_with_its_claim() -> None:
-    assert_requeued_after(cluster_with(claimable("w"), claimed("claim")), LEASE_MS)
+    assert_requeued_after(cluster_with(add_claimable_work("w"), claim_work("claim")), LEASE_MS)
 
 
 def test_every_member_of_a_gang_has_a_start_lease() -> None:

@@ -19,18 +19,18 @@ from tests.support.state_machine import (
     TEMPLATE,
     add_work,
     assign_work,
-    completed,
+    build_game_inputs,
+    change_setting,
+    complete_job,
+    define_project,
     digest_of,
-    files,
     given,
-    learnt,
+    join_node,
     model_file,
-    node,
-    played,
-    project,
-    setting,
-    started,
-    trained,
+    play_games,
+    produce_models,
+    start_job,
+    train_candidate,
 )
 
 OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40, clean=digit == "a") for digit in "ab")
@@ -40,21 +40,21 @@ OTHER = ProjectVersion("c" * 64)
 
 def learns(name, *games, init="", **told):
     """Steps that train a model on files."""
-    inputs = (*files(*games), *((Input("init", digest_of(init)),) if init else ()))
-    return learnt(add_work(f"train-{name}", "training", inputs=inputs, params={"steps": "9"}), name, **told)
+    inputs = (*build_game_inputs(*games), *((Input("init", digest_of(init)),) if init else ()))
+    return produce_models(add_work(f"train-{name}", "training", inputs=inputs, params={"steps": "9"}), name, **told)
 
 
 def fleet(level=3, **template):
-    cluster = given(RaiseFeatureLevel(level), node("a", slots=9))
-    return cluster.when(setting(f"template/{TEMPLATE}", Template(("run",), **template)))
+    cluster = given(RaiseFeatureLevel(level), join_node("a", slots=9))
+    return cluster.when(change_setting(f"template/{TEMPLATE}", Template(("run",), **template)))
 
 
 def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_made_it():
     cluster = fleet(project="othello", defaults={"steps": "5", "rate": "0.1"})
-    cluster.apply_steps(setting("project/another", ProjectVersions((OTHER,), selected=OTHER.digest)))
-    cluster.apply_steps(project(OLD, NEW), *trained("first"), *played("g1", 10, "first"))
-    cluster.apply_steps(project(NEW, OLD), *played("g2", 30, "first"))
-    cluster.advance_time(6_000).apply_steps(*played("g3", 5), *learns("second", "g1", "g2", "g3", init="first"))
+    cluster.apply_steps(change_setting("project/another", ProjectVersions((OTHER,), selected=OTHER.digest)))
+    cluster.apply_steps(define_project(OLD, NEW), *train_candidate("first"), *play_games("g1", 10, "first"))
+    cluster.apply_steps(define_project(NEW, OLD), *play_games("g2", 30, "first"))
+    cluster.advance_time(6_000).apply_steps(*play_games("g3", 5), *learns("second", "g1", "g2", "g3", init="first"))
     row = cluster.state.derivations[digest_of("second")]
     assert (row.template, row.params) == (TEMPLATE, {"steps": "9", "rate": "0.1"})
     assert (row.version, row.commit) == (NEW.digest, f"{NEW.commit}-dirty")
@@ -67,7 +67,7 @@ def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_ma
 
 def test_it_is_kept_when_the_item_and_its_jobs_are_deleted():
     cluster = fleet()
-    cluster.apply_steps(setting("retention", Retention(work_ms=60_000)), *played("g", 10), *learns("m", "g"))
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), *play_games("g", 10), *learns("m", "g"))
     before = lineage.model_lineage(cluster.state, digest_of("m"))
     cluster.advance_time(120_000)
     assert not cluster.state.work
@@ -76,17 +76,17 @@ def test_it_is_kept_when_the_item_and_its_jobs_are_deleted():
 
 def test_games_are_followed_through_the_steps_before_a_training_and_so_is_their_machine_time():
     cluster = fleet()
-    cluster.apply_steps(*played("g", 10), RegisterArtifact(digest_of("openings"), 5, "book", CONFIG, "a"))
-    inputs = (Input("book", digest_of("openings")), *files("g"))
+    cluster.apply_steps(*play_games("g", 10), RegisterArtifact(digest_of("openings"), 5, "book", CONFIG, "a"))
+    inputs = (Input("book", digest_of("openings")), *build_game_inputs("g"))
     cluster.apply_steps(add_work("export", "export", inputs=inputs))
-    cluster.apply_steps(assign_work("export", "a"), started("export"))
+    cluster.apply_steps(assign_work("export", "a"), start_job("export"))
     cluster.advance_time(4_000, beating=("a",))
     data = Output("data.npz", digest_of("data"), 5, "data")
-    cluster.apply_steps(completed("export", counts={}, outputs=(data,)))
+    cluster.apply_steps(complete_job("export", counts={}, outputs=(data,)))
     cluster.apply_steps(
         AddWork2("t", "training", CONFIG, template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
     )
-    cluster.apply_steps(assign_work("t", "a"), completed("t", counts={}, outputs=(model_file("m"),)))
+    cluster.apply_steps(assign_work("t", "a"), complete_job("t", counts={}, outputs=(model_file("m"),)))
     row = cluster.state.derivations[digest_of("m")]
     assert row.window.games == 10
     assert row.cost.machine_ms == 4_000
@@ -96,7 +96,9 @@ def test_a_window_of_many_files_models_and_versions_takes_little_room():
     cluster = fleet()
     many = 3 * lineage.MAX_SOURCES
     for n in range(many):
-        cluster.apply_steps(*trained(f"m{n}"), *played(f"g{n}", n + 1, f"m{n}", metrics={COMMIT: f"{n:040x}"}))
+        cluster.apply_steps(
+            *train_candidate(f"m{n}"), *play_games(f"g{n}", n + 1, f"m{n}", metrics={COMMIT: f"{n:040x}"})
+        )
     cluster.apply_steps(*learns("last", *(f"g{n}" for n in range(many)), metrics={"note": "x"}))
     row = cluster.state.derivations[digest_of("last")]
     assert (row.window.files, row.window.games) == (many, sum(range(many + 1)))
@@ -110,7 +112,7 @@ def test_a_window_of_many_files_models_and_versions_takes_little_room():
 def test_files_of_a_node_have_the_commit_that_was_checked_out_there():
     cluster = fleet()
     cluster.apply_steps(
-        *played("g1", 10, metrics={COMMIT: "c" * 40}), *played("g2", 5, metrics={COMMIT: "d" * 40 + "-dirty"})
+        *play_games("g1", 10, metrics={COMMIT: "c" * 40}), *play_games("g2", 5, metrics={COMMIT: "d" * 40 + "-dirty"})
     )
     cluster.apply_steps(*learns("m", "g1", "g2", metrics={COMMIT: "e" * 40}))
     row = cluster.state.derivations[digest_of("m")]
@@ -119,16 +121,16 @@ def test_files_of_a_node_have_the_commit_that_was_checked_out_there():
 
 
 def test_programs_that_come_with_a_node_are_those_of_its_release():
-    cluster = given(RaiseFeatureLevel(3), node("a", release="0.3.0"))
+    cluster = given(RaiseFeatureLevel(3), join_node("a", release="0.3.0"))
     argv = ("{python}", "-m", "executors.workloads.training")
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv)), *played("g", 10), *learns("m", "g"))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv)), *play_games("g", 10), *learns("m", "g"))
     row = cluster.state.derivations[digest_of("m")]
     assert row.version == row.window.versions[0].name == "release 0.3.0"
 
 
 def test_an_older_level_stores_no_lineage_but_reports_existing_records():
     cluster = fleet(level=2)
-    cluster.apply_steps(*played("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
+    cluster.apply_steps(*play_games("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
     assert not cluster.state.derivations
     assert cluster.state.artifacts[digest_of("g")].version is msgspec.UNSET
     assert lineage.model_lineage(cluster.state, digest_of("m")).window.games == 10
@@ -137,7 +139,7 @@ def test_an_older_level_stores_no_lineage_but_reports_existing_records():
 @pytest.mark.parametrize("again", [False, True])
 def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_same_id(again):
     cluster = fleet(level=2)
-    cluster.apply_steps(setting("retention", Retention(work_ms=60_000)), *learns("m"))
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), *learns("m"))
     cluster.advance_time(120_000, beating=("a",))
     if again:
         cluster.apply_steps(add_work("train-m", "training"), assign_work("train-m", "a"))

@@ -16,14 +16,14 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    claim_work,
+    complete_job,
     digest_of,
     given,
     model_file,
-    pairs,
     participant,
-    trained,
+    train_candidate,
 )
 
 INITIAL = Evidence("initial")
@@ -35,7 +35,7 @@ def promoted(name, previous="", evidence=INITIAL, config=CONFIG) -> PromoteModel
 
 def crowned(*names: str) -> StateMachineCluster:
     """A cluster whose first model is the champion; the others are candidates."""
-    cluster = given(*(step for name in names for step in trained(name)))
+    cluster = given(*(step for name in names for step in train_candidate(name)))
     cluster.apply_steps(promoted(names[0]))
     return cluster
 
@@ -46,8 +46,8 @@ def passed(cluster: StateMachineCluster, gauntlet: str, candidate: str, against:
     cluster.apply_steps(
         StartGauntlet(gauntlet, CONFIG, digest_of(candidate), participant(against)),
         add_work(work, "evaluation", gauntlet=gauntlet),
-        claimed(f"claim-{gauntlet}", work_types=("evaluation",)),
-        completed(work, match=pairs(participant(candidate), participant(against), wins=pairs_won)),
+        claim_work(f"claim-{gauntlet}", work_types=("evaluation",)),
+        complete_job(work, match=build_pair_result(participant(candidate), participant(against), wins=pairs_won)),
     )
     evidence = Evidence("gauntlet", gauntlet, 2 * pairs_won, pairs_won, llr_milli=3_000, upper_milli=2_944)
     cluster.apply_steps(ConcludeGauntlet(gauntlet, "accepted", evidence))
@@ -59,8 +59,10 @@ def status(cluster: StateMachineCluster, name: str) -> ModelStatus:
 
 
 def test_a_training_makes_a_candidate_with_the_next_generation():
-    cluster = given(add_work("s"), claimed("c"), completed("s", games=7), *trained("first", work_type="initial"))
-    cluster.apply_steps(*trained("second"))
+    cluster = given(
+        add_work("s"), claim_work("c"), complete_job("s", games=7), *train_candidate("first", work_type="initial")
+    )
+    cluster.apply_steps(*train_candidate("second"))
     first, second = (cluster.state.models[digest_of(n)] for n in ("first", "second"))
     assert (first.generation, second.generation) == (0, 1)
     assert (second.status, second.config, second.work, second.games_seen) == ("candidate", CONFIG, "train-second", 7)
@@ -69,27 +71,27 @@ def test_a_training_makes_a_candidate_with_the_next_generation():
 
 
 def test_the_same_weights_trained_again_stay_one_model():
-    cluster = given(*trained("m"), add_work("again", "training"), claimed("c"))
-    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("m"),)))
+    cluster = given(*train_candidate("m"), add_work("again", "training"), claim_work("c"))
+    cluster.apply_steps(complete_job("again", counts={}, outputs=(model_file("m"),)))
     assert cluster.state.models[digest_of("m")].work == "train-m"
     assert cluster.state.totals[CONFIG].generations == 1
 
 
 def test_weights_that_belong_to_another_config_are_not_silently_swallowed():
-    cluster = given(*trained("m"), add_work("other", "training", "hex8_3p"), claimed("c"))
+    cluster = given(*train_candidate("m"), add_work("other", "training", "hex8_3p"), claim_work("c"))
     job = cluster.job("other")
     report = CompleteJob(job.job, job.fence, outputs=(model_file("m"),))
     cluster.assert_refused(report, Code.CONFLICT, "'other'", CONFIG, "hex8_3p")
 
 
 def test_a_model_names_the_one_it_was_trained_from():
-    cluster = given(add_work("t", "training", inputs=(Input("init", digest_of("old")),)), claimed("c"))
-    cluster.apply_steps(completed("t", counts={}, outputs=(model_file("new"),)))
+    cluster = given(add_work("t", "training", inputs=(Input("init", digest_of("old")),)), claim_work("c"))
+    cluster.apply_steps(complete_job("t", counts={}, outputs=(model_file("new"),)))
     assert cluster.state.models[digest_of("new")].parent == digest_of("old")
 
 
 def test_the_first_model_of_a_config_becomes_champion_without_a_test():
-    cluster = given(*trained("m"))
+    cluster = given(*train_candidate("m"))
     assert cluster.apply_steps(promoted("m")) == {"model": digest_of("m"), "previous": ""}
     assert cluster.apply_steps(promoted("m")) == {"model": digest_of("m"), "repeat": True}
     assert cluster.state.index.champions == {CONFIG: digest_of("m")}
@@ -128,7 +130,7 @@ def test_an_operator_must_say_why():
 
 
 def test_evidence_of_another_kind_is_refused():
-    cluster = given(*trained("m"))
+    cluster = given(*train_candidate("m"))
     cluster.assert_refused(promoted("m", evidence=Evidence("trust me")), Code.INVALID, "'trust me'")
 
 
@@ -149,7 +151,7 @@ def test_evidence_must_name_the_games_that_the_table_counted():
 
 
 def test_a_promotion_is_of_a_known_model_of_that_config():
-    cluster = given(*trained("m"))
+    cluster = given(*train_candidate("m"))
     cluster.assert_refused(promoted("ghost"), Code.NOT_FOUND)
     cluster.assert_refused(promoted("m", config="hex8_3p"), Code.INVALID, CONFIG, "hex8_3p")
 
@@ -231,7 +233,7 @@ def test_a_rollback_needs_a_former_champion_and_the_present_one():
 
 @pytest.mark.parametrize("work_type", ["selfplay", "export"])
 def test_any_work_that_makes_a_model_file_makes_a_candidate(work_type):
-    cluster = given(add_work("w", work_type), claimed("c"), completed("w", outputs=(model_file("m"),)))
+    cluster = given(add_work("w", work_type), claim_work("c"), complete_job("w", outputs=(model_file("m"),)))
     assert status(cluster, "m") is ModelStatus.CANDIDATE
 
 

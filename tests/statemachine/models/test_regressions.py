@@ -14,14 +14,14 @@ from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
+    build_pair_result,
+    change_setting,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     given,
-    pairs,
     participant,
-    setting,
-    template,
-    trained,
+    train_candidate,
 )
 
 
@@ -30,21 +30,25 @@ def promotion(name: str, previous: str) -> PromoteModel:
 
 
 def with_candidates(level: int = 4) -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(level), template(), game_config(), *trained("a"))
-    cluster.apply_steps(PromoteModel(CONFIG, digest_of("a"), "", Evidence("initial")), *trained("b"), *trained("c"))
+    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), *train_candidate("a"))
+    cluster.apply_steps(
+        PromoteModel(CONFIG, digest_of("a"), "", Evidence("initial")), *train_candidate("b"), *train_candidate("c")
+    )
     return cluster
 
 
 def ungated() -> StateMachineCluster:
     cluster = with_candidates()
     config = cluster.state.configs()[CONFIG]
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote="always"))))
+    cluster.apply_steps(
+        change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, promote="always")))
+    )
     cluster.apply_steps(promotion("b", "a"))
     return cluster
 
 
 def record(cluster: StateMachineCluster, model: str, opponent: str, wins: int, losses: int) -> None:
-    result = pairs(participant(model), participant(opponent), wins, losses)
+    result = build_pair_result(participant(model), participant(opponent), wins, losses)
     cluster.apply_steps(RecordMatch(f"match-{cluster.index}", CONFIG, result))
 
 

@@ -21,18 +21,18 @@ from tests.support.state_machine import (
     TEMPLATE,
     add_work,
     assign_work,
-    completed,
+    build_game_inputs,
+    change_setting,
+    complete_job,
+    define_project,
+    define_template,
     digest_of,
-    files,
     given,
-    learnt,
+    join_node,
     model_file,
-    node,
-    played,
-    project,
-    setting,
-    template,
-    trained,
+    play_games,
+    produce_models,
+    train_candidate,
 )
 
 OLD, NEW = (ProjectVersion(digit * 64) for digit in "ab")
@@ -42,11 +42,17 @@ MODEL = digest_of("m")
 
 def cluster_with(*made, version=OLD):
     """Build a cluster in which an item read the file `g` and produced these models with the given code version."""
-    cluster = given(RaiseFeatureLevel(3), node("a", slots=9), setting("retention", Retention(work_ms=MINUTE)))
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")), project(version))
+    cluster = given(
+        RaiseFeatureLevel(3), join_node("a", slots=9), change_setting("retention", Retention(work_ms=MINUTE))
+    )
+    cluster.apply_steps(
+        change_setting(f"template/{TEMPLATE}", Template(("run",), project="othello")), define_project(version)
+    )
     cluster.apply_steps(RegisterArtifact(version.digest, 5, "project", "", "a"))
-    training = add_work("t", "training", inputs=files("g"), params={"steps": "9"}, unique="training", timeout_ms=MINUTE)
-    cluster.apply_steps(*played("g"), *learnt(training, *made or ("m",)))
+    training = add_work(
+        "t", "training", inputs=build_game_inputs("g"), params={"steps": "9"}, unique="training", timeout_ms=MINUTE
+    )
+    cluster.apply_steps(*play_games("g"), *produce_models(training, *made or ("m",)))
     return cluster
 
 
@@ -55,7 +61,7 @@ def test_a_kept_model_stays_with_its_item_its_games_and_its_version():
     assert cluster.apply_steps(KeepModel(MODEL, keep=True)) is True
     assert cluster.apply_steps(KeepModel(MODEL, keep=True)) is False
     assert OLD.digest in versions_in_use(cluster.state), "a project would drop the version"
-    cluster.apply_steps(project(NEW))
+    cluster.apply_steps(define_project(NEW))
     cluster.advance_time(2 * MINUTE, beating=("a",))
     assert list(cluster.state.work) == ["t"]
     for twin in (cluster, cluster.copy_via_snapshot()):
@@ -88,7 +94,7 @@ def test_a_model_from_elsewhere_is_kept_alone():
 
 def test_the_same_training_runs_again_and_does_not_touch_the_loop():
     cluster = cluster_with()
-    cluster.apply_steps(project(NEW, OLD))
+    cluster.apply_steps(define_project(NEW, OLD))
     totals = cluster.state.totals[CONFIG]
     answer = cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7))
     assert answer == {"work": "again", "status": "pending"}
@@ -100,7 +106,7 @@ def test_the_same_training_runs_again_and_does_not_touch_the_loop():
     cluster.apply_steps(assign_work("again", "a"))
     [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.version == OLD, "the selected one is another"
-    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("other"),)))
+    cluster.apply_steps(complete_job("again", counts={}, outputs=(model_file("other"),)))
     assert digest_of("other") in cluster.state.artifacts
     assert list(cluster.state.models) == [MODEL]
     assert cluster.state.totals[CONFIG] == totals
@@ -109,7 +115,7 @@ def test_the_same_training_runs_again_and_does_not_touch_the_loop():
 def test_a_model_that_is_made_again_is_a_candidate_if_somebody_asks_for_it():
     cluster = cluster_with()
     cluster.apply_steps(ReproduceModel(MODEL, "again", seed=7, candidate=True), assign_work("again", "a"))
-    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("other"),)))
+    cluster.apply_steps(complete_job("again", counts={}, outputs=(model_file("other"),)))
     row = cluster.state.models[digest_of("other")]
     assert (row.status, row.work, row.generation) == ("candidate", "again", 2)
     assert cluster.state.derivations[row.digest].window == cluster.state.derivations[MODEL].window
@@ -119,8 +125,8 @@ def test_a_model_that_is_made_again_is_a_candidate_if_somebody_asks_for_it():
     ("lose", "said"),
     [
         (lambda cluster: cluster.apply_steps(ForgetArtifact(digest_of("g"))), "games-0"),
-        (lambda cluster: cluster.apply_steps(project(NEW)), OLD.digest[:12]),
-        (lambda cluster: cluster.apply_steps(template()), OLD.digest[:12]),
+        (lambda cluster: cluster.apply_steps(define_project(NEW)), OLD.digest[:12]),
+        (lambda cluster: cluster.apply_steps(define_template()), OLD.digest[:12]),
         (lambda cluster: cluster.advance_time(2 * MINUTE), "'t'"),
     ],
     ids=["games", "version", "template", "item"],
@@ -132,8 +138,8 @@ def test_missing_inputs_are_listed(lose, said):
 
 
 def test_of_many_deleted_files_a_few_are_named():
-    cluster = given(RaiseFeatureLevel(3), node("a"))
-    cluster.apply_steps(*learnt(add_work("t", "training", inputs=files(*"123456789")), "m"))
+    cluster = given(RaiseFeatureLevel(3), join_node("a"))
+    cluster.apply_steps(*produce_models(add_work("t", "training", inputs=build_game_inputs(*"123456789")), "m"))
     detail = cluster.assert_refused(
         ReproduceModel(MODEL, "again", 1), Code.CONFLICT, "games-0", "games-1", "games-2", 6
     )
@@ -141,6 +147,6 @@ def test_of_many_deleted_files_a_few_are_named():
 
 
 def test_a_model_whose_file_is_deleted_cannot_be_kept():
-    cluster = given(RaiseFeatureLevel(3), *trained("first"), *trained("m"))
+    cluster = given(RaiseFeatureLevel(3), *train_candidate("first"), *train_candidate("m"))
     cluster.state.artifacts.pop(MODEL)
     cluster.assert_refused(KeepModel(MODEL, keep=True), Code.CONFLICT, MODEL[:12])

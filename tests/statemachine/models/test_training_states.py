@@ -30,14 +30,14 @@ from tests.support.state_machine import (
     Step,
     add_work,
     assign_work,
-    completed,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     given,
+    join_node,
     model_file,
-    node,
-    ran,
-    template,
+    run_work,
 )
 
 BRANCH, OTHER_CONFIG = f"{CONFIG}.fork", "hex8_2p"
@@ -45,7 +45,7 @@ START_BRANCH = StartBranches((BranchSpec(BRANCH, CONFIG, "fork"),))
 
 
 def new_cluster(*steps: Step, level: int = 5) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(level), template(state=True), game_config(), node("a"), *steps)
+    return given(RaiseFeatureLevel(level), define_template(state=True), define_game_config(), join_node("a"), *steps)
 
 
 def state_digest(number: int) -> str:
@@ -60,7 +60,7 @@ def training(number: int, config: str = CONFIG, *, start: int = 0, has_state: bo
     """Return steps that train the model `number`, optionally from the state `start`."""
     inputs = (Input("state", state_digest(start)),) if start else ()
     outputs = (model_file(str(number)), *([state_file(number)] if has_state else []))
-    return ran(
+    return run_work(
         add_work(f"training-{config}-g{number}-0", "training", config, inputs=inputs), counts={}, outputs=outputs
     )
 
@@ -107,11 +107,11 @@ def test_a_champion_without_state_starts_a_new_line_unless_its_job_had_an_input_
 
 def test_a_late_export_does_not_make_its_state_the_newest() -> None:
     first = add_work(f"training-{CONFIG}-g1-0", "training", params={NEXT_ITEM: "export"})
-    cluster = new_cluster(*ran(first, counts={}, outputs=(state_file(1),)))
+    cluster = new_cluster(*run_work(first, counts={}, outputs=(state_file(1),)))
     assert continued(cluster) == (state_digest(1), "")
     cluster.apply_steps(*training(2, start=1))
     cluster.apply_steps(
-        *ran(add_work("export", "export", params={TRAINING_ITEM: first.work}), outputs=(model_file("1"),))
+        *run_work(add_work("export", "export", params={TRAINING_ITEM: first.work}), outputs=(model_file("1"),))
     )
     assert cluster.state.models[digest_of("1")].state == state_digest(1)
     assert continued(cluster) == pair(2, 2)
@@ -120,7 +120,7 @@ def test_a_late_export_does_not_make_its_state_the_newest() -> None:
 def test_the_state_of_a_reproduction_is_not_continued() -> None:
     cluster = new_cluster(*training(1), *training(2, start=1))
     cluster.apply_steps(ReproduceModel(digest_of("1"), "again", seed=1, candidate=True), assign_work("again", "a"))
-    cluster.apply_steps(completed("again", counts={}, outputs=(model_file("9"), state_file(9))))
+    cluster.apply_steps(complete_job("again", counts={}, outputs=(model_file("9"), state_file(9))))
     assert cluster.state.models[digest_of("9")].state == state_digest(9)
     assert continued(cluster) == pair(2, 2)
 
@@ -167,7 +167,11 @@ def test_a_lost_model_does_not_delay_training() -> None:
 
 
 def test_after_a_restore_training_waits_until_each_node_has_reported_or_is_removed() -> None:
-    cluster = anew(new_cluster(game_config(OTHER_CONFIG), node("b"), node("c"), replace(node("host"), role=SSH)))
+    cluster = anew(
+        new_cluster(
+            define_game_config(OTHER_CONFIG), join_node("b"), join_node("c"), replace(join_node("host"), role=SSH)
+        )
+    )
     cluster.apply_steps(ReportOrphanedStates("a"), ReportOrphanedStates("b", (CONFIG,)))
     assert waiting_count(cluster.copy_via_snapshot()) == 2
     cluster.apply_steps(LeavePeer("c", 1), RemovePeer("c"))
@@ -178,7 +182,7 @@ def test_after_a_restore_training_waits_until_each_node_has_reported_or_is_remov
 
 
 def test_a_config_that_trains_without_state_does_not_wait_after_a_restore() -> None:
-    assert waiting_count(anew(new_cluster(template()))) == 0
+    assert waiting_count(anew(new_cluster(define_template()))) == 0
 
 
 def test_a_restore_below_level_5_records_no_missing_reports() -> None:

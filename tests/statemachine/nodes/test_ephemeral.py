@@ -27,12 +27,12 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
+    build_peer_facts,
+    change_setting,
     digest_of,
-    facts,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    start_job,
 )
 
 DEAD_MS = st.Timing().dead_after_ms + 2_000
@@ -55,7 +55,7 @@ def redeem(secret: str, peer: str = "pod", join: str = "value") -> RedeemToken:
 
 
 def with_pod(token: CreateToken | CreateEphemeralJoinToken | None = None) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(4), token or join_value(), redeem("first"), ephemeral(node("pod")))
+    return given(RaiseFeatureLevel(4), token or join_value(), redeem("first"), ephemeral(join_node("pod")))
 
 
 def test_a_node_that_leaves_loses_its_token_and_is_removed_soon():
@@ -69,7 +69,7 @@ def test_a_node_that_leaves_loses_its_token_and_is_removed_soon():
 
 def test_a_silent_node_is_removed_only_after_its_leases_have_expired():
     cluster = with_pod()
-    cluster.apply_steps(add_work("w", "training"), assign_work("w", "pod"), started("w"))
+    cluster.apply_steps(add_work("w", "training"), assign_work("w", "pod"), start_job("w"))
     lease_ms = cluster.job("w").lease_ms
     assert lease_ms > DEAD_MS + EPHEMERAL_RETENTION_MS
     assert cluster.advance_time(lease_ms - 2_000).status("w") == "running"
@@ -85,7 +85,7 @@ def test_the_removal_of_a_silent_node_ends_its_token():
 
 def test_a_node_that_restarts_as_permanent_is_kept_and_cannot_be_reclaimed():
     cluster = with_pod()
-    cluster.apply_steps(node("pod", incarnation=2))
+    cluster.apply_steps(join_node("pod", incarnation=2))
     cluster.advance_time(DEAD_MS + EPHEMERAL_RETENTION_MS)
     assert not cluster.state.peers["pod"].may_be_absent
     cluster.assert_refused(redeem("second"), Code.CONFLICT, "'pod'")
@@ -125,11 +125,11 @@ def test_a_new_join_token_with_an_old_name_reclaims_nothing():
 
 def test_a_join_value_never_takes_the_id_of_a_permanent_node():
     voters = ConfigureVoters((VoterInfo("v", "v:1", "http://v:2"),))
-    host = setting("host/ssh-1", st.Host(gateway="box", address="127.0.0.1", user="u"))
-    cluster = given(RaiseFeatureLevel(4), voters, join_value(), node("box"), host).advance_time(DEAD_MS)
+    host = change_setting("host/ssh-1", st.Host(gateway="box", address="127.0.0.1", user="u"))
+    cluster = given(RaiseFeatureLevel(4), voters, join_value(), join_node("box"), host).advance_time(DEAD_MS)
     for peer in ("v", "box", "ssh-1"):
         cluster.assert_refused(redeem("first", peer), Code.CONFLICT, f"'{peer}'")
-    cluster.assert_refused(ephemeral(node("v")), Code.INVALID, "'v'")
+    cluster.assert_refused(ephemeral(join_node("v")), Code.INVALID, "'v'")
 
 
 @pytest.mark.parametrize("command", [RevokeToken("node:pod"), RemovePeer("pod")])
@@ -149,7 +149,7 @@ def test_revoking_a_join_token_with_its_nodes_spares_other_nodes():
 
 def test_the_tokens_of_departed_nodes_do_not_fill_the_table():
     cluster = with_pod(join_value(uses=0))
-    cluster.apply_steps(setting("limits", st.Limits(tokens=2)))
+    cluster.apply_steps(change_setting("limits", st.Limits(tokens=2)))
     cluster.assert_refused(redeem("b", "pod-2"), Code.LIMIT)
     cluster.apply_steps(LeavePeer("pod", 1), redeem("b", "pod-2"))
     assert set(cluster.state.tokens) == {"value", "node:pod-2"}
@@ -157,7 +157,9 @@ def test_the_tokens_of_departed_nodes_do_not_fill_the_table():
 
 @pytest.mark.parametrize(("reason", "alerts"), [(STOPPING, []), (f"{PREEMPTED}: now", []), ("low disk", ["not_ready"])])
 def test_leaving_raises_no_alert_but_a_fault_does(reason: str, alerts: list[str]):
-    cluster = given(RaiseFeatureLevel(4), ephemeral(replace(node("pod"), facts=facts(not_ready=reason))))
+    cluster = given(
+        RaiseFeatureLevel(4), ephemeral(replace(join_node("pod"), facts=build_peer_facts(not_ready=reason)))
+    )
     assert [alarm.kind for alarm in active_alarms(cluster.state)] == alerts
     file = RegisterArtifact(digest=digest_of("f"), size_bytes=1, artifact_kind="file", config="", peer="pod")
     cluster.apply_steps(file, DrainPeer("pod", True))
@@ -166,9 +168,9 @@ def test_leaving_raises_no_alert_but_a_fault_does(reason: str, alerts: list[str]
 
 def test_files_go_to_storage_nodes_then_voters_and_never_to_ephemeral_nodes():
     def labelled(name: str) -> JoinPeer:
-        return replace(node(name), facts=facts(labels=("storage",)), address=f"http://{name}")
+        return replace(join_node(name), facts=build_peer_facts(labels=("storage",)), address=f"http://{name}")
 
-    voter = replace(node("v"), role="voter", address="http://v")
-    cluster = given(RaiseFeatureLevel(4), voter, labelled("disk"), ephemeral(labelled("pod")), node("box"))
+    voter = replace(join_node("v"), role="voter", address="http://v")
+    cluster = given(RaiseFeatureLevel(4), voter, labelled("disk"), ephemeral(labelled("pod")), join_node("box"))
     assert [peer.peer for peer in last_copies.durable_targets(cluster.state, digest_of("f"))] == ["disk", "v"]
     assert "pod" not in last_copies.remaining_holders(cluster.state)

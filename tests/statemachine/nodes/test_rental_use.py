@@ -21,13 +21,13 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
-    failed,
+    change_setting,
+    complete_job,
+    define_template,
+    fail_job,
     given,
-    node,
-    setting,
-    started,
-    template,
+    join_node,
+    start_job,
 )
 
 NAME, MINUTE_MS = "rented-5c0e1f7a-0badcafe", 60_000
@@ -37,10 +37,10 @@ OFFERED = MachineSize(4, 16 << 30, 1 << 50, 1, 24 << 30, ("fast",))
 
 def rented_cluster(rental: Rental = RENTAL, **types: MachineTypeRecord) -> StateMachineCluster:
     records = (
-        setting(f"machine/{NAME}", Machine(rented=RENTED)),
-        setting("rentals", Rentals({NAME: rental}, types=types)),
+        change_setting(f"machine/{NAME}", Machine(rented=RENTED)),
+        change_setting("rentals", Rentals({NAME: rental}, types=types)),
     )
-    return given(RaiseFeatureLevel(5), template(), node(NAME), add_work("x"), *records)
+    return given(RaiseFeatureLevel(5), define_template(), join_node(NAME), add_work("x"), *records)
 
 
 def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
@@ -50,17 +50,17 @@ def alerts(cluster: StateMachineCluster) -> dict[str, Alarm]:
 @pytest.mark.parametrize(
     ("minutes", "ending", "is_useful"),
     [
-        (1, completed("x"), True),
-        (1, failed("x", "preempted"), True),
-        (1, failed("x", "infrastructure"), False),
-        (10, failed("x", "infrastructure"), True),
+        (1, complete_job("x"), True),
+        (1, fail_job("x", "preempted"), True),
+        (1, fail_job("x", "infrastructure"), False),
+        (10, fail_job("x", "infrastructure"), True),
         (1, None, False),
         (10, None, True),
     ],
 )
 def test_a_job_counts_as_use_unless_it_fails_early(minutes: int, ending: Any, is_useful: bool) -> None:
     cluster = rented_cluster()
-    cluster.apply_steps(assign_work("x", NAME), started("x"))
+    cluster.apply_steps(assign_work("x", NAME), start_job("x"))
     cluster.advance_time(minutes * MINUTE_MS, beating=[NAME])
     cluster.apply_steps(*filter(None, [ending]))
     assert time_since_useful_job_ms(cluster.state, NAME, RENTED, RENTAL) == (0 if is_useful else cluster.state.now_ms)
@@ -69,18 +69,18 @@ def test_a_job_counts_as_use_unless_it_fails_early(minutes: int, ending: Any, is
 
 def test_a_machine_whose_job_failed_is_reported_even_while_it_is_terminated() -> None:
     cluster = rented_cluster(replace(RENTAL, ending_ms=HOUR_MS))
-    cluster.advance_time(MINUTE_MS, beating=[NAME]).apply_steps(assign_work("x", NAME), failed("x", "infrastructure"))
+    cluster.advance_time(MINUTE_MS, beating=[NAME]).apply_steps(assign_work("x", NAME), fail_job("x", "infrastructure"))
     assert "idle_machines" in alerts(cluster.advance_time(HOUR_MS))
 
 
 def test_an_idle_machine_waits_for_its_turn_behind_the_machines_that_existed_since_its_last_job() -> None:
     cluster = rented_cluster()
-    cluster.apply_steps(setting("autoscaling", Autoscaling(failed_checks=0, down_pause_ms=10 * MINUTE_MS)))
+    cluster.apply_steps(change_setting("autoscaling", Autoscaling(failed_checks=0, down_pause_ms=10 * MINUTE_MS)))
     cluster.advance_time(5 * MINUTE_MS, beating=[NAME]).apply_steps(
-        assign_work("x", NAME), started("x"), completed("x")
+        assign_work("x", NAME), start_job("x"), complete_job("x")
     )
     ended = {f"rented-{minute}": replace(RENTAL, gone=True, billed_ms=minute * MINUTE_MS) for minute in (4, 6)}
-    cluster.apply_steps(setting("rentals", Rentals({NAME: RENTAL, **ended})))
+    cluster.apply_steps(change_setting("rentals", Rentals({NAME: RENTAL, **ended})))
     assert "idle_machines" not in alerts(cluster.advance_time(79 * MINUTE_MS))
     assert "idle_machines" in alerts(cluster.advance_time(2 * MINUTE_MS))
 
@@ -88,7 +88,10 @@ def test_an_idle_machine_waits_for_its_turn_behind_the_machines_that_existed_sin
 def test_a_machine_does_not_count_as_unused_for_the_time_whose_jobs_were_deleted() -> None:
     cluster = rented_cluster()
     cluster.apply_steps(
-        setting("retention", Retention(work_ms=MINUTE_MS)), assign_work("x", NAME), started("x"), completed("x")
+        change_setting("retention", Retention(work_ms=MINUTE_MS)),
+        assign_work("x", NAME),
+        start_job("x"),
+        complete_job("x"),
     )
     cluster.advance_time(3 * MINUTE_MS, beating=[NAME])
     assert (cluster.state.index.useful_jobs, time_since_useful_job_ms(cluster.state, NAME, RENTED, RENTAL)) == (
@@ -112,7 +115,7 @@ def test_a_paid_machine_is_reported_after_an_idle_hour(
     changes: dict[str, Any], failed_checks: int, is_reported: bool
 ) -> None:
     cluster = rented_cluster(replace(RENTAL, **changes))
-    cluster.apply_steps(setting("autoscaling", Autoscaling(failed_checks=failed_checks)))
+    cluster.apply_steps(change_setting("autoscaling", Autoscaling(failed_checks=failed_checks)))
     assert "idle_machines" not in alerts(cluster.advance_time(59 * MINUTE_MS))
     alarm = alerts(cluster.advance_time(2 * MINUTE_MS)).get("idle_machines")
     assert (alarm is not None) is is_reported

@@ -8,7 +8,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.nodes.rentals import machine_name_prefix, may_be_rented_by_cluster
 from statemachine.settings import Machine, Rental, Rentals, Rented
 from tests.support.messages import mentions
-from tests.support.state_machine import given, setting
+from tests.support.state_machine import change_setting, given
 
 CLUSTER = "5c0e1f7a99"
 
@@ -33,7 +33,7 @@ def test_unknown_or_unterminated_machines_and_failing_types_raise_alerts() -> No
     kept = Rentals(
         {"rented-1": Rental("l4", 35, 0), "rented-2": Rental("l4", 35, 0, ending_ms=1)}, failures={"l4": 2, "h100": 1}
     )
-    cluster = given(RaiseFeatureLevel(3), setting("machine/rented-2", ending), setting("rentals", kept))
+    cluster = given(RaiseFeatureLevel(3), change_setting("machine/rented-2", ending), change_setting("rentals", kept))
     assert {alarm.kind for alarm in active_alarms(cluster.state)} == {"unknown_machines", "machines_without_node"}
     cluster.advance_time(TERMINATION_TIMEOUT_MS + 1)
     found = {alarm.kind: alarm.sentence for alarm in active_alarms(cluster.state)}

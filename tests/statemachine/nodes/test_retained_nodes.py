@@ -13,7 +13,15 @@ from statemachine.nodes import peers
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.settings import Retention
 from statemachine.types import VoterInfo
-from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, node, setting, template
+from tests.support.state_machine import (
+    CONFIG,
+    StateMachineCluster,
+    change_setting,
+    define_template,
+    digest_of,
+    given,
+    join_node,
+)
 
 FILE = digest_of("file")
 RETENTION_MS = 200_000
@@ -26,8 +34,8 @@ def _check_often(monkeypatch):
 
 def after_outage(kind: str, level: int = 5) -> StateMachineCluster:
     """Return a cluster in which the only holder of a file has been silent for longer than the retention period."""
-    retention = setting("retention", Retention(dead_peer_ms=RETENTION_MS))
-    cluster = given(RaiseFeatureLevel(level), retention, node("nas"), node("gpu"))
+    retention = change_setting("retention", Retention(dead_peer_ms=RETENTION_MS))
+    cluster = given(RaiseFeatureLevel(level), retention, join_node("nas"), join_node("gpu"))
     cluster.apply_steps(RegisterArtifact(digest_of("other"), 1, kind, CONFIG, "gpu"))
     cluster.apply_steps(RegisterArtifact(FILE, 1, kind, CONFIG, "nas"))
     return cluster.advance_time(RETENTION_MS + 30_000, beating=("gpu",))
@@ -45,7 +53,7 @@ def test_a_dead_node_with_the_last_copy_stays_listed(kind, level, is_retained):
 
 def test_the_node_is_removed_once_a_remaining_node_has_the_file():
     cluster = after_outage(TRAINING_STATE)
-    cluster.apply_steps(JoinEphemeralPeer(*astuple(node("pod"))), AddHolder(FILE, "pod"))
+    cluster.apply_steps(JoinEphemeralPeer(*astuple(join_node("pod"))), AddHolder(FILE, "pod"))
     assert "nas" in cluster.advance_time(12_000, beating=("gpu", "pod")).state.peers
     cluster.apply_steps(AddHolder(FILE, "gpu"))
     assert "nas" not in cluster.copy_via_snapshot().advance_time(12_000, beating=("gpu",)).state.peers
@@ -60,8 +68,8 @@ def test_an_operator_can_retire_the_node():
 @pytest.mark.parametrize("has_reported", [False, True])
 @pytest.mark.parametrize("trains_with_state", [False, True])
 def test_a_node_whose_orphans_training_waits_for_stays_listed(has_reported, trains_with_state):
-    retention = setting("retention", Retention(dead_peer_ms=RETENTION_MS))
-    cluster = given(RaiseFeatureLevel(5), retention, template(state=trains_with_state), node("nas"))
+    retention = change_setting("retention", Retention(dead_peer_ms=RETENTION_MS))
+    cluster = given(RaiseFeatureLevel(5), retention, define_template(state=trains_with_state), join_node("nas"))
     cluster.machine.begin_new_cluster("n" * 24, VoterInfo("a", "host:1"), "restored")
     if has_reported:
         cluster.apply_steps(ReportOrphanedStates("nas", (CONFIG,)))

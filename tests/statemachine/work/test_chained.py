@@ -16,21 +16,21 @@ from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
-    claimable,
-    claimed,
-    completed,
+    add_claimable_work,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     games_file,
     given,
-    template,
 )
 
 EXPORT = AddWork2("export", "export", CONFIG, depends_on=("play",), takes=(Take("games", "play", "g.npz"),))
 
 
 def done(work: str, work_type: str = "selfplay") -> tuple:
-    return claimed(f"c-{work}", work_types=(work_type,)), completed(work, outputs=(games_file("g", 10),))
+    return claim_work(f"c-{work}", work_types=(work_type,)), complete_job(work, outputs=(games_file("g", 10),))
 
 
 def check(cluster: StateMachineCluster) -> None:
@@ -39,7 +39,7 @@ def check(cluster: StateMachineCluster) -> None:
 
 
 def test_an_item_gets_the_file_of_another_when_that_completes():
-    cluster = given(claimable("play"), EXPORT)
+    cluster = given(add_claimable_work("play"), EXPORT)
     assert cluster.state.work["export"].spec.inputs == ()
     cluster.apply_steps(*done("play"))
     assert cluster.state.work["export"].spec.inputs == (Input("games", digest_of("g")),)
@@ -51,7 +51,7 @@ def test_an_item_gets_the_file_of_another_when_that_completes():
 
 
 def test_a_file_that_is_there_already_is_taken_at_once_by_its_kind_or_as_the_first_one():
-    cluster = given(claimable("play"), *done("play"))
+    cluster = given(add_claimable_work("play"), *done("play"))
     takes = (Take("a", "play"), Take("b", "play", "games"))
     cluster.apply_steps(
         AddWork2("x", "export", CONFIG, depends_on=("play",), takes=takes, inputs=(Input("c", "0" * 64),))
@@ -64,7 +64,7 @@ def test_a_file_that_is_there_already_is_taken_at_once_by_its_kind_or_as_the_fir
 
 
 def test_an_item_whose_file_was_not_made_is_cancelled_with_the_reason():
-    cluster = given(claimable("play"), replace(EXPORT, takes=(Take("m", "play", "model"),)), *done("play"))
+    cluster = given(add_claimable_work("play"), replace(EXPORT, takes=(Take("m", "play", "model"),)), *done("play"))
     row = cluster.state.work["export"]
     assert row.status == "cancelled"
     assert mentions(row.reason, "'play'", "model", "g.npz")
@@ -72,7 +72,7 @@ def test_an_item_whose_file_was_not_made_is_cancelled_with_the_reason():
 
 
 def test_a_retried_item_gets_what_was_made_meanwhile():
-    cluster = given(claimable("play"), EXPORT, CancelWork("export"), *done("play"))
+    cluster = given(add_claimable_work("play"), EXPORT, CancelWork("export"), *done("play"))
     assert cluster.state.work["export"].spec.inputs == ()
     cluster.apply_steps(RetryWork("export"))
     assert cluster.state.work["export"].spec.inputs == (Input("games", digest_of("g")),)
@@ -80,7 +80,7 @@ def test_a_retried_item_gets_what_was_made_meanwhile():
 
 
 def test_a_replica_that_came_from_a_snapshot_hands_files_over_in_the_same_order():
-    queued = (claimable("play"), EXPORT, replace(EXPORT, work="second"))
+    queued = (add_claimable_work("play"), EXPORT, replace(EXPORT, work="second"))
     cluster = given(RaiseFeatureLevel(3), *queued, CancelWork("export"), RetryWork("export"))
     twin = cluster.copy_via_snapshot()
     for replica in (cluster, twin):
@@ -89,7 +89,7 @@ def test_a_replica_that_came_from_a_snapshot_hands_files_over_in_the_same_order(
 
 
 def test_a_consumed_output_needs_a_dependency_and_a_unique_name():
-    cluster = given(claimable("play"))
+    cluster = given(add_claimable_work("play"))
     cluster.assert_refused(replace(EXPORT, depends_on=()), Code.INVALID, "'play'")
     cluster.assert_refused(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "'export'")
     assert AddWork.__struct_fields__ == AddWork2.__struct_fields__[:-1]
@@ -97,7 +97,7 @@ def test_a_consumed_output_needs_a_dependency_and_a_unique_name():
 
 @pytest.mark.parametrize("names", [("export", "training"), ("a", "a")])
 def test_the_steps_of_a_config_have_names_of_their_own(names: tuple[str, ...]):
-    cluster = given(template(), game_config())
+    cluster = given(define_template(), define_game_config())
     config = cluster.state.configs()[CONFIG]
     steps = tuple(Step(name, config.initial) for name in names)
     decode(f"config/{CONFIG}", encode(replace(config, steps=steps[:1])))

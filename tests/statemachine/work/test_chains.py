@@ -19,16 +19,16 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    build_game_inputs,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    files,
-    game_config,
     given,
+    join_node,
     model_file,
-    node,
-    played,
-    ran,
-    template,
+    play_games,
+    run_work,
 )
 
 
@@ -37,7 +37,7 @@ def output(path: str, kind: str = "dataset") -> Output:
 
 
 def new_cluster(level: int = 4) -> StateMachineCluster:
-    return given(RaiseFeatureLevel(level), template(), game_config(), node("a"))
+    return given(RaiseFeatureLevel(level), define_template(), define_game_config(), join_node("a"))
 
 
 def inputs_of(cluster: StateMachineCluster, work: str) -> dict[str, str]:
@@ -50,7 +50,7 @@ def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
     takes = Take("data", "shuffle"), Take("data-", "shuffle", "*"), Take("rows-", "shuffle", "*dataset")
     cluster, reader = new_cluster(), with_upstream_inputs(add_work("reader", "other"), *takes)
     cluster.apply_steps(
-        add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), completed("shuffle", outputs=outputs)
+        add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), complete_job("shuffle", outputs=outputs)
     )
 
     inputs = inputs_of(cluster, "reader")
@@ -64,7 +64,7 @@ def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
 
 def test_selecting_all_outputs_is_refused_below_level_4_and_if_names_collide() -> None:
     take = Take("data-", "shuffle", "*")
-    shuffle = ran(add_work("shuffle", "other"), outputs=(output("a"),))
+    shuffle = run_work(add_work("shuffle", "other"), outputs=(output("a"),))
     cluster = new_cluster(3)
     cluster.apply_steps(*shuffle)
     cluster.assert_refused(with_upstream_inputs(add_work("reader", "other"), take), Code.INVALID, "shuffle")
@@ -78,7 +78,7 @@ def test_an_item_that_would_have_too_many_inputs_is_cancelled() -> None:
     cluster, outputs = new_cluster(), tuple(output(str(number)) for number in range(MAX_INPUTS))
     reader = with_upstream_inputs(add_work("reader", "other"), Take("data", "shuffle"), Take("data-", "shuffle", "*"))
     cluster.apply_steps(
-        add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), completed("shuffle", outputs=outputs)
+        add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), complete_job("shuffle", outputs=outputs)
     )
     assert cluster.copy_via_snapshot().status("reader") == "cancelled"
 
@@ -87,15 +87,15 @@ def trained_with_export(level: int = 4) -> StateMachineCluster:
     """Build a cluster whose training has left weights and state, and whose export is assigned to a node."""
     cluster = new_cluster(level)
     cluster.apply_steps(
-        *played("games"), *ran(add_work("earlier", "other"), outputs=(output("old state", TRAINING_STATE),))
+        *play_games("games"), *run_work(add_work("earlier", "other"), outputs=(output("old state", TRAINING_STATE),))
     )
-    inputs = (*files("games"), Input("init", digest_of("parent")), Input("state", digest_of("old state")))
+    inputs = (*build_game_inputs("games"), Input("init", digest_of("parent")), Input("state", digest_of("old state")))
     export = add_work("export", "export", params={TRAINING_ITEM: "train"})
     cluster.apply_steps(
         add_work("train", "training", inputs=inputs, params={NEXT_ITEM: "export", "steps": "7"}),
         with_upstream_inputs(export, Take("data", "train")),
         assign_work("train", "a"),
-        completed("train", counts={}, outputs=(model_file("raw"), output("new state", TRAINING_STATE))),
+        complete_job("train", counts={}, outputs=(model_file("raw"), output("new state", TRAINING_STATE))),
         assign_work("export", "a"),
     )
     return cluster
@@ -103,15 +103,15 @@ def trained_with_export(level: int = 4) -> StateMachineCluster:
 
 def exported() -> StateMachineCluster:
     cluster = trained_with_export()
-    cluster.apply_steps(completed("export", counts={}, outputs=(model_file("net"),)))
+    cluster.apply_steps(complete_job("export", counts={}, outputs=(model_file("net"),)))
     return cluster
 
 
 def test_only_the_last_stage_creates_a_candidate_which_belongs_to_the_training() -> None:
     cluster = trained_with_export()
     assert not cluster.state.models
-    cluster.assert_refused(completed("export", outputs=(output("other"),)), Code.INVALID, "export")
-    cluster.apply_steps(completed("export", counts={}, outputs=(model_file("net"),)))
+    cluster.assert_refused(complete_job("export", outputs=(output("other"),)), Code.INVALID, "export")
+    cluster.apply_steps(complete_job("export", counts={}, outputs=(model_file("net"),)))
 
     (model,) = cluster.copy_via_snapshot().state.models.values()
     assert (model.work, model.parent, model.state) == ("train", digest_of("parent"), digest_of("new state"))
@@ -123,7 +123,7 @@ def test_only_the_last_stage_creates_a_candidate_which_belongs_to_the_training()
 
 def test_weights_that_the_last_stage_passes_on_unchanged_are_stored_as_a_model() -> None:
     cluster = trained_with_export()
-    cluster.apply_steps(completed("export", counts={}, outputs=(model_file("raw"),)))
+    cluster.apply_steps(complete_job("export", counts={}, outputs=(model_file("raw"),)))
     for state in (cluster.state, cluster.copy_via_snapshot().state):
         assert [digest for _, digest in state.index.artifacts["model", CONFIG]] == [*state.models] == [digest_of("raw")]
         assert ("weights", CONFIG) not in state.index.held["a"]
@@ -132,8 +132,8 @@ def test_weights_that_the_last_stage_passes_on_unchanged_are_stored_as_a_model()
 @pytest.mark.parametrize(("level", "kind"), [(3, "weights"), (4, "games"), (4, TRAINING_STATE)])
 def test_other_files_keep_their_kind_if_a_model_has_the_same_content(level: int, kind: str) -> None:
     cluster = new_cluster(level)
-    cluster.apply_steps(*ran(add_work("first", "other"), outputs=(output("same", kind),)))
-    cluster.apply_steps(*ran(add_work("train", "training"), outputs=(output("same", "model"),)))
+    cluster.apply_steps(*run_work(add_work("first", "other"), outputs=(output("same", kind),)))
+    cluster.apply_steps(*run_work(add_work("train", "training"), outputs=(output("same", "model"),)))
     assert cluster.state.artifacts[digest_of("same")].kind == kind
 
 
@@ -149,10 +149,12 @@ def test_links_to_items_without_a_result_are_ignored() -> None:
     cluster = new_cluster()
     params = {TRAINING_ITEM: "waiting"}
     cluster.apply_steps(
-        add_work("waiting", "training"), *ran(add_work("own", "other", params=params), outputs=(model_file("m"),))
+        add_work("waiting", "training"), *run_work(add_work("own", "other", params=params), outputs=(model_file("m"),))
     )
     assert cluster.state.models[digest_of("m")].work == "own"
-    cluster.apply_steps(*ran(add_work("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),)))
+    cluster.apply_steps(
+        *run_work(add_work("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),))
+    )
     orphan = replace(cluster.state.models[digest_of("m")], work="orphan")
     assert lineage.find_producers(cluster.state, orphan) == []
 
@@ -164,12 +166,14 @@ def test_a_reproduction_repeats_the_stages_after_training(candidate: bool) -> No
     assert {digest_of("old state"), digest_of("raw")} <= {*cluster.state.index.kept}
     command = ReproduceModel(digest_of("net"), "again", seed=1, candidate=candidate)
     cluster.assert_refused(command, Code.CONFLICT, "init")
-    cluster.apply_steps(*ran(add_work("restore", "other"), outputs=(output("parent"),)), command)
+    cluster.apply_steps(*run_work(add_work("restore", "other"), outputs=(output("parent"),)), command)
     assert cluster.apply_steps(command)["repeat"]
 
     assert inputs_of(cluster, "again-stage1")["state"] == digest_of("old state")
-    cluster.apply_steps(assign_work("again-stage1", "a"), completed("again-stage1", outputs=(model_file("raw again"),)))
+    cluster.apply_steps(
+        assign_work("again-stage1", "a"), complete_job("again-stage1", outputs=(model_file("raw again"),))
+    )
     assert inputs_of(cluster, "again") == {"data": digest_of("raw again")}
-    cluster.apply_steps(assign_work("again", "a"), completed("again", outputs=(model_file("net again"),)))
+    cluster.apply_steps(assign_work("again", "a"), complete_job("again", outputs=(model_file("net again"),)))
     assert {*cluster.state.models} == {digest_of("net"), *([digest_of("net again")] * candidate)}
     assert cluster.state.totals[CONFIG].training_jobs == 1

@@ -22,15 +22,15 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    build_peer_facts,
+    change_setting,
+    complete_job,
+    define_template,
     digest_of,
-    facts,
-    failed,
+    fail_job,
     given,
-    node,
-    setting,
-    started,
-    template,
+    join_node,
+    start_job,
 )
 
 ONE, TWO = digest_of("one"), digest_of("two")
@@ -46,19 +46,19 @@ def saved(work: str, digest: str = ONE) -> Callable[[StateMachineCluster], Comma
 
 def running(*more: object) -> StateMachineCluster:
     steps = (
-        template(),
-        node("a", feature_level=4),
-        node("b", feature_level=4),
+        define_template(),
+        join_node("a", feature_level=4),
+        join_node("b", feature_level=4),
         add_work("w"),
         assign_work("w", "a"),
-        started("w"),
+        start_job("w"),
         *more,
     )
     return given(*steps)  # type: ignore[arg-type]
 
 
 def test_the_next_attempt_on_another_node_is_given_the_checkpoint_and_who_has_it() -> None:
-    cluster = running(saved("w"), failed("w", "preempted"), assign_work("w", "b"))
+    cluster = running(saved("w"), fail_job("w", "preempted"), assign_work("w", "b"))
     (assignment,) = queries.node_job_assignments(cluster.state, "b")
     assert assignment.checkpoint is not None
     assert (assignment.checkpoint.digest, assignment.checkpoint.size_bytes) == (ONE, 500)
@@ -72,10 +72,10 @@ def test_a_first_attempt_has_none() -> None:
 
 
 def test_a_newer_checkpoint_takes_the_place_of_the_one_before() -> None:
-    cluster = running(saved("w"), failed("w", "preempted"), assign_work("w", "b"), started("w"), saved("w", TWO))
+    cluster = running(saved("w"), fail_job("w", "preempted"), assign_work("w", "b"), start_job("w"), saved("w", TWO))
     assert list(cluster.state.artifacts) == [TWO]
     assert cluster.state.artifacts[TWO].holders == ("b",)
-    cluster.when(failed("w", "preempted"), assign_work("w", "a"))
+    cluster.when(fail_job("w", "preempted"), assign_work("w", "a"))
     (assignment,) = queries.node_job_assignments(cluster.state, "a")
     assert assignment.checkpoint is not None
     assert assignment.checkpoint.digest == TWO
@@ -88,18 +88,18 @@ def test_the_same_checkpoint_again_changes_nothing() -> None:
 
 def test_a_completed_item_needs_no_checkpoint_and_what_it_publishes_is_left_alone() -> None:
     mine = Output("net.ckpt", TWO, 7, "checkpoint")
-    cluster = running(saved("w"), completed("w", outputs=(mine,)))
+    cluster = running(saved("w"), complete_job("w", outputs=(mine,)))
     assert list(cluster.state.artifacts) == [TWO]
-    cluster.apply_steps(setting("retention", Retention(work_ms=1_000)))
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=1_000)))
     cluster.advance_time(5_000)
     assert "w" not in cluster.state.work
     assert list(cluster.state.artifacts) == [TWO]
 
 
 def test_a_checkpoint_goes_with_the_row_of_its_item() -> None:
-    cluster = running(saved("w"), failed("w", "preempted"), CancelWork("w", "a test"))
+    cluster = running(saved("w"), fail_job("w", "preempted"), CancelWork("w", "a test"))
     assert list(cluster.state.artifacts) == [ONE], "a retry would go on from it"
-    cluster.apply_steps(setting("retention", Retention(work_ms=1_000)))
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=1_000)))
     cluster.advance_time(5_000)
     assert not cluster.state.artifacts
 
@@ -107,11 +107,11 @@ def test_a_checkpoint_goes_with_the_row_of_its_item() -> None:
 def test_a_checkpoint_removed_by_an_operator_is_not_required() -> None:
     cluster = running(saved("w"))
     cluster.machine.state.artifacts.pop(ONE)
-    assert cluster.apply_steps(completed("w"))["published"]
+    assert cluster.apply_steps(complete_job("w"))["published"]
 
 
 def test_a_checkpoint_under_a_fence_that_is_over_is_refused() -> None:
-    cluster = running(failed("w", "preempted"), assign_work("w", "b"))
+    cluster = running(fail_job("w", "preempted"), assign_work("w", "b"))
     cluster.assert_refused(SaveCheckpoint("w.1", 1, ONE, 5), Code.ILLEGAL_TRANSITION, "w.1")
     cluster.assert_refused(SaveCheckpoint("w.2", 1, ONE, 5), Code.STALE_FENCE)
 
@@ -124,7 +124,7 @@ def test_an_item_that_was_cancelled_takes_no_checkpoint() -> None:
 
 def test_a_job_that_completes_after_its_item_was_cancelled_leaves_no_checkpoint_behind() -> None:
     cluster = running(saved("w"), CancelWork("w", "a test"))
-    assert cluster.apply_steps(completed("w"))["published"] is False
+    assert cluster.apply_steps(complete_job("w"))["published"] is False
     assert not cluster.state.artifacts
 
 
@@ -146,7 +146,7 @@ def kept(cluster: StateMachineCluster) -> list[str]:
 def test_the_last_two_checkpoints_are_kept_across_attempts() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), saved("w", TWO), saved("w", THREE))
     assert kept(cluster) == [THREE, TWO]
-    cluster.apply_steps(failed("w", "preempted"), assign_work("w", "b"), started("w"), saved("w", FOUR))
+    cluster.apply_steps(fail_job("w", "preempted"), assign_work("w", "b"), start_job("w"), saved("w", FOUR))
     assert kept(cluster) == [FOUR, THREE]
     assert set(cluster.state.artifacts) == {FOUR, THREE}
 
@@ -180,20 +180,20 @@ def test_the_last_two_replicated_checkpoints_survive_any_order_of_saves_and_copi
             replicated.add(digest := rng.choice(kept(cluster)))
             cluster.apply_steps(AddHolder(digest, "store:s3"))
         else:
-            cluster.apply_steps(failed("w", "lost"), assign_work("w", rng.choice("ab")), started("w"))
+            cluster.apply_steps(fail_job("w", "lost"), assign_work("w", rng.choice("ab")), start_job("w"))
         assert set(cluster.state.artifacts) == {*order[-2:], *[d for d in order if d in replicated][-2:]}
         assert len(cluster.job("w").outputs) <= 5
-    cluster.apply_steps(completed("w"))
+    cluster.apply_steps(complete_job("w"))
     assert not cluster.state.artifacts
 
 
 def test_all_checkpoints_of_a_cancelled_item_are_deleted_with_it() -> None:
-    cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), failed("w", "preempted"))
+    cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), fail_job("w", "preempted"))
     cluster.apply_steps(
-        assign_work("w", "b"), started("w"), saved("w", THREE), failed("w", "preempted"), CancelWork("w", "a test")
+        assign_work("w", "b"), start_job("w"), saved("w", THREE), fail_job("w", "preempted"), CancelWork("w", "a test")
     )
     assert len(cluster.state.artifacts) == 3
-    cluster.apply_steps(setting("retention", Retention(work_ms=1_000)))
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=1_000)))
     cluster.advance_time(5_000)
     assert not cluster.state.artifacts
 
@@ -233,7 +233,7 @@ def test_results_and_uploads_of_kind_checkpoint_are_ordinary_files() -> None:
         False,
     ]
     results = tuple(Output(digest, digest, 7, "checkpoint") for digest in (THREE, FOUR, FIVE))
-    cluster.apply_steps(completed("w", outputs=results), AddHolder(FIVE, "b"), AddHolder(TWO, "b"))
+    cluster.apply_steps(complete_job("w", outputs=results), AddHolder(FIVE, "b"), AddHolder(TWO, "b"))
     assert set(state.artifacts) == {TWO, THREE, FOUR, FIVE}
     assert not checkpoints.is_deletable_checkpoint(state, state.artifacts[THREE])
 
@@ -245,12 +245,14 @@ def test_problems_become_events_and_a_loss_is_the_reason_of_the_item() -> None:
     assert (cluster.events("CheckpointLost"), cluster.state.work["w"].reason) == (["w"], "gone")
     cluster.apply_steps(CancelWork("w", "a test"), ReportCheckpointProblem("w.1", 1, True, "gone"))
     assert cluster.state.work["w"].reason == "a test"
-    cluster.apply_steps(completed("w"))
+    cluster.apply_steps(complete_job("w"))
     cluster.assert_refused(ReportCheckpointProblem("w.1", 1, True, "gone"), Code.ILLEGAL_TRANSITION)
 
 
 def joined(name: str, role: str, *labels: str, address: str = "") -> JoinPeer:
-    return JoinPeer(name, 1, "boot", role, address or f"http://{name}:1", facts(labels=labels, feature_level=4))
+    return JoinPeer(
+        name, 1, "boot", role, address or f"http://{name}:1", build_peer_facts(labels=labels, feature_level=4)
+    )
 
 
 def targets(cluster: StateMachineCluster) -> list[str]:
@@ -261,7 +263,7 @@ def targets(cluster: StateMachineCluster) -> list[str]:
 def test_a_checkpoint_is_uploaded_to_another_machine_even_from_a_storage_node(origin: str) -> None:
     own, host = joined("own", "voter", "storage"), joined("host", "ssh", address="http://own:1")
     others = joined("voter", "voter"), joined("storage", "follower", "storage"), joined("worker", "follower")
-    cluster = given(LEVEL_4, own, host, *others, add_work("w"), assign_work("w", origin), started("w"), saved("w"))
+    cluster = given(LEVEL_4, own, host, *others, add_work("w"), assign_work("w", origin), start_job("w"), saved("w"))
     cluster.apply_steps(AddHolder(ONE, "own"), AddHolder(ONE, "worker"))
     assert targets(cluster) == ["storage", "voter"]
     cluster.apply_steps(DrainPeer("storage", True, "a test"))
@@ -275,5 +277,5 @@ def test_nothing_is_uploaded_that_is_deleted_or_of_which_no_copy_is_wanted() -> 
     assert targets(cluster) == []
     cluster.apply_steps(saved("w"))
     assert targets(cluster) == ["voter"]
-    cluster.apply_steps(setting("artifacts", Artifacts(copies={"checkpoint": 0})))
+    cluster.apply_steps(change_setting("artifacts", Artifacts(copies={"checkpoint": 0})))
     assert targets(cluster) == []

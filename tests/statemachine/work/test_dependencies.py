@@ -21,14 +21,14 @@ from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     StateMachineCluster,
-    beat,
-    claimable,
-    claimed,
-    completed,
+    add_claimable_work,
+    change_setting,
+    claim_work,
+    complete_job,
     digest_of,
-    failed,
+    fail_job,
     games_file,
-    setting,
+    send_heartbeats,
 )
 
 KEPT_MS = 60_000
@@ -36,23 +36,23 @@ KEPT_MS = 60_000
 
 def at_level(level: int, *steps: Any) -> StateMachineCluster:
     cluster = StateMachineCluster()
-    cluster.apply_steps(RaiseFeatureLevel(level), setting("retention", Retention(work_ms=KEPT_MS)), *steps)
+    cluster.apply_steps(RaiseFeatureLevel(level), change_setting("retention", Retention(work_ms=KEPT_MS)), *steps)
     return cluster
 
 
 def fails(name: str) -> tuple[Any, ...]:
-    return claimed(f"c-{name}"), failed(name)
+    return claim_work(f"c-{name}"), fail_job(name)
 
 
 def waits(name: str, *others: str, **more: Any) -> Command:
-    return claimable(name, depends_on=others, **more)
+    return add_claimable_work(name, depends_on=others, **more)
 
 
-ONCE = claimable("first", max_attempts=1)
+ONCE = add_claimable_work("first", max_attempts=1)
 
 
 def test_an_item_may_depend_only_on_what_exists():
-    cluster = at_level(3, claimable("first"))
+    cluster = at_level(3, add_claimable_work("first"))
     cluster.assert_refused(waits("second", "first", "frist"), Code.INVALID, "'second'", "'frist'")
     takes = (Take("games", "frist"),)
     cluster.assert_refused(AddWork2("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "'frist'")
@@ -62,9 +62,9 @@ def test_an_item_may_depend_only_on_what_exists():
 @pytest.mark.parametrize(
     ("ending", "words"),
     [
-        ((claimed("c"), failed("first")), ("'first'", "failed", "it broke")),
+        ((claim_work("c"), fail_job("first")), ("'first'", "failed", "it broke")),
         ((CancelWork("first", "not needed"),), ("'first'", "cancelled", "not needed")),
-        ((lambda cluster: cluster.advance_time(5_000) and beat()(cluster),), ("'first'", "expired", "4000")),
+        ((lambda cluster: cluster.advance_time(5_000) and send_heartbeats()(cluster),), ("'first'", "expired", "4000")),
     ],
 )
 def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...], words: tuple[str, ...]):
@@ -85,7 +85,7 @@ def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...
 def test_a_long_chain_ends_in_one_step():
     count = 3_000
     links = (waits(f"w{n}", f"w{n - 1}", work_type=f"t{n % 9}") for n in range(1, count))
-    cluster = at_level(3, claimable("w0"))
+    cluster = at_level(3, add_claimable_work("w0"))
     cluster.apply(*links)
     cluster.apply_steps(CancelWork("w0"))
     assert cluster.state.index.work_by_status[WorkStatus.CANCELLED] == count
@@ -93,24 +93,26 @@ def test_a_long_chain_ends_in_one_step():
 
 def test_a_missing_file_cancels_an_item_and_its_dependents():
     takes = (Take("model", "first", "model"),)
-    cluster = at_level(3, claimable("first"), AddWork2("x", "export", depends_on=("first",), takes=takes))
-    cluster.apply_steps(waits("y", "x", "first"), claimed("c"), completed("first", outputs=(games_file("g", 10),)))
+    cluster = at_level(3, add_claimable_work("first"), AddWork2("x", "export", depends_on=("first",), takes=takes))
+    cluster.apply_steps(
+        waits("y", "x", "first"), claim_work("c"), complete_job("first", outputs=(games_file("g", 10),))
+    )
     assert (cluster.status("x"), cluster.status("y")) == ("cancelled", "cancelled")
     assert mentions(cluster.state.work["y"].reason, "'first'", "model")
 
 
 @pytest.mark.parametrize("twin", [False, True])
 def test_what_completed_is_kept_as_long_as_something_that_depends_on_it_may_run(twin: bool):
-    cluster = at_level(3, claimable("first", "play"), waits("second", "first", max_attempts=1))
-    cluster.apply_steps(claimed("c"), completed("first", outputs=(games_file("g", 10),)))
+    cluster = at_level(3, add_claimable_work("first", "play"), waits("second", "first", max_attempts=1))
+    cluster.apply_steps(claim_work("c"), complete_job("first", outputs=(games_file("g", 10),)))
     cluster = cluster.copy_via_snapshot() if twin else cluster
     cluster.advance_time(3 * KEPT_MS)
     # The completed item's file can still be consumed, even by a second attempt.
     cluster.apply_steps(AddWork2("x", "export", depends_on=("first",), takes=(Take("games", "first"),)))
     assert cluster.state.work["x"].spec.inputs == (Input("games", digest_of("g")),)
-    cluster.apply_steps(claimed("d", limit=2), failed("second"), completed("x", counts={}))
+    cluster.apply_steps(claim_work("d", limit=2), fail_job("second"), complete_job("x", counts={}))
     cluster.advance_time(KEPT_MS // 2)
-    cluster.apply_steps(RetryWork("second"), claimed("e"), completed("second"))
+    cluster.apply_steps(RetryWork("second"), claim_work("e"), complete_job("second"))
     cluster.advance_time(2_000)
     assert set(cluster.state.work) == {"x", "second"}
     cluster.advance_time(2 * KEPT_MS)
@@ -132,9 +134,9 @@ steps = st.one_of(
     adds,
     names.map(CancelWork),
     names.map(RetryWork),
-    st.integers(0, 999).map(lambda n: claimed(f"claim{n}", limit=2)),
-    names.map(lambda name: (name, completed)),
-    names.map(lambda name: (name, failed)),
+    st.integers(0, 999).map(lambda n: claim_work(f"claim{n}", limit=2)),
+    names.map(lambda name: (name, complete_job)),
+    names.map(lambda name: (name, fail_job)),
     st.sampled_from((1_000, KEPT_MS // 2, 2 * KEPT_MS)),
 )
 
@@ -164,9 +166,9 @@ def test_whatever_happens_every_item_that_waits_can_still_run(history: list[Any]
     twin = cluster.copy_via_snapshot()
     for replica in (cluster, twin):
         for n in range(len(NAMES)):
-            replica.apply_steps(claimed(f"last{n}", limit=9))
+            replica.apply_steps(claim_work(f"last{n}", limit=9))
             for name in [row.work for row in replica.state.work.values() if row.status in LIVE_WORK]:
-                replica.apply_steps(completed(name))
+                replica.apply_steps(complete_job(name))
         assert not replica.state.index.work_by_status[WorkStatus.PENDING]
         replica.advance_time(2 * KEPT_MS)
         assert not replica.state.work

@@ -24,19 +24,19 @@ from tests.support.state_machine import (
     TEMPLATE,
     StateMachineCluster,
     Step,
+    add_claimable_work,
     add_work,
     assign_work,
-    claimable,
-    claimed,
+    claim_work,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
     model_file,
-    played,
-    ran,
-    template,
-    trained,
+    play_games,
+    run_work,
+    train_candidate,
 )
 
 FILE = digest_of("file")
@@ -50,9 +50,9 @@ POPULATION = StartPopulation(
 
 
 def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
-    champion = *trained("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
-    templates = template(), template("stateful", state=True)
-    return given(RaiseFeatureLevel(level), *templates, game_config(), *map(gang_node, "ab"), *champion, *steps)
+    champion = *train_candidate("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
+    templates = define_template(), define_template("stateful", state=True)
+    return given(RaiseFeatureLevel(level), *templates, define_game_config(), *map(gang_node, "ab"), *champion, *steps)
 
 
 def cancelled(*steps: Step) -> tuple[Step, ...]:
@@ -65,12 +65,12 @@ def training(work: str) -> Step:
 
 def newer_training(output: Output) -> tuple[Step, ...]:
     params = {NEXT_ITEM: "pack"} if output.kind == TRAINING_STATE else {}
-    return ran(add_work("newer", "training", template="stateful", params=params), counts={}, outputs=(output,))
+    return run_work(add_work("newer", "training", template="stateful", params=params), counts={}, outputs=(output,))
 
 
 STORE_FILE = RegisterArtifact(FILE, 1, "rows", CONFIG, "a")
 CONSUMER = AddWork2("w", "report", template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
-EXPORT = ran(add_work("export", "export"), counts={}, outputs=(Output("rows", FILE, 1, "rows"),))
+EXPORT = run_work(add_work("export", "export"), counts={}, outputs=(Output("rows", FILE, 1, "rows"),))
 PLAN = StartPlan("test", CONFIG, Format.FIXED, ("heuristic", "random"), 4)
 GAUNTLET = StartGauntlet("test", CONFIG, digest_of("m0"), "random")
 TEST_ITEM = add_work("w", "evaluation", gauntlet="test")
@@ -78,7 +78,7 @@ TEST_ITEM = add_work("w", "evaluation", gauntlet="test")
 OBSOLETE: dict[str, tuple[tuple[Step, ...], tuple[Step, ...], str]] = {
     "input deleted": (cancelled(STORE_FILE, add_work("w", inputs=READS_FILE)), (DELETE_FILE,), FILE),
     "window file deleted": (
-        cancelled(*played("file"), AddWork3("w", "training", CONFIG, template=TEMPLATE, window_games=1)),
+        cancelled(*play_games("file"), AddWork3("w", "training", CONFIG, template=TEMPLATE, window_games=1)),
         (DELETE_FILE,),
         FILE,
     ),
@@ -118,8 +118,8 @@ def test_the_retry_of_an_obsolete_item_is_refused_from_level_5(case: str) -> Non
 @pytest.mark.parametrize(
     "steps",
     [
-        cancelled(claimable("w", inputs=READS_FILE)),
-        (*cancelled(add_work("w", "training")), *trained("m1")),
+        cancelled(add_claimable_work("w", inputs=READS_FILE)),
+        (*cancelled(add_work("w", "training")), *train_candidate("m1")),
         (POPULATION, add_work("w", config=BRANCH), TakeOverBranch(BRANCH, "try"), TakeBackBranch(BRANCH, "undo")),
     ],
     ids=["an external worker may have the input", "training without state", "the branch has resumed"],
@@ -136,7 +136,7 @@ def test_an_item_that_was_added_after_its_branch_had_ended_can_be_retried() -> N
 @pytest.mark.parametrize(("level", "status"), [(4, "pending"), (5, "failed")])
 def test_an_item_whose_input_does_not_exist_fails_after_one_job(level: int, status: str) -> None:
     cluster = cluster_with(add_work("w", inputs=READS_FILE, unique="slot"), assign_work("w", "a"), level=level)
-    assert cluster.apply_steps(failed("w", "infrastructure")) == status
+    assert cluster.apply_steps(fail_job("w", "infrastructure")) == status
     assert mentions(cluster.state.work["w"].reason, FILE) == (status == "failed")
     assert ("slot" in cluster.state.index.unique) == (status == "pending")
     assert not cluster.state.peers["a"].start_failures
@@ -152,8 +152,8 @@ def test_a_gang_whose_input_does_not_exist_fails_and_can_be_retried_after_an_upl
 
 
 @pytest.mark.parametrize(
-    "assignment", [(STORE_FILE, assign_work("w", "a")), (claimed("claim"),)], ids=["stored", "worker"]
+    "assignment", [(STORE_FILE, assign_work("w", "a")), (claim_work("claim"),)], ids=["stored", "worker"]
 )
 def test_other_infrastructure_failures_requeue_the_item(assignment: tuple[Step, ...]) -> None:
     cluster = cluster_with(add_work("w", inputs=READS_FILE), *assignment)
-    assert cluster.apply_steps(failed("w", "infrastructure")) == "pending"
+    assert cluster.apply_steps(fail_job("w", "infrastructure")) == "pending"

@@ -16,21 +16,21 @@ from statemachine.types import Gpu, GpuDrain, Needs
 from statemachine.work.eligibility import placeable_gpus, placement_obstacle
 from tests.support.messages import mentions
 from tests.support.state_machine import (
+    add_claimable_work,
     add_work,
     assign_work,
-    claimable,
-    claimed,
-    completed,
-    failed,
+    change_setting,
+    claim_work,
+    complete_job,
+    fail_job,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    start_job,
 )
 
 
 def test_a_placed_item_becomes_a_job_under_a_new_fence():
-    cluster = given(node("a"), add_work("w1"))
+    cluster = given(join_node("a"), add_work("w1"))
     assert cluster.apply_steps(PlaceWork("w1", "a", 1, reason="most room")) == {"job": "w1.1", "fence": 1}
     job = cluster.job("w1")
     assert (job.peer, job.incarnation, job.fence, job.placed) == ("a", 1, 1, "most room")
@@ -40,23 +40,23 @@ def test_a_placed_item_becomes_a_job_under_a_new_fence():
 
 
 def test_an_item_that_is_bound_already_cannot_be_placed_again():
-    cluster = given(node("a"), node("b"), add_work("w1"), assign_work("w1", "a"))
+    cluster = given(join_node("a"), join_node("b"), add_work("w1"), assign_work("w1", "a"))
     cluster.assert_refused(assign_work("w1", "b"), Code.ILLEGAL_TRANSITION, "'w1'", "claimed")
 
 
 def test_a_placement_names_things_that_exist():
-    cluster = given(node("a"), add_work("w1"))
+    cluster = given(join_node("a"), add_work("w1"))
     cluster.assert_refused(assign_work("w9", "a"), Code.NOT_FOUND, "'w9'")
     cluster.assert_refused(assign_work("w1", "z"), Code.NOT_FOUND, "'z'")
 
 
 def test_a_placement_made_for_an_older_process_of_the_node_is_refused():
-    cluster = given(node("a"), add_work("w1"), node("a", incarnation=2))
+    cluster = given(join_node("a"), add_work("w1"), join_node("a", incarnation=2))
     cluster.assert_refused(PlaceWork("w1", "a", 1), Code.STALE_INCARNATION, "'a'", "2", "1")
 
 
 def test_nothing_is_placed_while_the_cluster_is_paused():
-    cluster = given(node("a"), add_work("w1"), PauseCluster(True, "maintenance"))
+    cluster = given(join_node("a"), add_work("w1"), PauseCluster(True, "maintenance"))
     cluster.assert_refused(assign_work("w1", "a"), Code.PAUSED, "maintenance")
     cluster.apply_steps(PauseCluster(False), assign_work("w1", "a"))
 
@@ -64,13 +64,13 @@ def test_nothing_is_placed_while_the_cluster_is_paused():
 @pytest.mark.parametrize(
     ("peer", "needs", "reason", "values"),
     [
-        (node("a", slots=1), Needs(cpu_slots=2), "slots", (0, 1, 2)),
-        (node("a"), Needs(labels=("fast-disk",)), "label", ("fast-disk",)),
-        (node("a"), Needs(peers=("b", "c")), "not_chosen", ("b, c",)),
-        (node("a"), Needs(gpus=1), "gpu", (0,)),
-        (node("a", gpus=1), Needs(gpus=1, vram_bytes=48 * 2**30), "gpu", (0,)),
-        (node("a"), Needs(ram_bytes=65 * 2**30), "ram", ("64.0", "65.0")),
-        (node("a", not_ready="the disk is full"), Needs(), "not_ready", ("the disk is full",)),
+        (join_node("a", slots=1), Needs(cpu_slots=2), "slots", (0, 1, 2)),
+        (join_node("a"), Needs(labels=("fast-disk",)), "label", ("fast-disk",)),
+        (join_node("a"), Needs(peers=("b", "c")), "not_chosen", ("b, c",)),
+        (join_node("a"), Needs(gpus=1), "gpu", (0,)),
+        (join_node("a", gpus=1), Needs(gpus=1, vram_bytes=48 * 2**30), "gpu", (0,)),
+        (join_node("a"), Needs(ram_bytes=65 * 2**30), "ram", ("64.0", "65.0")),
+        (join_node("a", not_ready="the disk is full"), Needs(), "not_ready", ("the disk is full",)),
     ],
 )
 def test_a_peer_that_cannot_run_it_is_refused_with_the_reason(peer, needs, reason, values):
@@ -79,42 +79,46 @@ def test_a_peer_that_cannot_run_it_is_refused_with_the_reason(peer, needs, reaso
 
 
 def test_an_item_that_names_its_nodes_runs_on_any_of_them():
-    cluster = given(node("a"), node("b"), add_work("w1", needs=Needs(peers=("b", "c"))))
+    cluster = given(join_node("a"), join_node("b"), add_work("w1", needs=Needs(peers=("b", "c"))))
     cluster.apply_steps(assign_work("w1", "b"))
 
 
 def test_a_full_peer_takes_no_more_until_a_job_ends():
-    cluster = given(node("a", slots=1), add_work("w1"), add_work("w2"), assign_work("w1", "a"))
+    cluster = given(join_node("a", slots=1), add_work("w1"), add_work("w2"), assign_work("w1", "a"))
     cluster.assert_placement_refused(assign_work("w2", "a"), "slots", 1)
-    cluster.apply_steps(completed("w1"), assign_work("w2", "a"))
+    cluster.apply_steps(complete_job("w1"), assign_work("w2", "a"))
 
 
 def test_jobs_on_gpus_leave_the_cpu_slots_alone():
-    cluster = given(node("a", slots=1, gpus=1), add_work("g", needs=Needs(gpus=1)), add_work("w1"))
+    cluster = given(join_node("a", slots=1, gpus=1), add_work("g", needs=Needs(gpus=1)), add_work("w1"))
     cluster.apply_steps(assign_work("g", "a", ("gpu0",)), assign_work("w1", "a"))
 
 
 def test_a_peer_has_a_cap_on_jobs_whatever_its_slots_say():
     cluster = given(
-        setting("limits", Limits(jobs_per_peer=1)), node("a"), add_work("w1"), add_work("w2"), assign_work("w1", "a")
+        change_setting("limits", Limits(jobs_per_peer=1)),
+        join_node("a"),
+        add_work("w1"),
+        add_work("w2"),
+        assign_work("w1", "a"),
     )
     cluster.assert_placement_refused(assign_work("w2", "a"), "job_cap")
 
 
 def test_a_draining_peer_takes_nothing():
-    cluster = given(node("a"), add_work("w1"), DrainPeer("a", True, "kernel update"))
+    cluster = given(join_node("a"), add_work("w1"), DrainPeer("a", True, "kernel update"))
     cluster.assert_placement_refused(assign_work("w1", "a"), "draining", "kernel update")
 
 
 def test_a_suspect_takes_nothing_until_it_is_heard_again():
-    cluster = given(node("a"), add_work("w1")).advance_time(46_000)
+    cluster = given(join_node("a"), add_work("w1")).advance_time(46_000)
     cluster.assert_placement_refused(assign_work("w1", "a"), "peer_suspect")
     cluster.advance_time(2_000, beating=("a",)).apply_steps(assign_work("w1", "a"))
 
 
 def test_selfplay_and_training_never_share_a_gpu_that_one_of_them_fills():
     whole = Needs(gpus=1)
-    cluster = given(node("a", gpus=2), add_work("w1", needs=whole), add_work("w2", needs=whole))
+    cluster = given(join_node("a", gpus=2), add_work("w1", needs=whole), add_work("w2", needs=whole))
     cluster.apply_steps(assign_work("w1", "a", ("gpu0",)))
     cluster.assert_refused(assign_work("w2", "a", ("gpu0",)), Code.INVALID, "gpu0", "gpu1")
     cluster.apply_steps(assign_work("w2", "a", ("gpu1",)))
@@ -122,89 +126,91 @@ def test_selfplay_and_training_never_share_a_gpu_that_one_of_them_fills():
 
 def test_two_jobs_that_say_what_vram_they_need_may_share_a_gpu_while_it_fits():
     half = Needs(gpus=1, vram_bytes=10 * 2**30)
-    cluster = given(node("a", gpus=1), *(add_work(f"w{n}", needs=half) for n in range(3)))
+    cluster = given(join_node("a", gpus=1), *(add_work(f"w{n}", needs=half) for n in range(3)))
     cluster.apply_steps(assign_work("w0", "a", ("gpu0",)), assign_work("w1", "a", ("gpu0",)))
     cluster.assert_placement_refused(assign_work("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 @pytest.mark.parametrize("gpus", [(), ("gpu0",), ("gpu0", "gpu0"), ("gpu0", "gpu1", "gpu1"), ("gpu0", "nobody")])
 def test_a_placement_names_exactly_the_gpus_it_takes(gpus):
-    cluster = given(node("a", gpus=2), add_work("w1", needs=Needs(gpus=2)))
+    cluster = given(join_node("a", gpus=2), add_work("w1", needs=Needs(gpus=2)))
     cluster.assert_refused(assign_work("w1", "a", gpus), Code.INVALID, 2)
     cluster.apply_steps(assign_work("w1", "a", ("gpu1", "gpu0")))
 
 
 def test_a_placement_without_need_of_a_gpu_takes_none():
-    cluster = given(node("a", gpus=1), add_work("w1"))
+    cluster = given(join_node("a", gpus=1), add_work("w1"))
     cluster.assert_refused(assign_work("w1", "a", ("gpu0",)), Code.INVALID)
 
 
 def test_at_most_one_training_of_a_config_runs_at_a_time():
     cluster = given(
-        node("a"), add_work("t1", "training"), add_work("t2", "training"), add_work("t3", "training", "hex8_3p")
+        join_node("a"), add_work("t1", "training"), add_work("t2", "training"), add_work("t3", "training", "hex8_3p")
     )
     cluster.apply_steps(assign_work("t1", "a"), assign_work("t3", "a"))
     cluster.assert_placement_refused(assign_work("t2", "a"), "exclusive")
-    cluster.apply_steps(started("t1"), failed("t1"), assign_work("t2", "a"))
+    cluster.apply_steps(start_job("t1"), fail_job("t1"), assign_work("t2", "a"))
 
 
 def test_an_item_waits_for_the_items_it_depends_on():
-    cluster = given(node("a"), add_work("w2", depends_on=("w1",)))
+    cluster = given(join_node("a"), add_work("w2", depends_on=("w1",)))
     cluster.assert_placement_refused(assign_work("w2", "a"), "dependency_missing", "'w1'")
     cluster.apply_steps(add_work("w1"))
     cluster.assert_placement_refused(assign_work("w2", "a"), "dependency", "'w1'", "pending")
-    cluster.apply_steps(claimed("c1"), completed("w1"), assign_work("w2", "a"))
+    cluster.apply_steps(claim_work("c1"), complete_job("w1"), assign_work("w2", "a"))
 
 
 def test_an_item_in_backoff_is_not_placed_before_its_time():
-    cluster = given(node("a"), add_work("w1"), assign_work("w1", "a"), started("w1"), failed("w1"))
+    cluster = given(join_node("a"), add_work("w1"), assign_work("w1", "a"), start_job("w1"), fail_job("w1"))
     cluster.assert_placement_refused(assign_work("w1", "a"), "backoff", 10, "it broke")
     cluster.advance_time(10_000).apply_steps(assign_work("w1", "a"))
 
 
 def test_an_item_without_a_template_is_not_placed_and_the_refusal_says_what_to_do():
-    cluster = given(node("a"), claimable("w1"))
+    cluster = given(join_node("a"), add_claimable_work("w1"))
     cluster.assert_refused(assign_work("w1", "a"), Code.INELIGIBLE, "'w1'", "template")
 
 
 def test_needs_come_from_the_item_then_the_template_then_the_default():
-    modest = setting("template/modest", Template(argv=("true",), needs=Needs(cpu_slots=3)))
-    cluster = given(modest, node("a", slots=4), add_work("w1", template="modest"), add_work("w2", template="modest"))
+    modest = change_setting("template/modest", Template(argv=("true",), needs=Needs(cpu_slots=3)))
+    cluster = given(
+        modest, join_node("a", slots=4), add_work("w1", template="modest"), add_work("w2", template="modest")
+    )
     cluster.apply_steps(assign_work("w1", "a"))
     assert cluster.job("w1").needs == Needs(cpu_slots=3)
     cluster.assert_placement_refused(assign_work("w2", "a"), "slots", 3, 4)
     cluster.apply_steps(add_work("w3", template="modest", needs=Needs(cpu_slots=1)), assign_work("w3", "a"))
     assert cluster.job("w3").needs == Needs(cpu_slots=1)
-    cluster.apply_steps(completed("w3"), add_work("w4"), assign_work("w4", "a"))
+    cluster.apply_steps(complete_job("w3"), add_work("w4"), assign_work("w4", "a"))
     assert cluster.job("w4").needs == Needs()
 
 
 def test_jobs_reserve_disk_above_the_nodes_floor():
     want = Needs(disk_bytes=6 * 2**30)
-    cluster = given(node("a", disk_free_bytes=10 * 2**30), add_work("w1", needs=want), add_work("w2", needs=want))
+    cluster = given(join_node("a", disk_free_bytes=10 * 2**30), add_work("w1", needs=want), add_work("w2", needs=want))
     cluster.apply_steps(assign_work("w1", "a"))
     cluster.assert_placement_refused(assign_work("w2", "a"), "disk")
 
 
 def test_a_training_has_its_gpu_alone_though_it_says_what_vram_it_needs():
     some = Needs(gpus=1, vram_bytes=4 * 2**30)
-    cluster = given(node("a", gpus=1), add_work("t", "training", needs=some), add_work("w", needs=some))
+    cluster = given(join_node("a", gpus=1), add_work("t", "training", needs=some), add_work("w", needs=some))
     cluster.apply_steps(assign_work("w", "a", ("gpu0",)))
     cluster.assert_placement_refused(assign_work("t", "a", ("gpu0",)), "gpu", 0)
-    cluster.apply_steps(completed("w"), assign_work("t", "a", ("gpu0",)), add_work("w2", needs=some))
+    cluster.apply_steps(complete_job("w"), assign_work("t", "a", ("gpu0",)), add_work("w2", needs=some))
     cluster.assert_placement_refused(assign_work("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 def test_a_gpu_is_shared_by_so_many_slots_and_no_more():
     little = Needs(gpus=1, vram_bytes=2**20)
-    cluster = given(setting("limits", Limits(jobs_per_gpu=2)), node("a", gpus=1))
+    cluster = given(change_setting("limits", Limits(jobs_per_gpu=2)), join_node("a", gpus=1))
     cluster.apply_steps(*(add_work(f"w{n}", needs=little) for n in range(3)))
     cluster.apply_steps(assign_work("w0", "a", ("gpu0",)), assign_work("w1", "a", ("gpu0",)))
     cluster.assert_placement_refused(assign_work("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 def with_strangers(gib: int):
-    joins = node("a")
+    joins = join_node("a")
     gpu = Gpu("gpu0", "L4", 24 * 2**30, foreign_bytes=gib * 2**30)
     return replace(joins, facts=replace(joins.facts, gpus=(gpu,)))
 
@@ -220,10 +226,10 @@ def test_gpu_memory_of_other_processes_blocks_exclusive_use():
 
 
 def test_a_drained_gpu_takes_nothing_its_neighbour_does_and_it_comes_back_by_itself():
-    cluster = given(node("a", gpus=2), DrainGpu("a", "gpu0", True, "xid 79", 5_000))
+    cluster = given(join_node("a", gpus=2), DrainGpu("a", "gpu0", True, "xid 79", 5_000))
     cluster.apply_steps(add_work("w1", needs=Needs(gpus=2)), add_work("w2", needs=Needs(gpus=1)))
     cluster.assert_placement_refused(assign_work("w1", "a", ("gpu0", "gpu1")), "gpu", 1, "gpu0", "xid 79")
-    cluster.apply_steps(assign_work("w2", "a", ("gpu1",)), completed("w2"))
+    cluster.apply_steps(assign_work("w2", "a", ("gpu1",)), complete_job("w2"))
     cluster.advance_time(4_999, beating=("a",))
     cluster.assert_refused(assign_work("w1", "a", ("gpu0", "gpu1")), Code.INELIGIBLE)
     cluster.advance_time(1, beating=("a",)).apply_steps(assign_work("w1", "a", ("gpu0", "gpu1")))
@@ -231,7 +237,7 @@ def test_a_drained_gpu_takes_nothing_its_neighbour_does_and_it_comes_back_by_its
 
 
 def test_a_drain_without_an_end_is_lifted_by_hand_and_a_faulty_gpu_is_named_beside_it():
-    faulty = node("a", gpus=2)
+    faulty = join_node("a", gpus=2)
     gpus = (replace(faulty.facts.gpus[0], fault="ecc: 3 errors"), faulty.facts.gpus[1])
     cluster = given(replace(faulty, facts=replace(faulty.facts, gpus=gpus)), DrainGpu("a", "gpu1", True))
     cluster.when(add_work("w", needs=Needs(gpus=1))).advance_time(100_000, beating=("a",))
@@ -244,7 +250,7 @@ def test_a_drain_without_an_end_is_lifted_by_hand_and_a_faulty_gpu_is_named_besi
 
 def test_of_two_drains_of_a_gpu_the_longer_one_counts():
     drains = lambda: cluster.state.peers["a"].gpu_drains  # noqa: E731
-    cluster = given(node("a", gpus=2), DrainGpu("a", "gpu0", True, "first", 5_000))
+    cluster = given(join_node("a", gpus=2), DrainGpu("a", "gpu0", True, "first", 5_000))
     cluster.apply_steps(DrainGpu("a", "gpu0", True, "shorter", 4_000))
     assert drains() == (GpuDrain("gpu0", "first", 6_000),)
     cluster.apply_steps(DrainGpu("a", "gpu0", True, "longer", 9_000), DrainGpu("a", "gpu1", True, "beside", 1_000))
@@ -255,10 +261,10 @@ def test_of_two_drains_of_a_gpu_the_longer_one_counts():
 
 
 def test_only_a_gpu_that_the_peer_has_is_drained_and_not_too_many():
-    cluster = given(node("a", gpus=1))
+    cluster = given(join_node("a", gpus=1))
     cluster.assert_refused(DrainGpu("a", "gpu7", True), Code.NOT_FOUND, "'gpu7'", "gpu0")
     cluster.assert_refused(DrainGpu("b", "gpu0", True), Code.NOT_FOUND, "'b'")
-    many = node("a", gpus=64)
+    many = join_node("a", gpus=64)
     cluster.apply_steps(many, *(DrainGpu("a", f"gpu{n}", True) for n in range(64)))
     named = replace(many, facts=replace(many.facts, gpus=(Gpu("another", "L4", 1),)))
     cluster.apply_steps(named)
@@ -269,7 +275,7 @@ def test_only_a_gpu_that_the_peer_has_is_drained_and_not_too_many():
 def test_a_job_for_two_gpus_is_placed_on_two_whole_ones_and_on_no_parts_of_one():
     whole = tuple(Gpu(uuid=f"GPU-{n}", memory_bytes=2**34) for n in range(2))
     parts = tuple(Gpu(uuid=f"MIG-{n}", memory_bytes=2**34, part_of="GPU-9") for n in range(3))
-    cluster = given(node("a"))
+    cluster = given(join_node("a"))
     for gpus, needed, why in (
         ((*whole, *parts), 2, ""),
         ((whole[0], *parts), 2, "gpu"),
@@ -284,7 +290,7 @@ def test_a_job_for_two_gpus_is_placed_on_two_whole_ones_and_on_no_parts_of_one()
 
 
 def test_a_host_for_tournaments_is_left_to_them_unless_an_item_asks_for_it():
-    host = given(replace(node("h1", labels=("ssh", "tournament")), role="ssh")).state.peers["h1"]
+    host = given(replace(join_node("h1", labels=("ssh", "tournament")), role="ssh")).state.peers["h1"]
     asked = (Needs(), Needs(peers=("h1",)), Needs(labels=("ssh",)), Needs(labels=("tournament",)))
     found = [placement_obstacle(host, "selfplay", needs, (), Limits()) for needs in asked]
     assert [one.code if one else "" for one in found] == ["tournament_host", "", "", ""]

@@ -23,7 +23,16 @@ from statemachine.work.project_versions import (
     versions_in_use,
 )
 from tests.support.messages import words_in
-from tests.support.state_machine import TEMPLATE, add_work, assign_work, completed, games_file, given, node, setting
+from tests.support.state_machine import (
+    TEMPLATE,
+    add_work,
+    assign_work,
+    change_setting,
+    complete_job,
+    games_file,
+    given,
+    join_node,
+)
 
 OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40) for digit in "ab")
 BOTH = ProjectVersions((OLD, NEW), selected=OLD.digest)
@@ -31,35 +40,37 @@ PROGRAM = Template(("play",), project="othello")
 
 
 def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_files_name_it():
-    cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
+    cluster = given(RaiseFeatureLevel(3), join_node("a", slots=2), change_setting("project/othello", BOTH))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
     cluster.apply_steps(
-        setting("project/othello", replace(BOTH, selected=NEW.digest)), add_work("w2"), assign_work("w2", "a")
+        change_setting("project/othello", replace(BOTH, selected=NEW.digest)), add_work("w2"), assign_work("w2", "a")
     )
     first, second = queries.node_job_assignments(cluster.state, "a")
     assert (first.version, second.version) == (OLD, NEW)
     assert first.packed is not None
     assert first.packed.digest == OLD.digest
     file = games_file("g", 10)
-    cluster.apply_steps(completed("w1", outputs=(file,)))
+    cluster.apply_steps(complete_job("w1", outputs=(file,)))
     assert cluster.state.artifacts[file.digest].version == OLD.digest
 
 
 def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
-    cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"))
+    cluster = given(RaiseFeatureLevel(3), join_node("a", slots=2), change_setting("project/othello", BOTH))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"))
     cluster.apply_steps(
         RecordHeartbeats((Beat("a", 1, programs={OLD.digest: "its build failed", "other": "no tree"}),))
     )
     cluster.assert_placement_refused(assign_work("w1", "a"), "program", "its build failed")
-    cluster.apply_steps(node("b"), add_work("w2"), assign_work("w2", "b"))
-    cluster.apply_steps(setting("project/othello", replace(BOTH, selected=NEW.digest)), assign_work("w1", "a"))
+    cluster.apply_steps(join_node("b"), add_work("w2"), assign_work("w2", "b"))
+    cluster.apply_steps(change_setting("project/othello", replace(BOTH, selected=NEW.digest)), assign_work("w1", "a"))
     assert cluster.job("w1").version == NEW.digest
 
 
 @pytest.mark.parametrize("template", [Template(("play",)), PROGRAM])
 def test_a_job_without_a_known_project_has_no_version(template):
-    cluster = given(RaiseFeatureLevel(3), node("a"), setting(f"template/{TEMPLATE}", template), add_work("w1"))
+    cluster = given(
+        RaiseFeatureLevel(3), join_node("a"), change_setting(f"template/{TEMPLATE}", template), add_work("w1")
+    )
     cluster.apply_steps(assign_work("w1", "a"))
     [found] = queries.node_job_assignments(cluster.state, "a")
     assert found.job.version is UNSET
@@ -80,7 +91,7 @@ def test_inconsistent_versions_are_rejected(name, value, why):
 
 def test_versions_wait_for_their_feature_level():
     cluster = given(RaiseFeatureLevel(2))
-    for one in (setting("project/othello", BOTH), setting("template/play", PROGRAM)):
+    for one in (change_setting("project/othello", BOTH), change_setting("template/play", PROGRAM)):
         cluster.assert_refused(one, Code.INVALID)
 
 
@@ -105,24 +116,26 @@ def test_the_oldest_versions_leave_the_list_but_none_that_is_used():
 
 
 def test_versions_of_jobs_that_are_not_over_are_used():
-    cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
+    cluster = given(RaiseFeatureLevel(3), join_node("a", slots=2), change_setting("project/othello", BOTH))
     cluster.apply_steps(add_work("w0"), assign_work("w0", "a"))
     assert versions_in_use(cluster.state) == set()
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", PROGRAM), add_work("w1"), assign_work("w1", "a"))
     assert versions_in_use(cluster.state) == {OLD.digest}
-    cluster.apply_steps(completed("w1"))
+    cluster.apply_steps(complete_job("w1"))
     assert versions_in_use(cluster.state) == set()
 
 
 def test_a_listed_version_is_not_forgotten_and_has_as_many_copies_as_a_model():
-    cluster = given(RaiseFeatureLevel(3), *(node(name, labels=("storage",)) for name in "abc"))
-    cluster.apply_steps(RegisterArtifact(OLD.digest, 500, PROJECT, "", "a"), setting("project/othello", BOTH))
+    cluster = given(RaiseFeatureLevel(3), *(join_node(name, labels=("storage",)) for name in "abc"))
+    cluster.apply_steps(RegisterArtifact(OLD.digest, 500, PROJECT, "", "a"), change_setting("project/othello", BOTH))
     cluster.assert_refused(ForgetArtifact(OLD.digest), Code.CONFLICT, OLD.digest, "project")
     assert len(replication.plan_copies(cluster.state).copies) == 1
     cluster.apply_steps(AddHolder(OLD.digest, "b"))
     cluster.assert_refused(ReleaseHolder(OLD.digest, "a"), Code.CONFLICT, 2)
-    cluster.apply_steps(setting("artifacts", Artifacts(copies={PROJECT: 1})), ReleaseHolder(OLD.digest, "a"))
-    cluster.apply_steps(setting("project/othello", ProjectVersions((NEW,), NEW.digest)), ForgetArtifact(OLD.digest))
+    cluster.apply_steps(change_setting("artifacts", Artifacts(copies={PROJECT: 1})), ReleaseHolder(OLD.digest, "a"))
+    cluster.apply_steps(
+        change_setting("project/othello", ProjectVersions((NEW,), NEW.digest)), ForgetArtifact(OLD.digest)
+    )
 
 
 def test_versions_for_tests_never_displace_the_selected_previous_or_newest_version() -> None:

@@ -9,17 +9,27 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
 from statemachine.work.project_versions import describe_build
-from tests.support.state_machine import TEMPLATE, StateMachineCluster, add_work, assign_work, given, node, setting
+from tests.support.state_machine import (
+    TEMPLATE,
+    StateMachineCluster,
+    add_work,
+    assign_work,
+    change_setting,
+    given,
+    join_node,
+)
 
 VERSION = ProjectVersion("b" * 64)
 
 
 def building(level: int = 3) -> StateMachineCluster:
     """Return a cluster whose job for w1 is starting on a node that has not built its version."""
-    cluster = given(RaiseFeatureLevel(level), node("a"))
-    cluster.apply_steps(setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))
+    cluster = given(RaiseFeatureLevel(level), join_node("a"))
+    cluster.apply_steps(change_setting("project/othello", ProjectVersions((VERSION,), VERSION.digest)))
     cluster.apply_steps(
-        setting(f"template/{TEMPLATE}", Template(("play",), project="othello")), add_work("w1"), assign_work("w1", "a")
+        change_setting(f"template/{TEMPLATE}", Template(("play",), project="othello")),
+        add_work("w1"),
+        assign_work("w1", "a"),
     )
     cluster.apply_steps(ReportJob("w1.1", cluster.job("w1").fence, "starting"))
     return cluster

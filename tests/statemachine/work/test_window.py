@@ -16,19 +16,19 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     assign_work,
-    claimed,
+    claim_work,
+    define_template,
     digest_of,
     given,
-    learnt,
-    node,
-    template,
+    join_node,
+    produce_models,
 )
 
 INIT = Input("init", digest_of("init"))
 
 
 def with_files(count: int) -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(4), node("a"), node("b"), template())
+    cluster = given(RaiseFeatureLevel(4), join_node("a"), join_node("b"), define_template())
     cluster.apply(*(AddGames(digest_of(f"g{n}"), n, CONFIG, "ab"[n % 2], 1, "old.db") for n in range(count)))
     return cluster
 
@@ -47,7 +47,7 @@ def test_an_agent_gets_every_file_of_a_large_window_also_after_a_snapshot() -> N
 
 def test_a_worker_that_claims_the_item_gets_the_window() -> None:
     cluster = with_files(3)
-    (answer,) = cluster.apply_steps(training(2), claimed("c"))
+    (answer,) = cluster.apply_steps(training(2), claim_work("c"))
     assert list(answer["inputs"].values()) == [digest_of("g1"), digest_of("g2"), INIT.digest]
 
 
@@ -78,7 +78,7 @@ def test_an_empty_window_is_refused() -> None:
 def test_a_model_of_a_window_records_it_keeps_it_and_is_reproduced_from_it() -> None:
     cluster = with_files(3)
     cluster.apply_steps(
-        AddGames(INIT.digest, 1, "other", "a", 1), *learnt(training(2), "m"), KeepModel(digest_of("m"), True)
+        AddGames(INIT.digest, 1, "other", "a", 1), *produce_models(training(2), "m"), KeepModel(digest_of("m"), True)
     )
     assert cluster.state.derivations[digest_of("m")].window.files == 3
     cluster.assert_refused(ForgetArtifact(digest_of("g1")), Code.CONFLICT)

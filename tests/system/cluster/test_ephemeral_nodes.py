@@ -23,7 +23,7 @@ from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.long("test-chaos")
@@ -73,7 +73,7 @@ class Site:
     def submit_template(self, template: Template) -> None:
         """Add an item for this test's node only, because the killed node of an earlier test may still seem alive."""
         item = AddWork(self.name, "selfplay", template="test", needs=Needs(peers=(self.name,)))
-        self.voter.propose(setting("template/test", template), item)
+        self.voter.propose(change_setting("template/test", template), item)
 
     def steps(self, word: str) -> list[int]:
         lines = self.trace.read_text().splitlines() if self.trace.exists() else []
@@ -106,7 +106,7 @@ def voter(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.fixture
 def site(voter: NodeProcess, tmp_path: Path) -> Iterator[Site]:
-    voter.propose(setting("timing", TIMING))
+    voter.propose(change_setting("timing", TIMING))
     site = Site(voter, tmp_path)
     yield site
     site.kill_all()
@@ -130,7 +130,7 @@ def test_a_job_resumes_on_an_empty_disk_after_each_kind_of_signal(site: Site):
 
 
 def test_a_killed_node_returns_with_an_empty_disk_and_resumes_from_a_periodic_checkpoint(site: Site):
-    site.voter.propose(setting("timing", replace(TIMING, checkpoint_ms=500)))
+    site.voter.propose(change_setting("timing", replace(TIMING, checkpoint_ms=500)))
     site.submit()
     site.start()
     wait_until(

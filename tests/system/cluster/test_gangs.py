@@ -22,7 +22,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors.workloads import programs
 from tests.support.cluster import NodeProcess, TestCluster
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-gangs")]
@@ -77,7 +77,9 @@ def cluster(folder: Path) -> Iterator[TestCluster]:
     try:
         nodes.start_nodes()
         nodes.leader().propose(
-            setting("timing", TIMING), setting("template/builtin", builtin), setting("template/held", held)
+            change_setting("timing", TIMING),
+            change_setting("template/builtin", builtin),
+            change_setting("template/held", held),
         )
         yield nodes
     finally:
@@ -151,7 +153,7 @@ def test_the_built_in_template_starts_torchrun_for_an_item_with_two_nodes(cluste
 
 def test_the_ringrift_template_starts_its_trainer_on_both_nodes(cluster: TestCluster, folder: Path) -> None:
     template = replace(load_builtin_template("train-distributed"), tree=str(STAND_INS))
-    cluster.leader().propose(setting("template/train-distributed", template))
+    cluster.leader().propose(change_setting("template/train-distributed", template))
     options = ("--config", "hex8_2p", "--force", "--template", "train-distributed", "--needs", "nodes=2")
     data = f"data={folder / 'games/out/games-00000.npz'}"
     added = cli(cluster, "work", "add", "training", "--id", "ringrift", *options, "--input", data, "--param=epochs=2")
@@ -209,7 +211,7 @@ def test_a_failover_at_the_barrier_does_not_disturb_the_gang(cluster: TestCluste
     leader = cluster.leader()
     with frozen(cluster.nodes["f2"]):
         leader.propose(
-            setting("template/port", Template(argv=("{python}", "-c", program))),
+            change_setting("template/port", Template(argv=("{python}", "-c", program))),
             AddWork("barrier", "task", template="port", needs=Needs(nodes=2)),
         )
         wait_until(

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
 from tests.support.cluster import NodeProcess, TestCluster
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 
 KEY = "square8_2p"
@@ -26,7 +26,7 @@ def with_heuristic_selfplay() -> list[Any]:
     gate = replace(config.gate, baselines=(), groups_per_job=20)
     shown = {name: value for name, value in found.items() if not name.startswith("config/")}
     shown[f"config/{KEY}"] = replace(config, selfplay=selfplay, training=training, gate=gate)
-    return [setting(name, value) for name, value in shown.items()]
+    return [change_setting(name, value) for name, value in shown.items()]
 
 
 @pytest.mark.cluster

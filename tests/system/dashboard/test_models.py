@@ -18,7 +18,7 @@ from statemachine.types import Input, Output
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
-from tests.support.state_machine import pairs
+from tests.support.state_machine import build_pair_result
 from tests.support.waiting import wait_until
 from tests.system.dashboard.page import DIALOG, Page
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("newest")
 def url(services: Services, replica: MemoryReplica, browser: webdriver.Chrome) -> Iterator[str]:
     train_model(replica, "a3" * 32, DIGEST, "0.001")
     train_model(replica, "a4" * 32, "a3" * 32, "0.0005")
-    result = pairs(f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only", wins=9, losses=21)
+    result = build_pair_result(f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only", wins=9, losses=21)
     replica.run(RecordMatch("m-9", CONFIG, result))
     with served(create_app(services)) as url:
         yield url

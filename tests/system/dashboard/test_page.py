@@ -24,7 +24,7 @@ from statemachine.types import Evidence, Scope
 from tests.ringrift_cluster.api.conftest import CONFIG, train
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
-from tests.support.state_machine import pairs
+from tests.support.state_machine import build_pair_result
 from tests.support.waiting import wait_until
 from tests.system.dashboard.page import DIALOG, Page
 
@@ -44,7 +44,7 @@ def promote(replica: MemoryReplica, number: int, digest: str) -> None:
     champion = replica.live_state().index.champions[CONFIG]
     train(replica, number, digest)
     replica.tick(10_000)
-    result = pairs(f"{digest}@policy-only", f"{champion}@policy-only", wins=9, losses=1)
+    result = build_pair_result(f"{digest}@policy-only", f"{champion}@policy-only", wins=9, losses=1)
     evidence = Evidence(kind="operator", note="stronger")
     replica.run(
         RecordMatch(f"m-{number}", CONFIG, result),

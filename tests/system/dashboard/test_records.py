@@ -22,7 +22,7 @@ from statemachine.types import Output
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 from tests.system.dashboard.page import Page
 
 pytestmark = [pytest.mark.long("test-dashboard"), pytest.mark.usefixtures("newest", "works_here")]
@@ -85,7 +85,7 @@ def test_records_that_the_viewer_of_the_project_cannot_read_are_shown_as_text(
 ) -> None:
     viewer = Template(("{python}", "-B", str(STARTER_VIEWER), "show", "{games}", "{number}"))
     config = replace(replica.machine.state.configs()[CONFIG], show=Stage("view"))
-    replica.run(setting("template/view", viewer), setting(f"config/{CONFIG}", config))
+    replica.run(change_setting("template/view", viewer), change_setting(f"config/{CONFIG}", config))
 
     replay(page, url, JSONL)
     page.wait_for(".board")

@@ -14,7 +14,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.feeding import Voter, services_of
 from tests.support.gangs import gang_item, gang_node, placed, start_gang
 from tests.support.served import served
-from tests.support.state_machine import CONFIG, game_config, given, setting
+from tests.support.state_machine import CONFIG, change_setting, define_game_config, given
 from tests.system.dashboard.page import DIALOG, Page
 
 pytestmark = pytest.mark.long("test-dashboard")
@@ -24,9 +24,9 @@ pytestmark = pytest.mark.long("test-dashboard")
 def url(page: Page, tmp_path: Path) -> Iterator[str]:
     cluster = given(RaiseFeatureLevel(4), gang_node("a"), gang_node("b"), gang_item("w"), placed("w", "a", "b"))
     start_gang(cluster, "w")
-    cluster.apply_steps(game_config())
+    cluster.apply_steps(define_game_config())
     config = replace(cluster.state.configs()[CONFIG], enabled=False, evaluation_only=True)
-    cluster.apply_steps(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     voter = Voter("a", tmp_path)
     voter.adopt(cluster.machine)
     with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:

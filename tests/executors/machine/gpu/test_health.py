@@ -37,12 +37,12 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
-    failed,
+    complete_job,
+    define_template,
+    fail_job,
     given,
-    node,
-    started,
-    template,
+    join_node,
+    start_job,
 )
 from tests.support.waiting import wait_until_async
 
@@ -136,12 +136,12 @@ def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> 
 
 
 def fleet() -> StateMachineCluster:
-    return given(template("run"), template("other"), node("a", gpus=2), node("b", gpus=1))
+    return given(define_template("run"), define_template("other"), join_node("a", gpus=2), join_node("b", gpus=1))
 
 
 def on_gpu(cluster: StateMachineCluster, work: str, peer: str, gpu: str, program: str = "run") -> None:
     cluster.apply_steps(
-        add_work(work, template=program, needs=Needs(gpus=1)), assign_work(work, peer, gpus=(gpu,)), started(work)
+        add_work(work, template=program, needs=Needs(gpus=1)), assign_work(work, peer, gpus=(gpu,)), start_job(work)
     )
 
 
@@ -155,7 +155,7 @@ def test_a_program_that_fails_on_other_gpus_as_well_is_to_blame_and_no_device() 
         for error_class in ("cuda", "user"):
             cluster = fleet()
             on_gpu(cluster, "w", peer, gpu)
-            cluster.apply_steps(failed("w", error_class))
+            cluster.apply_steps(fail_job("w", error_class))
             assert not blamed(cluster, "run", "run", "run")
             assert not blamed(cluster, "run", "other", "other")
 
@@ -169,7 +169,7 @@ def test_a_device_is_to_blame_when_its_programs_work_on_other_gpus_meanwhile() -
         counted = JobProgress(job.job, job.fence, {"games": 1})
         cluster.apply_steps(RecordHeartbeats((Beat(peer, 1, progress=(counted,)),)))
         assert "f0, f1, f2" in blamed(cluster, "run", "run", "run")["gpu0"]
-        cluster.apply_steps(completed("w"))
+        cluster.apply_steps(complete_job("w"))
         assert blamed(cluster, "run", "run", "run")
         assert not blamed(cluster, "other", "other", "other")
 
@@ -177,16 +177,16 @@ def test_a_device_is_to_blame_when_its_programs_work_on_other_gpus_meanwhile() -
 def test_what_happened_on_the_same_device_or_before_says_nothing_of_other_devices() -> None:
     cluster = fleet()
     on_gpu(cluster, "w", "a", "gpu0")
-    cluster.apply_steps(completed("w"))
+    cluster.apply_steps(complete_job("w"))
     assert not blamed(cluster, "run", "run", "run")
     on_gpu(cluster, "v", "b", "gpu0")
-    cluster.apply_steps(completed("v"))
+    cluster.apply_steps(complete_job("v"))
     late = tuple(GpuFailure(f"f{n}", "run", cluster.now_ms + 1) for n in range(3))
     assert not devices_to_blame(cluster.state, "a", {"gpu0": late})
 
 
 def test_a_device_on_which_several_programs_fail_is_to_blame_when_nothing_can_be_compared() -> None:
-    cluster = given(node("a", gpus=1))
+    cluster = given(join_node("a", gpus=1))
     assert not blamed(cluster, "run", "run", "run")
     assert blamed(cluster, "run", "run", "other")
     assert not devices_to_blame(cluster.state, "a", {})

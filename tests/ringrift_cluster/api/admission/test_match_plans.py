@@ -25,7 +25,7 @@ from statemachine.types import Evidence
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 
 pytestmark = pytest.mark.usefixtures("newest")
 
@@ -270,9 +270,9 @@ def project(newest: None, replica: MemoryReplica) -> None:
     config = replica.machine.state.config(CONFIG)
     assert config is not None
     replica.run(
-        setting("project/othello", ProjectVersions((OLD, NEW), selected=NEW.digest, before=OLD.digest)),
-        setting("template/answer", Template(("{python}", "{tree}/answer.py", "{model}"), project="othello")),
-        setting(f"config/{CONFIG}", msgspec.structs.replace(config, play=Stage("answer"))),
+        change_setting("project/othello", ProjectVersions((OLD, NEW), selected=NEW.digest, before=OLD.digest)),
+        change_setting("template/answer", Template(("{python}", "{tree}/answer.py", "{model}"), project="othello")),
+        change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, play=Stage("answer"))),
     )
 
 

@@ -9,7 +9,7 @@ from statemachine.commands.matches import RecordMatch
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import pairs
+from tests.support.state_machine import build_pair_result
 
 
 async def test_a_node_that_does_not_fit_is_seen_everywhere_and_its_matches_are_voided(
@@ -17,7 +17,7 @@ async def test_a_node_that_does_not_fit_is_seen_everywhere_and_its_matches_are_v
 ):
     replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     for node, wins in (("n1", 60), ("n2", 62), ("n3", 15)):
-        replica.run(RecordMatch(f"m-{node}", CONFIG, pairs("heuristic", "random", wins, 100 - wins), node))
+        replica.run(RecordMatch(f"m-{node}", CONFIG, build_pair_result("heuristic", "random", wins, 100 - wins), node))
     answer = (await client.get("/matches/nodes")).json()
     first = answer["nodes"][0]
     assert (first["node_id"], first["verdict"]) == ("n3", "deviating")

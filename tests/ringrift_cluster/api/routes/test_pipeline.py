@@ -19,16 +19,16 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     games_file,
     given,
-    node,
-    setting,
-    template,
-    trained,
+    join_node,
+    train_candidate,
 )
 
 
@@ -40,9 +40,9 @@ def states(cluster: StateMachineCluster) -> dict[str, str]:
 
 
 def with_export() -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
+    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a"))
     config: GameConfig = cluster.state.configs()[CONFIG]
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, steps=(Step("export", config.initial),))))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, steps=(Step("export", config.initial),))))
     return cluster
 
 
@@ -54,7 +54,7 @@ def test_a_new_config_waits_for_its_first_model() -> None:
 
 
 def test_a_first_model_is_validated_before_the_loop_plays_with_it() -> None:
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
+    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a"))
     assert "random" not in states(cluster)["initial"]
     cluster.apply_steps(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     assert "random" in states(cluster)["initial"]
@@ -64,12 +64,14 @@ def exporting() -> StateMachineCluster:
     """Return a cluster in which a training job waits for a running export."""
     cluster = with_export()
     cluster.apply_steps(
-        *trained("m"), AddHolder(digest_of("m"), "a"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))
+        *train_candidate("m"),
+        AddHolder(digest_of("m"), "a"),
+        PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")),
     )
-    games = completed("g", 1_000, outputs=(games_file("g", 1_000),))
-    cluster.apply_steps(add_work("g"), claimed("c", "a", work_types=("selfplay",)), games)
+    games = complete_job("g", 1_000, outputs=(games_file("g", 1_000),))
+    cluster.apply_steps(add_work("g"), claim_work("c", "a", work_types=("selfplay",)), games)
     cluster.apply_steps(*queue_training(cluster.state))
-    cluster.apply_steps(claimed("d", "a", work_types=("export",)))
+    cluster.apply_steps(claim_work("d", "a", work_types=("export",)))
     return cluster
 
 
@@ -83,7 +85,7 @@ def test_an_export_runs_and_the_training_waits_for_it() -> None:
     assert "1" in said["export"]
     assert TRAINING not in said["export"]
     assert_mentions(said["training"], EXPORT, "claimed")
-    cluster.apply_steps(completed(EXPORT, outputs=(games_file("data", 1),)))
+    cluster.apply_steps(complete_job(EXPORT, outputs=(games_file("data", 1),)))
     assert TRAINING in states(cluster)["export"]
 
 
@@ -97,10 +99,10 @@ def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
 
 
 def evaluation_state(level: int, players: int, **gate: object) -> str:
-    cluster = given(RaiseFeatureLevel(level), template(), game_config())
+    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config())
     config = cluster.state.configs()[CONFIG]
     config = replace(config, players=players, gate=replace(config.gate, floor_games=2, **gate))
-    cluster.apply_steps(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     return states(cluster)["evaluation"]
 
 

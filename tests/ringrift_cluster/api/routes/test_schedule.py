@@ -13,7 +13,16 @@ from statemachine.commands.jobs import ReportJob
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.fleet import Fleet
 from tests.support.state_machine import CONFIG as SQUARE
-from tests.support.state_machine import add_work, claimed, completed, failed, game_config, given, setting, template
+from tests.support.state_machine import (
+    add_work,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
+    fail_job,
+    given,
+)
 
 
 async def test_nodes_are_listed_in_placement_order(client: httpx.AsyncClient) -> None:
@@ -53,11 +62,11 @@ def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
 
 
 def test_engines_are_told_by_their_one_name_and_only_for_games_that_were_played() -> None:
-    cluster = given(template())
+    cluster = given(define_template())
     for work, engine, games in (("a", "heuristic-only", 30), ("b", "gumbel_mcts", 10)):
-        cluster.apply_steps(add_work(work, params={"engine": engine}), claimed(work), completed(work, games))
-    cluster.apply_steps(add_work("c", max_attempts=1, params={"engine": "mcts"}), claimed("c"), failed("c"))
-    cluster.apply_steps(add_work("d", params={"engine": "brs"}), claimed("d"))
+        cluster.apply_steps(add_work(work, params={"engine": engine}), claim_work(work), complete_job(work, games))
+    cluster.apply_steps(add_work("c", max_attempts=1, params={"engine": "mcts"}), claim_work("c"), fail_job("c"))
+    cluster.apply_steps(add_work("d", params={"engine": "brs"}), claim_work("d"))
     lately = build_schedule(cluster.state).lately
     assert (lately.jobs, lately.engines) == (2, {"heuristic": 0.75, "gumbel-mcts": 0.25})
 
@@ -67,16 +76,16 @@ def test_a_config_that_is_held_back_says_why_and_an_empty_cluster_what_to_do() -
     assert any(
         "`ringrift-node settings seed" in str(line) for line in _format_schedule(build_schedule(cluster.state), {})
     )
-    cluster.apply_steps(template(), game_config())
+    cluster.apply_steps(define_template(), define_game_config())
     off = msgspec.structs.replace(cluster.state.configs()[SQUARE], enabled=False)
-    cluster.apply_steps(setting(f"config/{SQUARE}", off))
+    cluster.apply_steps(change_setting(f"config/{SQUARE}", off))
     said = [str(line) for line in _format_schedule(build_schedule(cluster.state), {})]
     assert f"ringrift-node settings change config/{SQUARE}" in said[0]
-    cluster.apply_steps(game_config())
+    cluster.apply_steps(define_game_config())
     cluster.advance_time(60_000)
     for n in range(3):
         work = f"selfplay-{SQUARE}-{n}"
-        cluster.apply_steps(add_work(work, max_attempts=1), claimed(work), failed(work, error="no such flag"))
+        cluster.apply_steps(add_work(work, max_attempts=1), claim_work(work), fail_job(work, error="no such flag"))
     (told,) = (line for line in _format_schedule(build_schedule(cluster.state), {}) if "no such flag" in str(line))
     assert SQUARE in str(told)
     assert "3" in str(told)

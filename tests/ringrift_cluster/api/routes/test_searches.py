@@ -12,7 +12,7 @@ from statemachine.commands.searches import BeginGeneration
 from tests.ringrift_cluster.api.refusals import assert_refused
 from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import setting
+from tests.support.state_machine import change_setting
 
 SEARCH = {
     "search_id": "lr",
@@ -42,7 +42,9 @@ def evaluated(replica: MemoryReplica) -> None:
     config = replica.machine.state.config("hex8_2p")
     gate = replace(config.gate, stage=replace(config.gate.stage, template="evaluation"), groups_per_job=30)
     built_in = settings_profiles.builtin_job_templates(nice=0)["evaluation"]
-    replica.run(setting("template/evaluation", built_in), setting("config/hex8_2p", replace(config, gate=gate)))
+    replica.run(
+        change_setting("template/evaluation", built_in), change_setting("config/hex8_2p", replace(config, gate=gate))
+    )
 
 
 @pytest.mark.usefixtures("evaluated")

@@ -24,7 +24,7 @@ from statemachine.types import Evidence, Take
 from statemachine.versioned_structs import as_known_at
 from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
-from tests.support.state_machine import CONFIG, add_work, claimed, digest_of, model_file, setting
+from tests.support.state_machine import CONFIG, add_work, change_setting, claim_work, digest_of, model_file
 
 
 async def test_one_item_is_queued_with_the_fields_of_the_old_clients(
@@ -456,8 +456,8 @@ async def test_an_input_is_a_digest_or_what_another_item_makes(
 async def test_a_program_that_asks_for_a_model_gets_the_champion_unless_one_is_named(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.run(setting("template/play", Template(argv=("p", "--model={each:model}"))))
-    _, (grant,) = replica.run(add_work("t", "training", template=""), claimed("c", work_types=("training",)))
+    replica.run(change_setting("template/play", Template(argv=("p", "--model={each:model}"))))
+    _, (grant,) = replica.run(add_work("t", "training", template=""), claim_work("c", work_types=("training",)))
     replica.run(CompleteJob("t.1", grant["fence"], outputs=(model_file("m"),)))
     wanted = {"work_type": "selfplay", "config": CONFIG, "template": "play"}
     await client.post("/work/add", json={**wanted, "work_id": "early"})
@@ -484,7 +484,7 @@ PLAY = Template(argv=("p", "--games={games}", "--engine={engine}", "{seed}"), de
     ],
 )
 async def test_an_item_that_does_not_fit_its_template_is_refused_with_the_names_that_do(client, replica, params, words):
-    replica.run(setting("template/play", PLAY))
+    replica.run(change_setting("template/play", PLAY))
     wanted = {"work_type": "selfplay", "work_id": "w", "template": "play", "params": params}
     answer = await client.post("/work/add", json=wanted)
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
@@ -502,8 +502,8 @@ async def test_an_item_that_does_not_fit_its_template_is_refused_with_the_names_
 
 async def test_parameters_that_a_program_reads_from_its_item_are_taken_and_told(client, replica):
     replica.run(
-        setting("template/play", PLAY),
-        setting("config/hex8_2p", HEX8),
+        change_setting("template/play", PLAY),
+        change_setting("config/hex8_2p", HEX8),
     )
     params = {"games": 5, "seed": 1, "colour": "red"}
     wanted = {"work_type": "x", "work_id": "w", "template": "play", "config": "hex_2p", "params": params}
@@ -513,7 +513,7 @@ async def test_parameters_that_a_program_reads_from_its_item_are_taken_and_told(
 
 
 async def test_misspelled_work_type_gets_suggestions_but_custom_type_does_not(client, replica):
-    replica.run(setting("config/hex8_2p", HEX8))
+    replica.run(change_setting("config/hex8_2p", HEX8))
     for work_type, misspelled in (("selfpaly", True), ("colour-survey", False)):
         wanted = {"work_type": work_type, "config": "hex8_2p"}
         said = (await client.post("/work/add", json=wanted)).json()["note"]
@@ -521,7 +521,7 @@ async def test_misspelled_work_type_gets_suggestions_but_custom_type_does_not(cl
 
 
 async def test_misspelled_parameter_gets_a_suggestion(client, replica):
-    replica.run(setting("template/play", PLAY))
+    replica.run(change_setting("template/play", PLAY))
     wanted = {"work_type": "x", "template": "play", "params": {"games": 5, "Engin": "policy"}}
     for body in (wanted, [wanted, wanted]):
         answer = (await client.post("/work/add", json=body)).json()
@@ -530,8 +530,8 @@ async def test_misspelled_parameter_gets_a_suggestion(client, replica):
 
 
 async def test_resubmitting_an_item_is_idempotent_after_a_template_change(client, replica):
-    replica.run(setting("template/play", Template(argv=("p",))))
+    replica.run(change_setting("template/play", Template(argv=("p",))))
     wanted = {"work_type": "x", "work_id": "w", "template": "play"}
     await client.post("/work/add", json=wanted)
-    replica.run(setting("template/play", PLAY))
+    replica.run(change_setting("template/play", PLAY))
     assert (await client.post("/work/add", json=wanted)).json()["repeat"]

@@ -38,7 +38,14 @@ from statemachine.types import Evidence, Output
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter
 from tests.support.pipes import named_pipe
-from tests.support.state_machine import CONFIG, claimable, claimed, game_config, setting, template
+from tests.support.state_machine import (
+    CONFIG,
+    add_claimable_work,
+    change_setting,
+    claim_work,
+    define_game_config,
+    define_template,
+)
 
 REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "previous code")
 
@@ -59,7 +66,7 @@ def store(server: tuple[Services, str]) -> BlobStore:
 @pytest.fixture
 def digests(voter: Voter, store: BlobStore) -> dict[str, str]:
     """Give the cluster models, code and games; return their digests by name, which is also their content."""
-    voter.run(RaiseFeatureLevel(3), template(), game_config())
+    voter.run(RaiseFeatureLevel(3), define_template(), define_game_config())
     kinds = dict.fromkeys(("kept", "old", "previous", "champion", "candidate"), "model")
     kinds |= dict.fromkeys(("old code", "previous code", "code"), "project") | {"games": "games"}
     digests = {name: store.add(name.encode()) for name in kinds}
@@ -70,7 +77,7 @@ def digests(voter: Voter, store: BlobStore) -> dict[str, str]:
         champion = digests[name]
     versions = tuple(ProjectVersion(digests[name]) for name, kind in kinds.items() if kind == "project")
     project = ProjectVersions(versions, digests["code"], before=digests["previous code"])
-    voter.run(KeepModel(digests["kept"], keep=True), setting("project/othello", project))
+    voter.run(KeepModel(digests["kept"], keep=True), change_setting("project/othello", project))
     return digests
 
 
@@ -103,12 +110,12 @@ def test_restore_brings_back_the_files_that_training_needs(
 def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_champion(
     cli: Any, voter: Voter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
 ) -> None:
-    voter.run(RaiseFeatureLevel(4), template(), game_config())
+    voter.run(RaiseFeatureLevel(4), define_template(), define_game_config())
     digests = {}
     for run in ("champion", "old", "previous", "newest"):
         kinds = {run: "model", f"{run} state": TRAINING_STATE}
         digests |= {name: store.add(name.encode()) for name in kinds}
-        voter.run(claimable(run, "training"), claimed(run, "a"))
+        voter.run(add_claimable_work(run, "training"), claim_work(run, "a"))
         job = voter.machine.state.jobs[f"{run}.1"]
         outputs = tuple(Output(kind, digests[name], len(name), kind) for name, kind in kinds.items())
         voter.run(CompleteJob(job.job, job.fence, outputs=outputs))

@@ -32,7 +32,16 @@ from statemachine.work import project_versions
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.feeding import Voter
-from tests.support.state_machine import CONFIG, TEMPLATE, game_config, given, pairs, setting, template, trained
+from tests.support.state_machine import (
+    CONFIG,
+    TEMPLATE,
+    build_pair_result,
+    change_setting,
+    define_game_config,
+    define_template,
+    given,
+    train_candidate,
+)
 
 MANIFEST = """
 configs = ["chess"]
@@ -128,11 +137,11 @@ def test_a_commit_is_packed_with_its_submodules_and_its_own_build(repository: Pa
     ],
 )
 def test_a_setting_is_accepted_only_if_the_program_receives_it(player: str, argv: tuple[str, ...]) -> None:
-    cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", "{a}", "{b}", *argv[1:]))))
+    cluster = given(RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("new"))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv=("match", "{a}", "{b}", *argv[1:]))))
     with pytest.raises(Problem):
         PlayerNameResolver(cluster.state, CONFIG).resolve_player_names([player, "g1"])
-    cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", *argv))))
+    cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv=("match", *argv))))
     assert len({*PlayerNameResolver(cluster.state, CONFIG).resolve_player_names([player, "g1", "random"])}) == 3
 
 
@@ -156,7 +165,7 @@ def test_options_survive_any_order_and_spacing() -> None:
 @pytest.mark.parametrize("test", [replace(LONG_TEST, games=3_000), replace(GATE, elo1=3, cap_games=3_000)])
 def test_the_jobs_of_a_test_get_consecutive_ranges_of_openings(test: Any) -> None:
     arena = Arena(nodes=1, slots=8)
-    arena.cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))), test)
+    arena.cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))), test)
     for _ in range(120):
         arena.step()
     params = [item.spec.params for item in arena.cluster.state.work.values() if item.spec.gauntlet == "t"]
@@ -178,10 +187,13 @@ def test_why_names_the_limit_of_a_short_test(test: Any) -> None:
 
 @pytest.mark.parametrize("mode", list(Thoroughness))
 def test_every_gauntlet_mode_can_accept_and_reject(mode: Thoroughness) -> None:
-    cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
+    cluster = given(RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("new"))
     request = GauntletRun(config=CONFIG, mode=mode, model="g1", opponent="random")
     cluster.apply_steps(command := build_start_gauntlet_command(cluster.state, request, "t"))
     test, decisive = sprt.gauntlet_sprt(cluster.state.gauntlets["t"]), command.cap_games // 2 - 2
-    won, lost = pairs("a", "b", wins=decisive, draws=2), pairs("a", "b", losses=decisive, draws=2)
+    won, lost = (
+        build_pair_result("a", "b", wins=decisive, draws=2),
+        build_pair_result("a", "b", losses=decisive, draws=2),
+    )
     assert test.llr(build_sample(lost.tally, lost.histogram)) < test.bounds[0]
     assert test.llr(build_sample(won.tally, won.histogram)) > test.bounds[1]

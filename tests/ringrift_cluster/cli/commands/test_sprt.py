@@ -21,7 +21,7 @@ from statemachine.commands.searches import BeginGeneration, ConfirmSearch, TellC
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import MatchResult, PeerFacts, Tally
 from tests.support.feeding import Voter
-from tests.support.state_machine import digest_of, model_file, pairs
+from tests.support.state_machine import build_pair_result, digest_of, model_file
 
 CONFIG = "connect4_2p"
 START = ("abtest", "start", CONFIG, "heuristic", "random", "--id", "t")
@@ -42,7 +42,10 @@ def complete(voter: Voter, item: AddWork, **result: Any) -> None:
 
 def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter: Voter, url: str) -> None:
     cli(*START, "--sprt", "-1.75,0.25", "--normalized")
-    results = [pairs("heuristic", "random", wins=2, draws=1), pairs("random", "heuristic", wins=1)] * 125
+    results = [
+        build_pair_result("heuristic", "random", wins=2, draws=1),
+        build_pair_result("random", "heuristic", wins=1),
+    ] * 125
     voter.run(
         *(RecordMeeting(f"m{n}", "t", "test", result) for n, result in enumerate(results)), VoidMatch("m0", "bad")
     )
@@ -64,7 +67,7 @@ def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter
 )
 def test_a_perfect_score_decides_a_test_without_an_elo_figure(cli, voter, wins, losses, winner, decision) -> None:
     cli(*START, "--sprt", "[0, 20]")
-    voter.run(RecordMeeting("m", "t", "test", pairs("heuristic", "random", wins, losses)))
+    voter.run(RecordMeeting("m", "t", "test", build_pair_result("heuristic", "random", wins, losses)))
     voter.run(*advance_match_plans(voter.machine.state))
     test = json.loads(cli("abtest", "show", "--json"))
     assert (test["status"], test["winner"], test["verdict"][:2]) == ("completed", winner, decision)

@@ -13,26 +13,26 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
-    game_config,
+    build_pair_result,
+    change_setting,
+    complete_job,
+    define_game_config,
     given,
-    node,
-    pairs,
-    setting,
+    join_node,
 )
 
 
 def evaluated(permille: int = 1000, level: int = 2) -> StateMachineCluster:
     """Build a cluster with two nodes and an evaluation that node `a` completed."""
-    cluster = given(RaiseFeatureLevel(level), node("a"), node("b"), game_config())
+    cluster = given(RaiseFeatureLevel(level), join_node("a"), join_node("b"), define_game_config())
     if level > 1:
         config = cluster.state.configs()[CONFIG]
         cluster.apply_steps(
-            setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille)))
+            change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, audit_permille=permille)))
         )
-    result = pairs("heuristic", "random", 3, 1)
+    result = build_pair_result("heuristic", "random", 3, 1)
     cluster.apply_steps(
-        add_work("e", "evaluation", params={"groups": "4"}), assign_work("e", "a"), completed("e", match=result)
+        add_work("e", "evaluation", params={"groups": "4"}), assign_work("e", "a"), complete_job("e", match=result)
     )
     return cluster
 
@@ -45,7 +45,9 @@ def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
     assert again.params["seed"].isdecimal()
     cluster.apply_steps(again)
     assert queue_audits(cluster.state) == []
-    cluster.apply_steps(assign_work(again.work, "b"), completed(again.work, match=pairs("heuristic", "random", 3, 1)))
+    cluster.apply_steps(
+        assign_work(again.work, "b"), complete_job(again.work, match=build_pair_result("heuristic", "random", 3, 1))
+    )
     (found,) = compare_repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", "equal")
     assert queue_audits(cluster.state) == [], "a repetition is not repeated"
@@ -57,5 +59,9 @@ def test_no_audit_when_disabled_or_uninformative():
     alone = evaluated()
     alone.advance_time(200_000, beating=("a",))
     assert queue_audits(alone.state) == [], "no other node is there"
-    reported = given(RaiseFeatureLevel(2), game_config(), RecordMatch("m", CONFIG, pairs("heuristic", "random", 1)))
+    reported = given(
+        RaiseFeatureLevel(2),
+        define_game_config(),
+        RecordMatch("m", CONFIG, build_pair_result("heuristic", "random", 1)),
+    )
     assert queue_audits(reported.state) == []

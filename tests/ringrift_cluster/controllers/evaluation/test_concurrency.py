@@ -31,13 +31,13 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
+    change_setting,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     given,
-    node,
-    setting,
-    template,
-    trained,
+    join_node,
+    train_candidate,
 )
 
 #: The frequencies of pairs with 0 to 2 points between equal chess engines with an unbalanced opening book.
@@ -53,8 +53,10 @@ class Arena:
 
     def __init__(self, *, nodes: int = 10, slots: int = 20, seed: int = 0) -> None:
         self.nodes = [f"n{number}" for number in range(nodes)]
-        self.cluster: StateMachineCluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("new"))
-        self.cluster.apply_steps(*(node(name, slots, feature_level=4) for name in self.nodes))
+        self.cluster: StateMachineCluster = given(
+            RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("new")
+        )
+        self.cluster.apply_steps(*(join_node(name, slots, feature_level=4) for name in self.nodes))
         self.cluster.apply_steps(AddHolder(digest_of("new"), "n0"), DropHolder(digest_of("new"), "trainer"))
         self.rng = Random(seed)
         self.ends_at_ms: dict[str, int] = {}
@@ -139,10 +141,10 @@ def test_a_shorter_test_uses_fewer_slots() -> None:
 @pytest.mark.parametrize("stage", [{"params": {"games": "50"}}, {"needs": Needs(gpus=1)}], ids=["fixed size", "GPU"])
 def test_some_jobs_are_never_shortened(stage) -> None:
     cluster = Arena().cluster
-    cluster.apply_steps(node("gpu", gpus=64, slots=64, feature_level=4))
+    cluster.apply_steps(join_node("gpu", gpus=64, slots=64, feature_level=4))
     config = cluster.state.config(CONFIG)
     config = replace(config, gate=replace(config.gate, stage=replace(config.gate.stage, **stage)))
-    cluster.apply_steps(setting(f"config/{CONFIG}", config), LONG_TEST)
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config), LONG_TEST)
     assert [work.params["groups"] for work in advance_match_plans(cluster.state)] == ["25"] * 30
 
 

@@ -27,15 +27,15 @@ from tests.support.state_machine import (
     Step,
     add_work,
     assign_work,
-    completed,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
-    node,
+    join_node,
     participant,
-    template,
-    trained,
+    train_candidate,
 )
 
 BRANCH, SIBLING = f"{CONFIG}.x1", f"{CONFIG}.x2"
@@ -53,12 +53,12 @@ INTERRUPTIONS: dict[str, tuple[Step, ...]] = {
 
 
 def cluster_with(*steps: Step) -> StateMachineCluster:
-    champion = *trained("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
+    champion = *train_candidate("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
     return given(
         RaiseFeatureLevel(4),
-        template(),
-        game_config(),
-        node("a", slots=64, feature_level=5),
+        define_template(),
+        define_game_config(),
+        join_node("a", slots=64, feature_level=5),
         *champion,
         POPULATION,
         *steps,
@@ -102,15 +102,17 @@ def test_plans_of_other_configs_and_plans_started_after_a_restart_continue() -> 
 
 @pytest.mark.parametrize("order", [(gauntlet(BRANCH), END), (END, gauntlet(BRANCH))], ids=["before", "after"])
 def test_a_gauntlet_ends_whether_it_started_before_or_after_the_end_of_its_branch(order: tuple[Step, ...]) -> None:
-    cluster = run_controllers(cluster_with(*trained("m1", BRANCH), *order))
+    cluster = run_controllers(cluster_with(*train_candidate("m1", BRANCH), *order))
     assert cluster.state.gauntlets["test"].status == "superseded"
 
 
 def test_a_gauntlet_is_abandoned_when_its_opponent_is_lost_during_calibration() -> None:
-    cluster = run_controllers(cluster_with(*trained("m1"), *trained("m2"), gauntlet(CONFIG, participant("m2"))))
+    cluster = run_controllers(
+        cluster_with(*train_candidate("m1"), *train_candidate("m2"), gauntlet(CONFIG, participant("m2")))
+    )
     evaluation = open_items(cluster)[0]
     wins_only = MatchResult(participant("m1"), participant("m2"), (Tally(1, 1, 1, 1, 0),))
-    cluster.apply_steps(assign_work(evaluation, "a"), completed(evaluation, games=2, match=wins_only))
+    cluster.apply_steps(assign_work(evaluation, "a"), complete_job(evaluation, games=2, match=wins_only))
     assert any(not cluster.state.work[name].spec.gauntlet for name in open_items(run_controllers(cluster)))
     cluster.apply_steps(DropHolder(digest_of("m2"), "trainer"))
     assert run_controllers(cluster).state.gauntlets["test"].status == "abandoned"
@@ -136,7 +138,7 @@ def test_a_search_fails_when_its_branch_ends() -> None:
 def test_a_search_fails_when_its_input_has_been_deleted() -> None:
     cluster = searching(RaiseFeatureLevel(5), inputs=(Input("model", digest_of("deleted")),))
     for name in open_items(cluster):
-        cluster.apply_steps(assign_work(name, "a"), failed(name, "infrastructure"))
+        cluster.apply_steps(assign_work(name, "a"), fail_job(name, "infrastructure"))
     assert run_controllers(cluster).state.searches["s"].status == "failed"
 
 

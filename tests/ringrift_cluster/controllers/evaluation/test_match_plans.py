@@ -22,18 +22,18 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
+    build_pair_result,
+    change_setting,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
-    setting,
-    started,
-    template,
-    trained,
+    start_job,
+    train_candidate,
 )
 
 MODELS = ("m0", "m1", "m2", "m3")
@@ -41,9 +41,11 @@ PLAYERS = tuple(participant(name) for name in MODELS)
 
 
 def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS, games: int = 4) -> StateMachineCluster:
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a", slots=64))
+    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a", slots=64))
     for name in MODELS:
-        cluster.apply_steps(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a"))
+        cluster.apply_steps(
+            *train_candidate(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a")
+        )
     cluster.apply_steps(StartPlan("cup", CONFIG, form, players, games))
     return cluster
 
@@ -61,7 +63,7 @@ def waiting(cluster: StateMachineCluster) -> list[AddWork]:
 def first_named_wins(spec: AddWork) -> MatchResult:
     a, b = spec.params["participant_a"], spec.params["participant_b"]
     ours, theirs = sorted((a, b), key=PLAYERS.index)
-    return pairs(ours, theirs, wins=int(spec.params["groups"]))
+    return build_pair_result(ours, theirs, wins=int(spec.params["groups"]))
 
 
 def play(cluster: StateMachineCluster, result: Callable[[AddWork], MatchResult] = first_named_wins) -> int:
@@ -71,7 +73,7 @@ def play(cluster: StateMachineCluster, result: Callable[[AddWork], MatchResult] 
         for spec in found:
             count += 1
             cluster.apply_steps(
-                assign_work(spec.work, "a"), started(spec.work), completed(spec.work, match=result(spec))
+                assign_work(spec.work, "a"), start_job(spec.work), complete_job(spec.work, match=result(spec))
             )
     return count
 
@@ -111,7 +113,7 @@ def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
     cluster = decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=1_000))
     first = waiting(cluster)[0]
     cluster.apply_steps(
-        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), start_job(first.work), complete_job(first.work, match=first_named_wins(first))
     )
     decided(cluster)
     assert (cluster.state.plans["cup"].winner, waiting(cluster)) == (PLAYERS[0], [])
@@ -119,7 +121,7 @@ def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
 
 def test_what_was_reported_from_outside_is_not_played_again() -> None:
     cluster = arena(games=2)
-    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", pairs(PLAYERS[0], PLAYERS[3], wins=1)))
+    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(PLAYERS[0], PLAYERS[3], wins=1)))
     assert "1.1" not in {spec.params["meeting"] for spec in waiting(decided(cluster))}
 
 
@@ -128,7 +130,7 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
     decided(cluster)
     first = waiting(cluster)[0]
     cluster.apply_steps(
-        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), start_job(first.work), complete_job(first.work, match=first_named_wins(first))
     )
     cluster.elect_new_leader()
     assert advance_match_plans(cluster.copy_via_snapshot().state) == []
@@ -141,9 +143,9 @@ def give_up(cluster: StateMachineCluster, work: str, error: str) -> None:
     for number in range(3):
         name = f"bad{number}"
         if name not in cluster.state.peers:
-            cluster.apply_steps(node(name, slots=64))
+            cluster.apply_steps(join_node(name, slots=64))
         cluster.advance_time(60_000, beating=("a", "bad0", "bad1", "bad2"))
-        cluster.apply_steps(assign_work(work, name), started(work), failed(work, error=error))
+        cluster.apply_steps(assign_work(work, name), start_job(work), fail_job(work, error=error))
 
 
 def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
@@ -164,7 +166,7 @@ def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
     first, second, *_ = waiting(cluster)
     give_up(cluster, second.work, "out of memory")
     cluster.apply_steps(
-        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), start_job(first.work), complete_job(first.work, match=first_named_wins(first))
     )
     assert play(cluster) == 7
     row = cluster.state.plans["cup"]
@@ -175,7 +177,7 @@ def test_an_unattributed_failure_blames_the_player_without_games() -> None:
     cluster = decided(arena(Format.ROUND_ROBIN))
     first, second = waiting(cluster)
     cluster.apply_steps(
-        assign_work(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first))
+        assign_work(first.work, "a"), start_job(first.work), complete_job(first.work, match=first_named_wins(first))
     )
     give_up(cluster, second.work, "it broke")
     decided(cluster)
@@ -190,7 +192,7 @@ def test_an_unattributed_failure_blames_the_player_without_games() -> None:
 
 def test_a_player_whose_file_is_lost_forfeits() -> None:
     cluster = arena()
-    cluster.apply_steps(node("b"), DropHolder(digest_of("m0"), "a"), AddHolder(digest_of("m0"), "b"))
+    cluster.apply_steps(join_node("b"), DropHolder(digest_of("m0"), "a"), AddHolder(digest_of("m0"), "b"))
     cluster.advance_time(LOST_AFTER_MS + 2_000, beating=("a",))
     play(cluster)
     row = cluster.state.plans["cup"]
@@ -224,11 +226,11 @@ def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() 
 
 
 def test_the_files_of_players_are_kept_while_their_plan_goes_on() -> None:
-    cluster = given(template(), game_config(), *trained("m0"), *trained("m1"))
+    cluster = given(define_template(), define_game_config(), *train_candidate("m0"), *train_candidate("m1"))
     # Below feature level 2 any failed test rejects its candidate.
     rejection = ConcludeGauntlet("g", "abandoned", Evidence("gauntlet"))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m0"), "random"), rejection)
-    cluster.apply_steps(setting("retention", st.Retention(rejected_models=0)))
+    cluster.apply_steps(change_setting("retention", st.Retention(rejected_models=0)))
     expired = expire_artifacts(cluster.state)
     assert [command.digest for command in expired if isinstance(command, ForgetArtifact)] == [digest_of("m0")]
     cluster.apply_steps(StartPlan("cup", CONFIG, Format.FIXED, PLAYERS[:2], 4))

@@ -17,14 +17,14 @@ from statemachine.settings import Retention
 from statemachine.settings.templates import Template
 from tests.executors.jobs.test_templates import PATHS, job
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
-from tests.support.state_machine import CONFIG, TEMPLATE, setting
+from tests.support.state_machine import CONFIG, TEMPLATE, change_setting
 
 TESTS = pytest.mark.parametrize("start", [LONG_TEST, replace(GATE, elo1=3, cap_games=10**6)], ids=["A/B test", "gate"])
 
 
 def arena_with_book() -> Arena:
     arena = Arena(nodes=1, slots=4)
-    arena.cluster.apply_steps(setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))))
+    arena.cluster.apply_steps(change_setting(f"template/{TEMPLATE}", Template(argv=("match", "{first_opening}"))))
     return arena
 
 
@@ -37,7 +37,7 @@ def assert_disjoint(items: list[AddWork]) -> None:
 def test_ranges_stay_disjoint_after_failures_cancellations_and_expiry(start) -> None:
     arena = arena_with_book()
     cluster, specs = arena.cluster, {}
-    cluster.apply_steps(setting("retention", Retention(work_ms=60_000)), start)
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), start)
     arena.control()
     failing, cancelled, *_ = arena.jobs()
     cluster.apply_steps(FailJob(failing.job, failing.fence, "user", "it crashed"), CancelWork(cancelled.work))

@@ -22,26 +22,26 @@ from tests.bench.aged_state import aged_state
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import (
     CONFIG,
+    build_pair_result,
+    change_setting,
+    define_game_config,
+    define_template,
     digest_of,
-    game_config,
     given,
-    pairs,
     participant,
-    setting,
-    template,
-    trained,
+    train_candidate,
 )
 
 
 def with_target(level=4, target=600):
-    cluster = given(RaiseFeatureLevel(level), template(), game_config(), *trained("m"))
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=target)))
+    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), *train_candidate("m"))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=target)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     return cluster
 
 
 def against_random(name, wins):
-    return RecordMatch(name, CONFIG, pairs(participant("m"), "random", wins=wins, losses=100 - wins))
+    return RecordMatch(name, CONFIG, build_pair_result(participant("m"), "random", wins=wins, losses=100 - wins))
 
 
 def test_the_recorded_rating_is_the_published_one_and_stops_and_restarts_selfplay():

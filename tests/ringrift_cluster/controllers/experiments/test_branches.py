@@ -23,7 +23,7 @@ from tests.statemachine.experiments import test_branches as branch_tests
 from tests.statemachine.experiments import test_populations as populations
 from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
-from tests.support.state_machine import CONFIG, add_work, claimed, failed, setting
+from tests.support.state_machine import CONFIG, add_work, change_setting, claim_work, fail_job
 
 GAME = "connect4_2p"
 SLOW = f"{GAME}.slow"
@@ -130,13 +130,13 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
 
 
 def test_old_failures_are_ignored_after_a_restart_or_parent_change():
-    for mends in ((populations.restart(),), (setting(f"config/{CONFIG}", branch_tests.config(weight=5)),)):
+    for mends in ((populations.restart(),), (change_setting(f"config/{CONFIG}", branch_tests.config(weight=5)),)):
         cluster = populations.population()
         cluster.advance_time(5)
         for n in range(3):
             name = f"selfplay-{populations.WEAK}-{n}"
             cluster.apply_steps(
-                add_work(name, "selfplay", populations.WEAK, max_attempts=1), claimed(name), failed(name)
+                add_work(name, "selfplay", populations.WEAK, max_attempts=1), claim_work(name), fail_job(name)
             )
         assert find_selfplay_failures(cluster.state, populations.WEAK)
         cluster.advance_time(5)
@@ -151,7 +151,7 @@ def test_a_branch_says_why_it_learns_nothing():
     row = fleet.state.branches[SLOW]
     assert stall_reason(fleet.state, row) == ""
     for enabled in (False, True):
-        fleet.apply(setting(f"config/{GAME}", replace(fleet.state.configs()[GAME], enabled=enabled)))
+        fleet.apply(change_setting(f"config/{GAME}", replace(fleet.state.configs()[GAME], enabled=enabled)))
         reason = stall_reason(fleet.state, row)
         assert (reason == "") if enabled else (f"config/{GAME}" in reason)
     while not fleet.state.index.failed.get(("selfplay", SLOW)):
@@ -161,7 +161,7 @@ def test_a_branch_says_why_it_learns_nothing():
     config = fleet.state.config(GAME)
     slower = replace(config.training, games_between=3_000)
     fleet.apply(
-        setting(
+        change_setting(
             f"config/{GAME}",
             replace(config, selfplay=replace(config.selfplay, ahead_games=9_000), training=slower),
         )
@@ -174,7 +174,7 @@ def test_a_branch_says_why_it_learns_nothing():
 
 def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_there_is():
     cluster = populations.population()
-    cluster.apply_steps(setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
     said = explain_idle_stage(cluster.state, populations.WEAK, cluster.state.config(populations.WEAK), "training")
     assert f"config/{CONFIG}" in said
     assert populations.WEAK not in said

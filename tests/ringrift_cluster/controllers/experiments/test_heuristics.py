@@ -18,7 +18,7 @@ from statemachine.experiments.heuristics import weights_player_name, weights_tes
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
 from tests.support import fleet
-from tests.support.state_machine import digest_of, setting
+from tests.support.state_machine import change_setting, digest_of
 
 KEY = "connect4_2p"
 SPACE = heuristic_weights.SEARCH_SPACES["executors.workloads.evaluation"]
@@ -32,7 +32,7 @@ class Tuning(fleet.Fleet):
         for key, config in self.state.configs().items():
             stage = replace(config.selfplay.stage, params={"engine": "heuristic"})
             changed = replace(config, enabled=key == KEY, selfplay=replace(config.selfplay, stage=stage))
-            self.apply(setting(f"config/{key}", changed))
+            self.apply(change_setting(f"config/{key}", changed))
 
     def search(self, name: str) -> str:
         """Run a search for weights, and return the digest of the weights file."""
@@ -90,7 +90,7 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     assert tuning.weights_of_selfplay() == {first}
     config = tuning.state.config(KEY)
     stage = replace(config.selfplay.stage, params={"engine": "heuristic", "weights": ""})
-    tuning.apply(setting(f"config/{KEY}", replace(config, selfplay=replace(config.selfplay, stage=stage))))
+    tuning.apply(change_setting(f"config/{KEY}", replace(config, selfplay=replace(config.selfplay, stage=stage))))
     assert tuning.weights_of_selfplay() == set(), "an operator wants the heuristic's own"
 
 

@@ -21,7 +21,7 @@ from statemachine.schema.branches import BranchStatus
 from statemachine.tallies import total_games
 from tests.statemachine.experiments import test_populations as rules
 from tests.support.learners import GAME, NAME, RATE, TURN_MS, Learners
-from tests.support.state_machine import add_work, assign_work, digest_of, started
+from tests.support.state_machine import add_work, assign_work, digest_of, start_job
 
 #: Machine time budget of a single run or of a whole population.
 MACHINE_MS = 500 * TURN_MS
@@ -140,7 +140,7 @@ def test_no_member_continues_from_a_lost_champion() -> None:
     for name, member in (("w", rules.WEAK), ("s", rules.STRONG)):
         cluster.apply_steps(*rules.promoted(name, "first", member))
     cluster.apply_steps(EndBranch(rules.THIRD, "failed", "no such rate"), DropHolder(digest_of("w"), "trainer"))
-    cluster.apply_steps(add_work("x", config=rules.WEAK), assign_work("x", "a"), started("x"))
+    cluster.apply_steps(add_work("x", config=rules.WEAK), assign_work("x", "a"), start_job("x"))
     cluster.advance_time(2_000, beating=("a",))
     (command,) = run_populations(cluster.state)
     assert isinstance(command, EndRound)

@@ -14,7 +14,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration, StartSearch2
 from statemachine.commands.work import CancelWork
 from statemachine.types import Dimension
-from tests.support.state_machine import add_work, assign_work, completed, given, node, template
+from tests.support.state_machine import add_work, assign_work, complete_job, define_template, given, join_node
 
 CANDIDATES, GAMES = 30, 40
 
@@ -38,7 +38,11 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
     )
     candidates = tuple((str(rng.randint(0, 20)),) for _ in range(CANDIDATES))
     cluster = given(
-        RaiseFeatureLevel(4), template(), node("a", feature_level=4), start, BeginGeneration("s", 1, candidates, "")
+        RaiseFeatureLevel(4),
+        define_template(),
+        join_node("a", feature_level=4),
+        start,
+        BeginGeneration("s", 1, candidates, ""),
     )
     while commands := run_searches(cluster.state):
         cluster.apply_steps(*commands)
@@ -48,7 +52,7 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
                 continue
             wins = sum(rng.random() < true_score(work.spec.params["Skill Level"]) for _ in range(GAMES))
             cluster.apply_steps(
-                assign_work(work.work, "a"), completed(work.work, counts={"games": GAMES, "wins": wins})
+                assign_work(work.work, "a"), complete_job(work.work, counts={"games": GAMES, "wins": wins})
             )
     return build_search_view(cluster.state.searches["s"], detailed=False)
 

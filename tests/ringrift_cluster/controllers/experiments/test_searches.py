@@ -33,7 +33,7 @@ from statemachine.schema.searches import Search
 from statemachine.types import Dimension
 from tests.support import fleet
 from tests.support.messages import numbers_in
-from tests.support.state_machine import setting, template
+from tests.support.state_machine import change_setting, define_template
 
 Function = Callable[[Sequence[float]], float]
 
@@ -76,8 +76,10 @@ class Searching(fleet.Fleet):
         super().__init__(peers=2, slots=8)
         self.function = function
         # Disabling the training pipelines saves most of the test's run time.
-        idle = [setting(f"config/{key}", replace(one, enabled=False)) for key, one in self.state.configs().items()]
-        self.apply(template("probe"), *idle)
+        idle = [
+            change_setting(f"config/{key}", replace(one, enabled=False)) for key, one in self.state.configs().items()
+        ]
+        self.apply(define_template("probe"), *idle)
         evaluation = AddWork("any", "search", template="probe", priority=90, params={"games": "5"})
         space = search.pop("space", None) or tuple(Dimension(f"x{n}", "-2", "2") for n in range(3))
         (done,) = self.apply(StartSearch("s", space, evaluation, "loss", **search))  # type: ignore[arg-type]

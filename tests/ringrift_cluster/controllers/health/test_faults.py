@@ -12,22 +12,22 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    completed,
-    failed,
+    change_setting,
+    complete_job,
+    fail_job,
     given,
-    node,
-    setting,
-    started,
+    join_node,
+    start_job,
 )
 
 
 def silent_jobs(count: int) -> StateMachineCluster:
-    cluster = given(setting("timing", Timing(hung_floor_ms=60_000)), node("a", slots=16))
+    cluster = given(change_setting("timing", Timing(hung_floor_ms=60_000)), join_node("a", slots=16))
     for n in range(3):
-        cluster.apply_steps(add_work(f"ok{n}"), assign_work(f"ok{n}", "a"), started(f"ok{n}"))
-        cluster.advance_time(10_000, beating=("a",)).apply_steps(completed(f"ok{n}"))
+        cluster.apply_steps(add_work(f"ok{n}"), assign_work(f"ok{n}", "a"), start_job(f"ok{n}"))
+        cluster.advance_time(10_000, beating=("a",)).apply_steps(complete_job(f"ok{n}"))
     for n in range(count):
-        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), started(f"w{n}"))
+        cluster.apply_steps(add_work(f"w{n}"), assign_work(f"w{n}", "a"), start_job(f"w{n}"))
     return cluster
 
 
@@ -51,7 +51,7 @@ def test_a_pass_stops_a_bounded_number(monkeypatch) -> None:
 def fail_on(cluster: StateMachineCluster, *peers: str) -> None:
     for peer in peers:
         work = f"{peer}-{cluster.index}"
-        cluster.apply_steps(add_work(work, config=work), assign_work(work, peer), failed(work))
+        cluster.apply_steps(add_work(work, config=work), assign_work(work, peer), fail_job(work))
 
 
 def lifted(cluster: StateMachineCluster) -> list[str]:
@@ -59,8 +59,15 @@ def lifted(cluster: StateMachineCluster) -> list[str]:
 
 
 def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
-    nodes = (node("v", slots=0), node("a"), node("b"), node("c"), node("d"), node("g", gpus=1))
-    cluster = given(setting("limits", Limits(failures_before_hold=1)), *nodes)
+    nodes = (
+        join_node("v", slots=0),
+        join_node("a"),
+        join_node("b"),
+        join_node("c"),
+        join_node("d"),
+        join_node("g", gpus=1),
+    )
+    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), *nodes)
     fail_on(cluster, "a", "b")
     assert lifted(cluster) == []
     fail_on(cluster, "c")
@@ -71,20 +78,20 @@ def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
 
 
 def test_the_only_node_with_gpus_is_not_held_back_for_long() -> None:
-    cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a"), node("g", gpus=1))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"), join_node("g", gpus=1))
     fail_on(cluster, "g")
     assert lifted(cluster) == ["g"]
 
 
 def test_a_node_that_an_operator_drains_stays_drained() -> None:
-    cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a"))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a"))
     fail_on(cluster, "a")
     cluster.apply_steps(DrainPeer("a", True, "it goes"))
     assert lifted(cluster) == []
 
 
 def test_from_level_2_the_state_machine_limits_quarantine() -> None:
-    cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a", feature_level=2))
+    cluster = given(change_setting("limits", Limits(failures_before_hold=1)), join_node("a", feature_level=2))
     fail_on(cluster, "a")
     cluster.apply_steps(RaiseFeatureLevel(2))
     assert lifted(cluster) == []

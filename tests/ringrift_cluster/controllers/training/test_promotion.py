@@ -30,18 +30,18 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
-    setting,
-    template,
-    trained,
+    train_candidate,
 )
 
 OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("candidate")
@@ -49,9 +49,11 @@ OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("c
 
 def league() -> StateMachineCluster:
     """Build a cluster with a former champion on node `a`, the champion on `b`, and a candidate on `c`."""
-    cluster = given(template(), game_config(), node("a"), node("b"), node("c"))
+    cluster = given(define_template(), define_game_config(), join_node("a"), join_node("b"), join_node("c"))
     for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
-        cluster.apply_steps(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), holder))
+        cluster.apply_steps(
+            *train_candidate(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), holder)
+        )
     cluster.apply_steps(PromoteModel(CONFIG, OLD, "", Evidence("initial")))
     cluster.apply_steps(PromoteModel(CONFIG, CHAMPION, OLD, Evidence("operator", note="by hand")))
     return cluster
@@ -112,16 +114,16 @@ def test_a_finished_gauntlet_cancels_only_its_own_pending_evaluations() -> None:
 
 def test_a_test_that_outlives_the_rows_of_its_evaluations_never_plays_the_same_games_again() -> None:
     cluster = league()
-    cluster.apply_steps(setting("retention", st.Retention(work_ms=60_000)))
+    cluster.apply_steps(change_setting("retention", st.Retention(work_ms=60_000)))
     seeds: list[str] = []
     for number in range(3):
         decided(cluster)
         first = waiting(cluster)[0]
         seeds += [spec.params["seed"] for spec in waiting(cluster)]
-        cluster.apply_steps(claimed(f"c{number}", work_types=("evaluation",), limit=2))
+        cluster.apply_steps(claim_work(f"c{number}", work_types=("evaluation",), limit=2))
         for spec in [row.spec for row in cluster.state.work.values() if row.status == "claimed"]:
-            drawn = pairs(participant("candidate"), participant("champion"), draws=1)
-            cluster.apply_steps(completed(spec.work, match=drawn))
+            drawn = build_pair_result(participant("candidate"), participant("champion"), draws=1)
+            cluster.apply_steps(complete_job(spec.work, match=drawn))
         cluster.advance_time(62_000, beating=("a", "b", "c"))
         assert first.work not in cluster.state.work
     assert len(set(seeds)) == len(seeds) == 6
@@ -142,11 +144,11 @@ def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
 
 def league_of(*candidates: str) -> StateMachineCluster:
     """Build a cluster with a champion and candidates, all stored on node `a`."""
-    quick = setting("timing", st.Timing(backoff_ms=1_000, backoff_cap_ms=1_000))
-    cluster = given(RaiseFeatureLevel(2), quick, template(), game_config(), node("a"))
-    cluster.apply_steps(setting("controller/validation", st.Controller(enabled=False)))
+    quick = change_setting("timing", st.Timing(backoff_ms=1_000, backoff_cap_ms=1_000))
+    cluster = given(RaiseFeatureLevel(2), quick, define_template(), define_game_config(), join_node("a"))
+    cluster.apply_steps(change_setting("controller/validation", st.Controller(enabled=False)))
     for name in ("champion", *candidates):
-        cluster.apply_steps(*trained(name), AddHolder(digest_of(name), "a"))
+        cluster.apply_steps(*train_candidate(name), AddHolder(digest_of(name), "a"))
     cluster.apply_steps(PromoteModel(CONFIG, CHAMPION, "", Evidence("initial")))
     return cluster
 
@@ -158,9 +160,9 @@ def fail_all(cluster: StateMachineCluster, error: str = "no such option --bord")
         for spec in waiting(cluster):
             while cluster.status(spec.work) == "pending":
                 name = f"c{cluster.index}"
-                cluster.advance_time(2_000, beating=("a",)).apply_steps(claimed(name, work_types=("evaluation",)))
+                cluster.advance_time(2_000, beating=("a",)).apply_steps(claim_work(name, work_types=("evaluation",)))
                 live = [row.work for row in cluster.state.work.values() if row.status == "claimed"]
-                cluster.apply_steps(*(failed(work, "user", error) for work in live))
+                cluster.apply_steps(*(fail_job(work, "user", error) for work in live))
         cluster.apply_steps(*run_gauntlets(cluster.state))
     return running.candidate
 
@@ -201,7 +203,7 @@ def test_a_test_that_always_fails_is_given_up_until_its_settings_change() -> Non
         times.append(round((cluster.now_ms - begun) / RETEST_AFTER_MS))
     assert times == [1, 2, 4, 8, 10], "it waited longer each time, and in the end for somebody"
     assert running(cluster) == []
-    cluster.apply_steps(template(env={"MENDED": "1"}))
+    cluster.apply_steps(define_template(env={"MENDED": "1"}))
     assert running(decided(cluster)) == [CANDIDATE]
 
 
@@ -215,12 +217,14 @@ def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_wait
 def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() -> None:
     cluster = decided(league_of("candidate"))
     spec = waiting(cluster)[0]
-    cluster.apply_steps(claimed("c", work_types=("evaluation",)))
-    cluster.apply_steps(completed(spec.work, match=pairs(participant("candidate"), participant("champion"), wins=10)))
-    cluster.advance_time(1_000, beating=("a",)).apply_steps(template(name="another"))
+    cluster.apply_steps(claim_work("c", work_types=("evaluation",)))
+    cluster.apply_steps(
+        complete_job(spec.work, match=build_pair_result(participant("candidate"), participant("champion"), wins=10))
+    )
+    cluster.advance_time(1_000, beating=("a",)).apply_steps(define_template(name="another"))
     assert running(decided(cluster)) == [CANDIDATE]
     assert len(cluster.state.gauntlets) == 1, "another template counts nothing here"
-    cluster.apply_steps(template(summary="(?P<wins>[0-9]+) of (?P<games>[0-9]+)"))
+    cluster.apply_steps(define_template(summary="(?P<wins>[0-9]+) of (?P<games>[0-9]+)"))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
     old, new = cluster.state.gauntlets.values()
@@ -236,8 +240,10 @@ def test_an_operators_test_against_another_model_is_played_and_decides_nothing()
     decided(cluster)
     (spec,) = waiting(cluster)
     assert (spec.params["groups"], spec.gauntlet) == ("10", "by-hand")
-    cluster.apply_steps(claimed("c", work_types=("evaluation",)))
-    cluster.apply_steps(completed(spec.work, match=pairs(participant("candidate"), participant("old"), losses=10)))
+    cluster.apply_steps(claim_work("c", work_types=("evaluation",)))
+    cluster.apply_steps(
+        complete_job(spec.work, match=build_pair_result(participant("candidate"), participant("old"), losses=10))
+    )
     cluster.apply_steps(*run_gauntlets(cluster.state))
     assert cluster.state.gauntlets["by-hand"].status is GauntletStatus.REJECTED
     assert cluster.state.models[CANDIDATE].status is ModelStatus.CANDIDATE
@@ -265,9 +271,9 @@ def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, games:
     while cluster.state.gauntlets["by-hand"].status == "running":
         cluster.apply_steps(*run_gauntlets(cluster.state))
         for spec in waiting(cluster):
-            cluster.apply_steps(claimed(spec.work, work_types=("evaluation",)))
-            won = pairs(participant("candidate"), participant("champion"), wins=int(spec.params["groups"]))
-            cluster.apply_steps(completed(spec.work, match=won))
+            cluster.apply_steps(claim_work(spec.work, work_types=("evaluation",)))
+            won = build_pair_result(participant("candidate"), participant("champion"), wins=int(spec.params["groups"]))
+            cluster.apply_steps(complete_job(spec.work, match=won))
     row = cluster.state.gauntlets["by-hand"]
     assert (row.status, sum(t.games for t in row.tally)) == ("accepted", games)
     # The gate asks for 100 games, so only the longest of the three promotes.
@@ -278,15 +284,17 @@ def test_an_undecided_candidate_yields_and_later_resumes_its_gauntlet() -> None:
     cluster = league_of("first", "second")
     key = f"config/{CONFIG}"
     config = cluster.state.configs()[CONFIG]
-    cluster.apply_steps(setting(key, replace(config, gate=replace(config.gate, floor_games=100, cap_games=100))))
+    cluster.apply_steps(change_setting(key, replace(config, gate=replace(config.gate, floor_games=100, cap_games=100))))
 
     def play(**share: int) -> None:
         """Play the running gating match to its end, with `share` as the outcomes of every 25 pairs."""
         while active := running(decided(cluster)):
             for spec in waiting(cluster):
                 us = f"{active[0]}@policy-only"
-                cluster.apply_steps(claimed(spec.work, work_types=("evaluation",)))
-                cluster.apply_steps(completed(spec.work, match=pairs(us, participant("champion"), **share)))
+                cluster.apply_steps(claim_work(spec.work, work_types=("evaluation",)))
+                cluster.apply_steps(
+                    complete_job(spec.work, match=build_pair_result(us, participant("champion"), **share))
+                )
             reading = [row for row in cluster.state.gauntlets.values() if row.spec.candidate == active[0]][-1]
             if sum(t.games for t in reading.tally) % 100 == 0:
                 cluster.apply_steps(*run_gauntlets(cluster.state))
@@ -307,14 +315,14 @@ def test_an_undecided_test_does_not_go_on_with_games_that_another_template_count
     cluster = league_of("candidate")
     config = cluster.state.configs()[CONFIG]
     cluster.apply_steps(
-        setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, floor_games=20, cap_games=20)))
+        change_setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, floor_games=20, cap_games=20)))
     )
     (spec, *_) = waiting(decided(cluster))
-    cluster.apply_steps(claimed("c", work_types=("evaluation",)))
-    drawn = pairs(participant("candidate"), participant("champion"), wins=5, losses=5)
-    cluster.apply_steps(completed(spec.work, match=drawn))
+    cluster.apply_steps(claim_work("c", work_types=("evaluation",)))
+    drawn = build_pair_result(participant("candidate"), participant("champion"), wins=5, losses=5)
+    cluster.apply_steps(complete_job(spec.work, match=drawn))
     cluster.apply_steps(*run_gauntlets(cluster.state))
     assert verdicts(cluster) == [GauntletStatus.INCONCLUSIVE]
-    cluster.advance_time(1_000, beating=("a",)).apply_steps(template(env={"MENDED": "1"}))
+    cluster.advance_time(1_000, beating=("a",)).apply_steps(define_template(env={"MENDED": "1"}))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.INCONCLUSIVE, GauntletStatus.RUNNING]

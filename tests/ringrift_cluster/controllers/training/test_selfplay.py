@@ -25,18 +25,18 @@ from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
     add_work,
-    claimed,
-    completed,
+    build_pair_result,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     games_file,
     given,
-    node,
-    pairs,
-    setting,
-    template,
-    trained,
+    join_node,
+    train_candidate,
 )
 
 OLD, NEW = digest_of("old"), digest_of("new")
@@ -45,7 +45,14 @@ BY_HAND = Evidence("operator", note="by hand")
 
 def promoted() -> StateMachineCluster:
     """Build a cluster with the champion `new` and the former champion `old`, stored separately on nodes `a` and `b`."""
-    cluster = given(template(), game_config(), node("a"), node("b"), *trained("old"), *trained("new"))
+    cluster = given(
+        define_template(),
+        define_game_config(),
+        join_node("a"),
+        join_node("b"),
+        *train_candidate("old"),
+        *train_candidate("new"),
+    )
     for digest, holder in ((OLD, "a"), (NEW, "b")):
         cluster.apply_steps(DropHolder(digest, "trainer"), AddHolder(digest, holder))
     cluster.apply_steps(PromoteModel(CONFIG, OLD, "", Evidence("initial")), PromoteModel(CONFIG, NEW, OLD, BY_HAND))
@@ -55,11 +62,11 @@ def promoted() -> StateMachineCluster:
 @pytest.mark.parametrize(("target", "wins", "queued"), [(600, 9, False), (0, 9, True), (600, 5, True)])
 def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(target, wins, queued):
     cluster = promoted()
-    cluster.apply_steps(*(node(name, incarnation=2, feature_level=3) for name in "ab"), RaiseFeatureLevel(3))
+    cluster.apply_steps(*(join_node(name, incarnation=2, feature_level=3) for name in "ab"), RaiseFeatureLevel(3))
     config = cluster.state.configs()[CONFIG]
-    cluster.apply_steps(setting(f"config/{CONFIG}", structs.replace(config, target_elo=target)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", structs.replace(config, target_elo=target)))
     assert bool(queue_selfplay(cluster.state))
-    games = pairs(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
+    games = build_pair_result(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
     cluster.apply_steps(RecordMatch("m", CONFIG, games))
     assert bool(queue_selfplay(cluster.state)) is queued
     assert (600 in numbers_in(target_reached_reason(cluster.state, CONFIG))) is not queued
@@ -103,14 +110,16 @@ def test_blocked_user_items_do_not_count_towards_the_queue_depth() -> None:
     cluster = promoted()
     cluster.apply_steps(*(add_work(f"theirs{n}", depends_on=("never",)) for n in range(5)))
     assert len(queue_selfplay(cluster.state)) == 2
-    cluster.apply_steps(add_work("runs"), claimed("c", "a"))
+    cluster.apply_steps(add_work("runs"), claim_work("c", "a"))
     assert len(queue_selfplay(cluster.state)) == 1
 
 
 def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
     cluster = promoted()
     cluster.apply_steps(*queue_selfplay(cluster.state))
-    cluster.apply_steps(claimed("c1", "b", work_types=("selfplay",)), claimed("c2", "b", work_types=("selfplay",)))
+    cluster.apply_steps(
+        claim_work("c1", "b", work_types=("selfplay",)), claim_work("c2", "b", work_types=("selfplay",))
+    )
     assert queue_selfplay(cluster.state) == []
     cluster.advance_time(60_000, beating=("a",))
     assert queue_selfplay(cluster.state) == [], "it may come back with its jobs"
@@ -120,9 +129,9 @@ def test_jobs_on_an_unreachable_node_do_not_count_towards_queue_depth() -> None:
 
 
 def test_a_config_whose_first_model_was_rejected_gets_another_one() -> None:
-    cluster = given(template(), game_config())
+    cluster = given(define_template(), define_game_config())
     (first,) = queue_selfplay(cluster.state)
-    cluster.apply_steps(*trained("m", work_type="initial"))
+    cluster.apply_steps(*train_candidate("m", work_type="initial"))
     assert queue_selfplay(cluster.state) == [], "its first model waits for promotion"
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
     cluster.apply_steps(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
@@ -139,8 +148,8 @@ def test_selfplay_goes_on_when_all_games_that_waited_for_a_training_are_lost() -
     stage = Stage(template="run")
     selfplay, training = Selfplay(stage, ahead_games=1_000), Training(stage, games_between=1_000)
     bounded = GameConfig(initial=stage, selfplay=selfplay, training=training, gate=Gate(stage))
-    cluster.apply_steps(setting(f"config/{CONFIG}", bounded), add_work("w"), claimed("c", "a"))
-    cluster.apply_steps(completed("w", 1_000, outputs=(games_file("g", 1_000),)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", bounded), add_work("w"), claim_work("c", "a"))
+    cluster.apply_steps(complete_job("w", 1_000, outputs=(games_file("g", 1_000),)))
     assert queue_selfplay(cluster.state) == [], "a training is to use them first"
     cluster.advance_time(200_000, beating=("b",))
     assert len(queue_selfplay(cluster.state)) == 2
@@ -151,7 +160,9 @@ def test_a_config_whose_items_always_fail_gets_one_at_a_time_after_a_pause() -> 
     while (commands := queue_selfplay(cluster.state)) and len(cluster.state.work) < 20:
         for command in commands:
             assert isinstance(command, AddWork)
-            cluster.apply_steps(structs.replace(command, max_attempts=1), claimed(command.work), failed(command.work))
+            cluster.apply_steps(
+                structs.replace(command, max_attempts=1), claim_work(command.work), fail_job(command.work)
+            )
     assert len(cluster.state.index.failed["selfplay", CONFIG]) == 4, "two and two, since each time two are in stock"
     cluster.advance_time(MIN_BACKOFF_MS, beating=("a", "b"))
     (command,) = queue_selfplay(cluster.state)

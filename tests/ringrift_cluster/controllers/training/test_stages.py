@@ -24,7 +24,7 @@ from statemachine.settings.game_configs import Stage, Step
 from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Evidence, Output
 from tests.support.fleet import Fleet
-from tests.support.state_machine import digest_of, setting
+from tests.support.state_machine import change_setting, digest_of
 
 TEMPLATES = {
     "shuffle": Template(("shuffle", "{inputs:games}", "{positions_seen}"), outputs=(OutputRule("*", "rows"),)),
@@ -40,7 +40,7 @@ class Pipeline(Fleet):
     def __init__(self, score: int, promote: str = "test") -> None:
         super().__init__(score=lambda work: 4 if "random" in work or "validation" in work else score)
         (self.key, config), *others = self.state.configs().items()
-        self.apply(*(setting(f"config/{key}", replace(other, enabled=False)) for key, other in others))
+        self.apply(*(change_setting(f"config/{key}", replace(other, enabled=False)) for key, other in others))
         config = replace(
             config,
             steps=(Step("shuffle", Stage("shuffle")),),
@@ -48,8 +48,8 @@ class Pipeline(Fleet):
             after_training=(Step("pack", Stage("pack")),),
             gate=replace(config.gate, promote=promote),
         )
-        self.apply(*(setting(f"template/{name}", template) for name, template in TEMPLATES.items()))
-        self.apply(setting(f"config/{self.key}", config))
+        self.apply(*(change_setting(f"template/{name}", template) for name, template in TEMPLATES.items()))
+        self.apply(change_setting(f"config/{self.key}", config))
 
     def result(self, job: Job) -> CompleteJob:
         if job.work_type not in OUTPUT_KINDS:
@@ -102,7 +102,7 @@ def test_training_continues_from_its_state_although_every_candidate_is_rejected(
 
 def test_retention_keeps_the_model_of_each_stored_state() -> None:
     fleet = Pipeline(score=0)
-    fleet.apply(setting("retention", Retention(rejected_models=0)))
+    fleet.apply(change_setting("retention", Retention(rejected_models=0)))
     fleet.run_until(lambda: [model.status for model in fleet.trained()] == [ModelStatus.REJECTED] * 4)
     fleet.decide()
     fleet.decide()
@@ -127,7 +127,7 @@ class ManyCheckpoints(Pipeline):
 def test_training_starts_from_the_last_of_several_checkpoints(has_state: bool, score: int) -> None:
     fleet = ManyCheckpoints(score)
     if not has_state:
-        fleet.apply(setting("template/fit", replace(TEMPLATES["fit"], argv=("fit", "{each:data}"), state=False)))
+        fleet.apply(change_setting("template/fit", replace(TEMPLATES["fit"], argv=("fit", "{each:data}"), state=False)))
     fleet.run_until(lambda: len(fleet.trained()) == 9)
     first, second, third = fleet.trained()[::3]
 

@@ -23,7 +23,7 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import Retention
 from statemachine.types import Evidence, PeerFacts
 from tests.ringrift_cluster.controllers.training.test_stages import TEMPLATES, Pipeline
-from tests.support.state_machine import digest_of, setting
+from tests.support.state_machine import change_setting, digest_of
 
 STORAGE_NODE = JoinPeer("nas", 1, "boot-nas", "follower", "http://nas", PeerFacts())
 
@@ -85,7 +85,7 @@ def states_of(models: list[Model]) -> list[str]:
 @pytest.mark.parametrize("unreachable", ["newest state", "all states", "newest model"])
 def test_training_waits_during_an_outage_and_nothing_is_deleted(unreachable: str) -> None:
     fleet = StatefulPipeline(score=0)
-    fleet.apply(setting("retention", Retention(rejected_models=0)))
+    fleet.apply(change_setting("retention", Retention(rejected_models=0)))
     models = fleet.train(2)
     states = states_of(models)
     files = {"newest state": states[1:], "all states": states, "newest model": [models[1].digest]}[unreachable]
@@ -132,7 +132,7 @@ def test_a_template_that_stops_using_state_does_not_wait_for_it() -> None:
     fleet = StatefulPipeline(score=0)
     (only_state,) = states_of(fleet.train(1))
     fleet.switch_off(only_state)
-    fleet.apply(setting("template/fit", replace(TEMPLATES["fit"], argv=("fit", "{each:data}"), state=False)))
+    fleet.apply(change_setting("template/fit", replace(TEMPLATES["fit"], argv=("fit", "{each:data}"), state=False)))
     assert (fleet.next_state(), fleet.state_alert()) == (None, "")
 
 

@@ -26,7 +26,7 @@ from statemachine.settings import Retention
 from statemachine.types import Evidence
 from tests.ringrift_cluster.controllers.training.test_state import StatefulPipeline
 from tests.statemachine.test_recovery import FIRST
-from tests.support.state_machine import digest_of, setting
+from tests.support.state_machine import change_setting, digest_of
 
 
 def orphans_of(lost: StatefulPipeline, restored: StatefulPipeline) -> list[OrphanedFile]:
@@ -92,7 +92,7 @@ def test_registered_orphans_expire_only_after_their_nodes_had_time_to_see_them_l
     for generation in range(first_generation, 6):
         lost.train(generation)
         orphans |= {file.digest: file for file in orphans_of(lost, empty)}
-    empty.apply(setting("retention", Retention(rejected_models=1)))
+    empty.apply(change_setting("retention", Retention(rejected_models=1)))
     register(empty, list(orphans.values()))
     assert not list(expired_artifacts(empty.state))
 

@@ -26,20 +26,20 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
-    claimed,
-    completed,
+    build_pair_result,
+    change_setting,
+    claim_work,
+    complete_job,
+    define_game_config,
+    define_template,
     digest_of,
-    failed,
-    game_config,
+    fail_job,
     games_file,
     given,
-    node,
-    pairs,
+    join_node,
     participant,
-    setting,
-    started,
-    template,
-    trained,
+    start_job,
+    train_candidate,
 )
 
 GAMES = 600
@@ -54,12 +54,12 @@ def played(*shards: tuple[str, str], level: int = 2) -> StateMachineCluster:
     """Build a cluster with the champion `m` on node `a`, and files of 600 games, each stored on the node that produced
     it.
     """
-    cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"), node("b"))
-    cluster.apply_steps(*trained("m"), *moved("m", "a"))
+    cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config(), join_node("a"), join_node("b"))
+    cluster.apply_steps(*train_candidate("m"), *moved("m", "a"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     for name, holder in shards:
-        games = completed(name, GAMES, outputs=(games_file(name, GAMES),))
-        cluster.apply_steps(add_work(name), claimed(f"claim-{name}", holder, work_types=("selfplay",)), games)
+        games = complete_job(name, GAMES, outputs=(games_file(name, GAMES),))
+        cluster.apply_steps(add_work(name), claim_work(f"claim-{name}", holder, work_types=("selfplay",)), games)
     return cluster
 
 
@@ -94,9 +94,9 @@ def test_training_resumes_from_the_newest_available_model() -> None:
 
 
 def test_where_games_come_before_the_first_model_training_waits_for_it() -> None:
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
-    cluster.apply_steps(add_work("g"), claimed("c", "a", work_types=("selfplay",)))
-    cluster.apply_steps(completed("g", 5_000, outputs=(games_file("g", 5_000),)))
+    cluster = given(RaiseFeatureLevel(2), define_template(), define_game_config(), join_node("a"))
+    cluster.apply_steps(add_work("g"), claim_work("c", "a", work_types=("selfplay",)))
+    cluster.apply_steps(complete_job("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
     config = cluster.state.configs()[CONFIG]
     training, selfplay = (
@@ -112,13 +112,15 @@ def test_a_training_goes_on_from_a_model_that_won_too_little_to_be_promoted_but_
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
     cluster.apply_steps(
-        setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
+        change_setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
     )
     for name in ("better", "worse", "unfit"):
         cluster.apply_steps(RegisterArtifact(digest_of(name), 1_000, "model", CONFIG, "a"))
 
     def met(name: str, wins: int, losses: int) -> None:
-        cluster.apply_steps(RecordMatch(name, CONFIG, pairs(participant(name), participant("m"), wins, losses)))
+        cluster.apply_steps(
+            RecordMatch(name, CONFIG, build_pair_result(participant(name), participant("m"), wins, losses))
+        )
 
     cluster.apply_steps(RefuseModel(CONFIG, digest_of("unfit"), "it cannot play"))
     assert inputs(wanted(cluster))[1] == digest_of("worse"), "it has not played"
@@ -137,13 +139,13 @@ def test_a_training_does_not_go_on_from_a_candidate_that_could_not_play() -> Non
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
     cluster.apply_steps(
-        setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
+        change_setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9)))
     )
     cluster.apply_steps(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "a"))
     match = f"validation-{CONFIG}-{digest_of('later')[:16]}"
-    cluster.apply_steps(add_work(match, "evaluation", max_attempts=1), assign_work(match, "a"), started(match))
+    cluster.apply_steps(add_work(match, "evaluation", max_attempts=1), assign_work(match, "a"), start_job(match))
     assert inputs(wanted(cluster))[1] == digest_of("later")
-    cluster.apply_steps(failed(match))
+    cluster.apply_steps(fail_job(match))
     assert inputs(wanted(cluster))[1] == digest_of("m")
 
 
@@ -153,7 +155,7 @@ def test_files_that_only_an_object_store_has_are_trained_on() -> None:
     cluster.apply_steps(
         *(AddHolder(digest_of(name), store) for name in ("g0", "g1", "m")), DropHolder(digest_of("m"), "a")
     )
-    cluster.apply_steps(node("gate", labels=(store,)))
+    cluster.apply_steps(join_node("gate", labels=(store,)))
     cluster.advance_time(200_000, beating=("gate",))
     assert inputs(wanted(cluster)) == ([digest_of("g0"), digest_of("g1")], digest_of("m"))
 
@@ -187,7 +189,7 @@ def test_a_stage_reports_missing_files_for_as_long_as_they_are_missing() -> None
 def test_user_items_and_items_with_files_in_a_store_are_not_cancelled() -> None:
     store = f"{STORE}s3"
     cluster = played(("g0", "a"), ("g1", "b"))
-    cluster.apply_steps(AddHolder(digest_of("g1"), store), node("gate", labels=(store,)))
+    cluster.apply_steps(AddHolder(digest_of("g1"), store), join_node("gate", labels=(store,)))
     cluster.apply_steps(wanted(cluster))
     cluster.advance_time(LOST_AFTER_MS, beating=("a",))
     assert queue_training(cluster.state) == []
@@ -209,7 +211,7 @@ def test_the_steps_before_a_training_are_queued_with_it_and_each_takes_what_the_
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
     steps = (Step("export", config.initial), Step("filter", config.initial))
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, steps=steps)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, steps=steps)))
     export, filtering, training = queue_training(cluster.state)
     assert isinstance(export, AddWork)
     assert [i.name for i in export.inputs] == ["games-0000.npz", "games-0001.npz"]
@@ -220,7 +222,7 @@ def test_the_steps_before_a_training_are_queued_with_it_and_each_takes_what_the_
     for name in (export.work, f"{training.work}-filter"):
         work_type = cluster.state.work[name].spec.work_type
         made = games_file(work_type, 1)
-        cluster.apply_steps(claimed(f"c-{name}", "a", work_types=(work_type,)), completed(name, outputs=(made,)))
+        cluster.apply_steps(claim_work(f"c-{name}", "a", work_types=(work_type,)), complete_job(name, outputs=(made,)))
     data = {i.name: i.digest for i in cluster.state.work[training.work].spec.inputs}
     assert data == {"init": digest_of("m"), "data": digest_of("filter")}
 
@@ -230,7 +232,7 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
     config = cluster.state.configs()[CONFIG]
     stage = replace(config.initial, max_attempts=1)
     cluster.apply_steps(
-        setting(f"config/{CONFIG}", replace(config, steps=(Step("export", stage), Step("pack", stage))))
+        change_setting(f"config/{CONFIG}", replace(config, steps=(Step("export", stage), Step("pack", stage))))
     )
     export, pack, training = queue_training(cluster.state)
     assert isinstance(export, AddWork)
@@ -241,8 +243,8 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
         pack,
         training,
         assign_work(export.work, "a"),
-        started(export.work),
-        failed(export.work, error="no games"),
+        start_job(export.work),
+        fail_job(export.work, error="no games"),
     )
     commands = queue_training(cluster.state)
     assert [command.work for command in commands if isinstance(command, CancelWork)] == [training.work, pack.work]
@@ -256,13 +258,15 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
 
 def test_a_model_that_lost_to_an_earlier_champion_is_not_built_on() -> None:
     cluster = played(("g0", "a"), ("g1", "a"))
-    cluster.apply_steps(*trained("late"), *moved("late", "a"), *trained("lost"), *moved("lost", "a"))
+    cluster.apply_steps(*train_candidate("late"), *moved("late", "a"), *train_candidate("lost"), *moved("lost", "a"))
     cluster.apply_steps(StartGauntlet("g", CONFIG, digest_of("lost"), participant("m")))
-    cluster.apply_steps(add_work("g-0", "evaluation", gauntlet="g"), claimed("g-0", work_types=("evaluation",)))
-    cluster.apply_steps(completed("g-0", match=pairs(participant("lost"), participant("m"), losses=150)))
+    cluster.apply_steps(add_work("g-0", "evaluation", gauntlet="g"), claim_work("g-0", work_types=("evaluation",)))
+    cluster.apply_steps(complete_job("g-0", match=build_pair_result(participant("lost"), participant("m"), losses=150)))
     cluster.apply_steps(ConcludeGauntlet("g", "rejected", Evidence("gauntlet", "g", 300, 150, -3_000, -2_944, 2_944)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("late"), digest_of("m"), Evidence("operator", note="good")))
-    cluster.apply_steps(add_work("more"), claimed("more", "a", work_types=("selfplay",)), completed("more", 2 * GAMES))
+    cluster.apply_steps(
+        add_work("more"), claim_work("more", "a", work_types=("selfplay",)), complete_job("more", 2 * GAMES)
+    )
     assert inputs(wanted(cluster))[1] == digest_of("late")
 
 
@@ -296,7 +300,7 @@ def test_selfplay_takes_the_parameters_of_its_number_of_games() -> None:
     games = cluster.state.totals[CONFIG].games
     later = {0: {"score_scale": "0.2"}, games: {"score_scale": "0.7"}, games + 1: {"score_scale": "1.0"}}
     selfplay = replace(config.selfplay, stock=1, params_by_games=later)
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, selfplay=selfplay)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, selfplay=selfplay)))
     item = next(c for c in queue_selfplay(cluster.state) if isinstance(c, AddWork))
     assert item.params["score_scale"] == "0.7"
 
@@ -308,7 +312,7 @@ def test_the_schedule_takes_the_place_of_the_stages_parameters() -> None:
     training = replace(
         config.training, stage=stage, steps_per_thousand_games=100, params_by_games={0: {"learning_rate": "0.002"}}
     )
-    cluster.apply_steps(setting(f"config/{CONFIG}", replace(config, training=training)))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(config, training=training)))
     params = wanted(cluster).params
     assert (params["steps"], params["learning_rate"], params["batch_size"]) == ("120", "0.002", "64")
 
@@ -320,7 +324,7 @@ def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
 ) -> None:
     cluster = played(level=level)
     config = replace(cluster.state.configs()[CONFIG], steps=steps)
-    cluster.apply_steps(setting(f"config/{CONFIG}", config))
+    cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     digests = [digest_of(f"g{n}") for n in range(5_200)]
     cluster.apply(*(AddGames(digest, 9, CONFIG, "a", 1) for digest in digests))
     commands = queue_training(cluster.state)

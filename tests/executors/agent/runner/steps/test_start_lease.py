@@ -32,8 +32,8 @@ def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
     """Return a cluster and the part of a runner that the lease steps use, for a job with a start lease."""
     cluster = state_machine.given(
         RaiseFeatureLevel(5),
-        state_machine.setting("timing", Timing(start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})),
-        state_machine.node("a"),
+        state_machine.change_setting("timing", Timing(start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})),
+        state_machine.join_node("a"),
         state_machine.add_work("w"),
         state_machine.assign_work("w", "a"),
     )
