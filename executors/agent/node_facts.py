@@ -273,7 +273,7 @@ class NodeFactsCollector:
             self._swept_s = now
             work_ids, folders = [work for work, _ in held], [folder for _, folder in held]
             deleted = await resources.run_in_disk_pool(
-                logs.sweep, folders, options.logs_kept_s, options.logs_kept_bytes
+                logs.delete_old_job_directories, folders, options.logs_kept_s, options.logs_kept_bytes
             )
             deleted += await resources.run_in_disk_pool(
                 delete_stale_checkpoints, resources.data_dir, work_ids, options.checkpoints_kept_s

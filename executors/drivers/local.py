@@ -116,4 +116,4 @@ class LocalDriver:
         return collect.run_result_command(folder, template.result)
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
-        await run_in_thread_pool(self._disk, folder.clear, checkpoint=checkpoint)
+        await run_in_thread_pool(self._disk, folder.delete_all_but_logs, checkpoint=checkpoint)

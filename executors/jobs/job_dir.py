@@ -62,7 +62,7 @@ class ProgressSource(Protocol):
     """Reads a job's progress from a source other than progress.jsonl."""
 
     #: The reason that progress could not be read, and how to fix it. Empty if there is no problem.
-    unread: str
+    parse_problem: str
 
     def poll(self) -> Progress | None: ...
 
@@ -172,7 +172,7 @@ class JobDir:
         if commit:
             (self.path / "commit").write_text(commit)
 
-    def progress(self, source: ProgressSource | None = None) -> Progress | None:
+    def read_new_progress(self, source: ProgressSource | None = None) -> Progress | None:
         """Return the latest progress totals, or None if there is nothing new since the last call.
 
         Totals are read from progress.jsonl, or from `source` as a fallback. If the file has no valid line and there is
@@ -191,7 +191,7 @@ class JobDir:
         else:
             if source is not None:
                 source_totals = source.poll()
-                self._report_progress_problem(source.unread)
+                self._report_progress_problem(source.parse_problem)
                 return source_totals
             if not lines:
                 return None
@@ -227,7 +227,7 @@ class JobDir:
             with contextlib.suppress(OSError), (self.path / "stderr.log").open("a", encoding="utf-8") as file:
                 file.write(f"{output_patterns.PROGRESS_WARNING_PREFIX}{problem}\n")
 
-    def result(self) -> bytes | None:
+    def read_result_file(self) -> bytes | None:
         """Return the contents of result.json, or None if it is missing. Reads at most one byte beyond the limit."""
         try:
             with (self.path / "result.json").open("rb") as file:
@@ -235,7 +235,7 @@ class JobDir:
         except OSError:
             return None
 
-    def output(self, path: str) -> Path | None:
+    def find_output_path(self, path: str) -> Path | None:
         """Return the path of a file or directory under out/, or None if it is missing or a link points outside."""
         file = self.out / path
         if (
@@ -247,7 +247,7 @@ class JobDir:
             return None
         return file
 
-    def clear(self, *, checkpoint: str = "") -> None:
+    def delete_all_but_logs(self, *, checkpoint: str = "") -> None:
         """Delete the job's files except its logs. If `checkpoint` is a work item ID, delete that checkpoint too."""
         remove_tree(self.out)
         for snapshot in self.path.glob(f"{SNAPSHOT}*"):
@@ -284,7 +284,7 @@ class CheckpointDirectory:
         if self.path.exists():
             raise OSError(f"cannot delete the checkpoint of an earlier attempt in {self.path}")
 
-    def saved(self, digest: str) -> None:
+    def record_saved_digest(self, digest: str) -> None:
         """Record that the archive `digest` is registered with the cluster. Raises OSError."""
         (self.path / SAVED_DIGEST_FILE).write_text(digest)
 

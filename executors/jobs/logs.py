@@ -42,7 +42,7 @@ class JobLogReader:
         #: Contains one directory for each SSH host that this node manages.
         self._hosts = data_dir / "hosts"
 
-    def folder(self, job: str) -> Path:
+    def find_job_directory(self, job: str) -> Path:
         """Return the job's latest directory, by fencing token and then restart number. Raises JobLogsNotFound."""
         prefix = id_to_file_name(job) + "-"
         candidates: list[tuple[int, int, Path]] = []
@@ -59,14 +59,14 @@ class JobLogReader:
 
     def tail(self, job: str, stream: Stream = "stdout", lines: int = 100) -> str:
         """Return the last lines of a job's log. Raises JobLogsNotFound."""
-        return tail_file(self.folder(job), stream, lines)
+        return tail_file(self.find_job_directory(job), stream, lines)
 
     def search(self, job: str, stream: Stream, text: str, lines: int) -> str:
         """Return the last lines that contain `text`, ignoring case, up to MAX_TAIL_BYTES. Raises JobLogsNotFound."""
         needle = text.casefold()
         matches: deque[str] = deque()
         size = 0
-        for block in _read_line_blocks(self.folder(job), stream):
+        for block in _read_line_blocks(self.find_job_directory(job), stream):
             content = block.decode("utf-8", "replace")
             if needle not in content.casefold():
                 continue
@@ -80,7 +80,7 @@ class JobLogReader:
 
     async def read_all(self, job: str, stream: Stream) -> AsyncIterator[bytes]:
         """Yield the stored log, starting with its rotated part. Raises JobLogsNotFound."""
-        blocks = _read_line_blocks(await asyncio.to_thread(self.folder, job), stream)
+        blocks = _read_line_blocks(await asyncio.to_thread(self.find_job_directory, job), stream)
         while block := await asyncio.to_thread(next, blocks, b""):
             yield block
 
@@ -92,7 +92,7 @@ class JobLogReader:
         If the log is shorter than `offset`, it was rotated after the previous read, and its last REPEAT_BYTES are sent.
         If the log is rotated while it is being followed, reading restarts from the beginning.
         """
-        folder = await asyncio.to_thread(self.folder, job)
+        folder = await asyncio.to_thread(self.find_job_directory, job)
         path = folder / f"{stream}.log"
         size = path.stat().st_size if path.exists() else 0
         position = offset if offset <= size else max(0, size - REPEAT_BYTES)
@@ -107,7 +107,7 @@ class JobLogReader:
                 return
             await asyncio.sleep(poll_s)
 
-    def sweep(self, keep: Collection[Path], max_age_s: float, max_bytes: int) -> list[Path]:
+    def delete_old_job_directories(self, keep: Collection[Path], max_age_s: float, max_bytes: int) -> list[Path]:
         """Delete expired job directories, then the oldest remaining directories until the total fits in `max_bytes`.
 
         Return the deleted directories. `keep` lists the directories of active jobs. This call blocks.

@@ -326,13 +326,13 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
 
     params = engine_modes.translate_engine_param(template.argv, work.params)
 
-    def value(name: str) -> str | None:
+    def resolve_placeholder(name: str) -> str | None:
         if name.startswith("inputs:"):
             path = paths.lists.get(name.removeprefix("inputs:"))
             return str(path) if path else None
         if extension_match := _EXTENSION.fullmatch(name):
             path = paths.inputs.get(extension_match[1]) if extension_match[1] not in params else None
-            return f"{path}{extension_match[2]}" if path else value(extension_match[1])
+            return f"{path}{extension_match[2]}" if path else resolve_placeholder(extension_match[1])
         if name in params:
             return params[name]
         if name in paths.inputs:
@@ -343,8 +343,8 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
 
     available_names = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN, *LAUNCHER)
 
-    def fill(place: str, text: str) -> str:
-        filled = _substitute_placeholders(place, text, value, available_names)
+    def render_field(place: str, text: str) -> str:
+        filled = _substitute_placeholders(place, text, resolve_placeholder, available_names)
         if "\0" in filled:
             raise TemplateError(f"{place} contains a NUL byte after placeholder substitution")
         return filled
@@ -354,14 +354,14 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
     if WEIGHTS in paths.inputs:
         arguments = (*arguments, *weight_args)
     argv = tuple(
-        fill(f"argv[{i}]", expanded)
+        render_field(f"argv[{i}]", expanded)
         for i, text in enumerate(arguments)
         for expanded in _expand_each_placeholder(text, paths.inputs, work.params)
     )
-    result = tuple(fill(f"result[{i}]", text) for i, text in enumerate(template.result))
-    variables = {name: fill(f"env {name}", text) for name, text in template.env.items()}
+    result = tuple(render_field(f"result[{i}]", text) for i, text in enumerate(template.result))
+    variables = {name: render_field(f"env {name}", text) for name, text in template.env.items()}
     env = build_job_environment(job, paths.job_dir, inherited, variables, private=template.private)
-    cwd = fill("cwd", template.cwd) if template.cwd else str(paths.job_dir)
+    cwd = render_field("cwd", template.cwd) if template.cwd else str(paths.job_dir)
     return ShimOrder(argv, env, cwd, template.nice, result=result)
 
 

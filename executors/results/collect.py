@@ -95,7 +95,7 @@ def determine_job_outcome(
     ):
         # The shim can fail on a full disk, for example.
         return Failure("infrastructure", error_summary.summarize("the job's shim process failed", trace))
-    result, no_result_error = folder.result(), outcome.NO_RESULT
+    result, no_result_error = folder.read_result_file(), outcome.NO_RESULT
     if result is None and exit_record is not None and defines_result_collection(template):
         try:
             required_counts = summary.required_count_names(work.spec, template)

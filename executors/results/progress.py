@@ -58,7 +58,7 @@ class ProgressReader:
         self._lines: dict[Path, int] = {}
         self._last: Progress | None = None
         #: The reason why a line that matches the pattern yielded no progress. Empty if there is no such problem.
-        self.unread = ""
+        self.parse_problem = ""
 
     @classmethod
     def create_for_template(cls, folder: Path, template: Template | None) -> ProgressReader | None:
@@ -100,7 +100,7 @@ class ProgressReader:
                 }
                 errors = [_describe_invalid_count(k, v, match.string) for k, v in groups.items() if k not in counts]
                 if all(name.endswith(TARGET) for name in counts):
-                    self.unread = next(filter(None, errors), "")
+                    self.parse_problem = next(filter(None, errors), "")
                 return counts
         return {}
 

@@ -63,7 +63,7 @@ class Download:
             # If a resumed file has the wrong digest, an earlier source may be at fault, so retry once from the start.
             from_scratch = not self.path.exists()
             try:
-                actual_digest = await self.complete(source)
+                actual_digest = await self.download_remaining_bytes(source)
             except FileTooLarge:
                 await self.discard()
                 raise
@@ -72,7 +72,7 @@ class Download:
             await self.discard()
         raise WrongDigest(f"the downloaded file has the wrong digest ({actual_digest[:12]}...)")
 
-    async def complete(self, source: Source) -> str:
+    async def download_remaining_bytes(self, source: Source) -> str:
         """Download the missing bytes and return the file's digest. Raises the errors of `fetch`, except WrongDigest."""
         offset = self.path.stat().st_size if self.path.exists() else 0
         if offset and offset == self.size_bytes:
@@ -120,13 +120,13 @@ async def write_stream_chunks(
         async for chunk in chunks:
             buffer += chunk
             if len(buffer) >= WRITE_BYTES:
-                await limiter.take(len(buffer))
+                await limiter.wait_for_bandwidth(len(buffer))
                 if pending_write is not None:
                     # A thread cannot be cancelled, and its write must finish before the file is opened again.
                     await asyncio.shield(pending_write)
                 pending_write = asyncio.ensure_future(run(write, buffer))
                 buffer = bytearray()
-        await limiter.take(len(buffer))
+        await limiter.wait_for_bandwidth(len(buffer))
     finally:
         if pending_write is not None:
             await pending_write

@@ -220,7 +220,7 @@ class ArtifactDownloader:
     ) -> Path:
         errors: list[str] = []
         try:
-            return await self._fetch_from_holders(digest, self._order(digest, holders), errors)
+            return await self._fetch_from_holders(digest, self._order_holders_for_this_node(digest, holders), errors)
         except FetchFailed as error:
             # A busy holder will send the file later, so do not fall back to the object store.
             if error.retry_after_s or not store_nodes:
@@ -229,7 +229,7 @@ class ArtifactDownloader:
         if self.object_store is not None and any(name == self.peer for name, _ in store_nodes):
             if path := await self._fetch_from_object_store(self.object_store, digest, errors):
                 return path
-        elif others := self._order(digest, store_nodes):
+        elif others := self._order_holders_for_this_node(digest, store_nodes):
             return await self._fetch_from_holders(digest, others, errors)
         raise FetchFailed(_format_fetch_failure(digest, errors), unreachable=unreachable)
 
@@ -247,14 +247,14 @@ class ArtifactDownloader:
                 continue
             try:
                 return await self._download_from_source(
-                    digest, name, partial(self._ask, digest, address, {SPREAD_HEADER: "1"})
+                    digest, name, partial(self._request_file_from_holder, digest, address, {SPREAD_HEADER: "1"})
                 )
             except HolderBusyError as error:
                 retry_delays_s.append(error.retry_after_s)
                 busy_holders.append((name, address))
                 errors.append(f"{name}: {error}")
             except httpx.TransportError as error:
-                self.backoff.failed(name)
+                self.backoff.record_failure(name)
                 unreachable.append(name)
                 errors.append(f"{name} at {address}: {str(error) or type(error).__name__}")
             except (httpx.HTTPError, httpx.InvalidURL, BlobError) as error:
@@ -263,21 +263,23 @@ class ArtifactDownloader:
             # The only reachable holder declined in favor of unreachable holders. Retry without the spread header.
             ((name, address),) = busy_holders
             try:
-                return await self._download_from_source(digest, name, partial(self._ask, digest, address, {}))
+                return await self._download_from_source(
+                    digest, name, partial(self._request_file_from_holder, digest, address, {})
+                )
             except HolderBusyError:
                 pass
             except (httpx.HTTPError, BlobError) as error:
                 errors.append(f"{name}: {str(error) or type(error).__name__}")
         raise FetchFailed(_format_fetch_failure(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
 
-    def _order(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
-        def rank(holder: Holder) -> bytes:
+    def _order_holders_for_this_node(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
+        def hash_holder(holder: Holder) -> bytes:
             return hashlib.blake2b(f"{self.peer} {holder[0]} {digest}".encode(), digest_size=8).digest()
 
-        return sorted((h for h in holders if h[0] != self.peer), key=rank)
+        return sorted((h for h in holders if h[0] != self.peer), key=hash_holder)
 
     @asynccontextmanager
-    async def _ask(
+    async def _request_file_from_holder(
         self, digest: str, address: str, headers: Mapping[str, str], offset: int
     ) -> AsyncIterator[OffsetStream]:
         """Open a holder's file as a download `Source`. Raises BlobError, HolderBusyError and httpx.HTTPError."""
@@ -300,7 +302,7 @@ class ArtifactDownloader:
             self.to_report.set()
             raise
         await self.blobs.run(self.blobs.add_verified_file, download.path, digest)
-        self.backoff.answered(name)
+        self.backoff.record_success(name)
         self.fetched_files += 1
         return self.blobs.path_for_digest(digest)
 

@@ -39,7 +39,7 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
         text = f"the template's tree {tree} is not a directory on {platform.node()}; install the programs there"
         raise ProgramNotInstalled(text, [tree])
 
-    def ignored(folder: str, names: list[str]) -> list[str]:
+    def select_ignored_names(folder: str, names: list[str]) -> list[str]:
         relative_dir = Path(folder).relative_to(tree)
         return [
             name
@@ -50,7 +50,7 @@ def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
         ]
 
     try:
-        shutil.copytree(tree, target, symlinks=True, ignore=ignored)
+        shutil.copytree(tree, target, symlinks=True, ignore=select_ignored_names)
     except shutil.Error as error:
         # shutil.Error holds a long list of (source, target, reason) tuples. Report only the first reason.
         raise OSError(f"cannot copy {tree}: {error.args[0][0][2]}") from error

@@ -35,11 +35,11 @@ class PeerBackoff:
         self._failures: Counter[str] = Counter()
         self._until_s: dict[str, float] = {}
 
-    def failed(self, name: str) -> None:
+    def record_failure(self, name: str) -> None:
         self._failures[name] += 1
         self._until_s[name] = self._clock_s() + self._backoff.pause_s(self._failures[name], self._rng.random())
 
-    def answered(self, name: str) -> None:
+    def record_success(self, name: str) -> None:
         self._failures.pop(name, None)
         self._until_s.pop(name, None)
 
@@ -71,7 +71,7 @@ class RateLimiter:
         #: The time by which all bytes admitted so far will have been sent at the configured rate.
         self._next_free_s = 0.0
 
-    async def take(self, size_bytes: int) -> None:
+    async def wait_for_bandwidth(self, size_bytes: int) -> None:
         """Wait until another `size_bytes` can be transferred without exceeding the rate."""
         if self.bytes_per_s <= 0:
             return
@@ -136,7 +136,7 @@ class UploadLimiter:
         return bool(others or pending_holders) and copies > rules.copies_per_holder - 1
 
     @contextmanager
-    def transfer(self, digest: str) -> Iterator[RunningUpload]:
+    def track_upload(self, digest: str) -> Iterator[RunningUpload]:
         """Track one upload for the duration of the block."""
         upload = RunningUpload()
         self._sending[digest] += 1

@@ -31,7 +31,7 @@ class StoreOwnership:
         self._blobs = blobs
         self._owner_file = blobs.root / "cluster"
 
-    def owner(self) -> str:
+    def read_owner(self) -> str:
         """Return the ID of the cluster that owns the store, or an empty string if it is unknown."""
         try:
             return self._owner_file.read_text(encoding="utf-8", errors="replace").strip()
@@ -46,7 +46,7 @@ class StoreOwnership:
         """Record the store's owner before the node joins `cluster_id`. `previous_id` is the node's previous cluster."""
         if not self._owner_file.exists():
             self.set_owner(previous_id)
-        elif self.owner() == cluster_id and previous_id not in ("", cluster_id):
+        elif self.read_owner() == cluster_id and previous_id not in ("", cluster_id):
             # An earlier release, which does not update the owner, has stored files for another cluster here.
             self.set_owner("")
 
@@ -62,9 +62,9 @@ class StoreOwnership:
             # partial write.
             path.write_bytes(content)
 
-    def foreign(self, digests: Iterable[str], cluster_id: str) -> set[str]:
+    def find_foreign_digests(self, digests: Iterable[str], cluster_id: str) -> set[str]:
         """Return the `digests`, all unknown to the cluster, that were not stored or registered under `cluster_id`."""
-        owner = self.owner()
+        owner = self.read_owner()
 
         def is_foreign(digest: str) -> bool:
             record = _load_artifact_metadata(self._blobs.path_for_digest(digest))
@@ -76,7 +76,7 @@ class StoreOwnership:
 
     def move_to_orphans(self, digests: Iterable[str]) -> None:
         """Move files and their metadata to the orphans directory."""
-        owner, directory = self.owner(), self._blobs.orphans
+        owner, directory = self.read_owner(), self._blobs.orphans
         directory.mkdir(exist_ok=True)
         for digest in digests:
             source, target = metadata_path(self._blobs.path_for_digest(digest)), metadata_path(directory / digest)
@@ -94,23 +94,23 @@ class StoreOwnership:
         """Move orphans that the cluster now lists back into the store."""
         for digest in digests:
             self._blobs.move_into_store(self._blobs.orphans / digest, digest)
-            self.purge([digest])
+            self.delete_orphans([digest])
 
-    def purge(self, digests: Iterable[str]) -> None:
+    def delete_orphans(self, digests: Iterable[str]) -> None:
         """Delete orphans and their metadata."""
         for digest in digests:
             path = self._blobs.orphans / self._blobs.path_for_digest(digest).name
             path.unlink(missing_ok=True)
             metadata_path(path).unlink(missing_ok=True)
 
-    def orphans(self) -> set[str]:
+    def list_orphan_digests(self) -> set[str]:
         """Return the digests of all orphans."""
         directory = self._blobs.orphans
         if not directory.is_dir():
             return set()
         return {path.name for path in directory.iterdir() if _DIGEST.fullmatch(path.name)}
 
-    def describe(self, digests: Iterable[str]) -> list[OrphanedCopy]:
+    def describe_orphans(self, digests: Iterable[str]) -> list[OrphanedCopy]:
         """Return the size and metadata of each given orphan that still exists."""
         orphans = []
         for digest in digests:

@@ -179,7 +179,7 @@ class BlobStore:
                 os.utime(path)
         return path
 
-    def stored(self) -> list[StoredFile]:
+    def list_stored_files(self) -> list[StoredFile]:
         """Scan the store and return all files."""
         files = []
         for path in self._iter_stored_paths():
@@ -192,13 +192,13 @@ class BlobStore:
         """Scan the store and return the digests of all files."""
         return {path.name for path in self._iter_stored_paths()}
 
-    def used_bytes(self) -> int:
+    def measure_used_bytes(self) -> int:
         """Scan the store and return the total size of all files, including partial files and orphans."""
         other_bytes = 0
         for path in (*self.partial.iterdir(), *self.orphans.glob("?" * 64)):
             with contextlib.suppress(FileNotFoundError):
                 other_bytes += path.stat().st_size
-        files = self.stored()
+        files = self.list_stored_files()
         self.file_count = len(files)
         self.taken_bytes = other_bytes + sum(file.size_bytes for file in files)
         return self.taken_bytes
@@ -218,7 +218,7 @@ class BlobStore:
         writer.write(data)
         return writer.commit()
 
-    def adopt(self, source: Path) -> tuple[str, int]:
+    def add_local_file(self, source: Path) -> tuple[str, int]:
         """Hash a local file, link it into the store, and return its digest and size. Raises OSError.
 
         Do not modify the source afterwards, because the stored file may be a hard link to it.
@@ -237,7 +237,9 @@ class BlobStore:
         with self._namespace_lock:
             self._deleting.discard(digest)
             try:
-                self.path_for_digest(digest).chmod(0o444)  # Updates the ctime, which `sweep` uses as the file's age.
+                self.path_for_digest(digest).chmod(
+                    0o444
+                )  # Updates the ctime, which `collect_garbage` uses as the file's age.
             except FileNotFoundError:
                 return False
             self.awaiting_metadata.add(digest)
@@ -335,7 +337,7 @@ class BlobStore:
 
     @contextmanager
     def pin_files(self, digests: Collection[str]) -> Iterator[None]:
-        """Protect files from `sweep` and eviction until the block ends."""
+        """Protect files from `collect_garbage` and eviction until the block ends."""
         with self._namespace_lock:
             self._pins.update(digests)
         try:
@@ -357,7 +359,7 @@ class BlobStore:
             return time.time() - path.stat().st_ctime >= min_age_s and self._pins[path.name] <= 0
         return False
 
-    def sweep(self, unreferenced: Collection[str], min_age_s: float) -> list[str]:
+    def collect_garbage(self, unreferenced: Collection[str], min_age_s: float) -> list[str]:
         """Delete the files in `find_unreferenced_digests` that are still unpinned and older than `min_age_s`. Blocks.
 
         Old partial files, old quarantined files and metadata without a file are also deleted. Return the deleted

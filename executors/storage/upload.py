@@ -57,12 +57,12 @@ class Uploader:
         try:
             await self._send_chunks(path, url, copy, "?staged=true" if staged else "")
         except (httpx.HTTPError, httpx.InvalidURL) as error:
-            backoff.failed(copy.target)
+            backoff.record_failure(copy.target)
             raise UploadFailed(f"{copy.target} at {copy.address}: {str(error) or type(error).__name__}") from error
         except UploadFailed:
-            backoff.failed(copy.target)
+            backoff.record_failure(copy.target)
             raise
-        backoff.answered(copy.target)
+        backoff.record_success(copy.target)
 
     async def _send_chunks(self, path: Path, url: str, copy: PlannedCopy, query: str) -> None:
         http = self._transfers.http
@@ -74,7 +74,7 @@ class Uploader:
                     f"upload of {copy.digest} to {copy.target} stalled at byte {progress.received_bytes}"
                 )
             data = await self._read_chunk(path, progress.received_bytes)
-            await self._transfers.limiter.take(len(data))
+            await self._transfers.limiter.wait_for_bandwidth(len(data))
             offset, previous = progress.received_bytes, progress
             byte_range = f"{offset}-{offset + len(data) - 1}" if data else "*"
             headers = {"Content-Range": f"bytes {byte_range}/{copy.size_bytes}"}
@@ -138,7 +138,7 @@ class UploadReceiver:
         self._max_uploads = most
         self._writing: set[Path] = set()
 
-    def received(self, digest: str, sender: str) -> int:
+    def count_received_bytes(self, digest: str, sender: str) -> int:
         """Return how many bytes of a file have been received from this sender. Blocks on disk I/O."""
         path = self._partial_file_path(digest, sender)
         return path.stat().st_size if path.exists() else 0
@@ -151,7 +151,7 @@ class UploadReceiver:
                 f"storing {size_bytes} more bytes would exceed the store's quota of {blobs.quota_bytes} bytes"
             )
 
-    async def take(
+    async def receive_chunk(
         self, digest: str, sender: str, start: int, size_bytes: int, body: AsyncIterator[bytes]
     ) -> tuple[int, bool]:
         """Append one chunk. Return the bytes received so far, and whether the file is now verified and stored.
@@ -165,7 +165,7 @@ class UploadReceiver:
             raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
         self._writing.add(path)
         try:
-            received_bytes = await self._blobs.run(self.received, digest, sender)
+            received_bytes = await self._blobs.run(self.count_received_bytes, digest, sender)
             if start != received_bytes:
                 raise WrongOffset(received_bytes)
             self.check_quota(size_bytes - received_bytes)

@@ -34,7 +34,7 @@ class LossFileReader:
         self._files: dict[Path, _CachedFile] = {}
         self._lock = Lock()
 
-    def points(self, config: str, work: str) -> list[ScalarPoint]:
+    def read_points(self, config: str, work: str) -> list[ScalarPoint]:
         """Return the recorded points of a training work item in step order, or an empty list. Blocks.
 
         A restarted program resumes from a checkpoint, so points that an earlier run recorded for the repeated steps are

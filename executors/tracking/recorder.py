@@ -143,7 +143,7 @@ class LossRecorder:
             if self._state.inherited:
                 self._save_state()
 
-    def look(self, now_s: float, *, ended: bool = False) -> None:
+    def record_new_losses(self, now_s: float, *, ended: bool = False) -> None:
         """Record the losses reported since the last poll. `now_s` is wall-clock time. Blocks. Raises OSError."""
         with self._lock:
             if not self._started:
@@ -377,7 +377,7 @@ def find_curve_names(job_dir: Path, template: Template | None) -> list[str]:
     """Return the names of the loss curves of a finished program that no node has recorded, such as a trial run."""
     with TemporaryDirectory(prefix="ringrift-losses-") as folder:
         run = run_folder(Path(folder), "", "trial")
-        LossRecorder(job_dir, run, template).look(0.0, ended=True)
+        LossRecorder(job_dir, run, template).record_new_losses(0.0, ended=True)
         points = [point for file in run.glob("*") for point in tensorboard.decode_points(file.read_bytes())[0]]
     (job_dir / STATE).unlink(missing_ok=True)
     return sorted({name for point in points for name in point.values})

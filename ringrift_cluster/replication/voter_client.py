@@ -150,7 +150,9 @@ class VoterClient(VoterConnection):
                 raise TransferInterrupted(describe_error(error)) from error
 
         try:
-            await Download(target, protocol.MAX_SNAPSHOT_BYTES, asyncio.to_thread).complete(request_remainder)
+            await Download(target, protocol.MAX_SNAPSHOT_BYTES, asyncio.to_thread).download_remaining_bytes(
+                request_remainder
+            )
         except FileTooLarge as error:
             raise VoterFailed(f"the snapshot from voter {voter} exceeds the maximum size") from error
         except BlobError as error:

@@ -79,7 +79,7 @@ def test_a_busy_holder_is_waited_for_and_no_failure_is_counted(tmp_path: Path) -
         source, other = made.node("source"), made.node("other")
         digest = source.make(b"a model")
         made.rules('{"uploads_per_holder": 1}')
-        with source.services.files.gate.transfer("ab" * 32):
+        with source.services.files.gate.track_upload("ab" * 32):
             fetching = asyncio.create_task(other.fetch(digest))
             await wait_until_async(lambda: source.services.files.gate.refused)
             assert not fetching.done()
@@ -96,7 +96,7 @@ def test_a_node_that_cannot_reach_the_other_holders_gets_it_from_the_busy_one(tm
         digest = source.make(b"a model")
         made.rules('{"copies_per_holder": 1}')
         made.cluster.must(AddHolder(digest, "hidden"))
-        with source.services.files.gate.transfer(digest) as one:
+        with source.services.files.gate.track_upload(digest) as one:
             one.sent_bytes = 7
         assert (await other.fetch(digest)).read_bytes() == b"a model"
 
@@ -263,7 +263,7 @@ def test_eviction_is_lru_and_keeps_the_last_copy(tmp_path: Path) -> None:
         for age, data in ((10, pinned), (8, only), (5, older), (1, old)):
             path = small.blobs.path_for_digest(digests[data[:1]])
             os.utime(path, (path.stat().st_atime, path.stat().st_mtime - age))
-        await asyncio.to_thread(small.blobs.used_bytes)
+        await asyncio.to_thread(small.blobs.measure_used_bytes)
         # Disable replication so that the only copy is not duplicated before the eviction.
         made.rules('{"copies": {"default": 0}, "collect_ms": 3600000}')
         with small.blobs.pin_files([digests[pinned[:1]]]):
@@ -282,7 +282,7 @@ def test_two_nodes_that_evict_the_same_file_at_once_leave_one_copy(tmp_path: Pat
         nodes = [made.node(name, quota_bytes=10) for name in "ab"]
         (digest,) = {node.make(bytes(1_000)) for node in nodes}
         for node in nodes:
-            await asyncio.to_thread(node.blobs.used_bytes)
+            await asyncio.to_thread(node.blobs.measure_used_bytes)
         async with looked_after(*nodes):
             await wait_until_async(lambda: sum(node.storage.status().evicted for node in nodes) == 1)
             await wait_until_async(
@@ -299,7 +299,7 @@ def test_the_last_copy_stays_also_when_its_row_does_not_name_it(tmp_path: Path) 
         made.rules('{"copies": {"default": 0}}')
         one = made.node("one", quota_bytes=10)
         digest = one.make(b"x" * 100)
-        await asyncio.to_thread(one.blobs.used_bytes)
+        await asyncio.to_thread(one.blobs.measure_used_bytes)
         proposed = made.cluster.propose
 
         async def withdrawn(commands):  # type: ignore[no-untyped-def]
@@ -328,7 +328,7 @@ def test_a_file_that_is_stored_again_while_it_is_released_stays(tmp_path: Path) 
         one, other = made.node("one", quota_bytes=10), made.node("other")
         digest = one.make(b"x" * 100)
         other.make(b"x" * 100)
-        await asyncio.to_thread(one.blobs.used_bytes)
+        await asyncio.to_thread(one.blobs.measure_used_bytes)
         proposed = made.cluster.propose
         source = tmp_path / "again"
         source.write_bytes(b"x" * 100)
@@ -336,7 +336,7 @@ def test_a_file_that_is_stored_again_while_it_is_released_stays(tmp_path: Path) 
         async def meanwhile(commands):  # type: ignore[no-untyped-def]
             results = await proposed(commands)
             if isinstance(decode_command(commands[0]), ReleaseHolder):
-                one.blobs.adopt(source)
+                one.blobs.add_local_file(source)
                 one.blobs.quota_bytes = 0
             return results
 
@@ -353,7 +353,7 @@ def test_a_full_storage_node_says_so_and_takes_nothing_more(tmp_path: Path) -> N
         made.rules(RULES % 0)
         worker, full = made.node("w"), made.node("s", "storage", quota_bytes=1_500)
         full.make(bytes(1_000))
-        await asyncio.to_thread(full.blobs.used_bytes)
+        await asyncio.to_thread(full.blobs.measure_used_bytes)
         digest = worker.make(b"y" * 1_000)
         async with looked_after(worker, full):
             await wait_until_async(lambda: digest in full.storage.status().last_error)
@@ -406,7 +406,9 @@ def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(
         digest = liar.make(data)
         honest.make(data)
         spoil(liar.blobs.path_for_digest(digest))
-        monkeypatch.setattr(reader.transfers, "_order", lambda digest, holders: sorted(holders, reverse=True))
+        monkeypatch.setattr(
+            reader.transfers, "_order_holders_for_this_node", lambda digest, holders: sorted(holders, reverse=True)
+        )
         async with looked_after(reader, liar):
             assert (await reader.fetch(digest)).read_bytes() == data
             await wait_until_async(lambda: made.row(digest).doubted == () and "reader" in made.row(digest).holders)

@@ -230,7 +230,7 @@ def test_a_restored_cluster_keeps_the_newer_champion_even_over_its_quota(tmp_pat
         await check(node)
         assert (node.blobs.digests(), await listed(nodes)) == ({first}, {second, games})
         assert node.blobs.path(garbage) is None
-        assert node.blobs.used_bytes() == len(b"firstsecondgames")
+        assert node.blobs.measure_used_bytes() == len(b"firstsecondgames")
 
     run(tmp_path, go)
 
@@ -350,7 +350,7 @@ def test_a_restored_cluster_takes_over_its_bucket_without_losing_a_file(
         blobs = nodes.nodes["s"].blobs
         without_metadata = blobs.add(b"PK\x03\x04 of an earlier release")
         await S3ObjectStore(bucket, "old").put(without_metadata, blobs.path_for_digest(without_metadata))
-        blobs.sweep(blobs.digests(), 0.0)
+        blobs.collect_garbage(blobs.digests(), 0.0)
         node = join(nodes, "restored", bucket=bucket)
         nodes.cluster.must(RegisterArtifact(first, 5, "model", CONFIG, bucket.name))
         before = keys(bucket)

@@ -125,7 +125,7 @@ async def adopt(scene: Scene) -> None:
     """Link a job's output into the store and register it."""
     made = scene.site.root / "out"
     made.write_bytes(DATA)
-    digest, size = await asyncio.to_thread(scene.a.blobs.adopt, made)
+    digest, size = await asyncio.to_thread(scene.a.blobs.add_local_file, made)
     scene.site.cluster.must(RegisterArtifact(digest, size, "games", "square8_2p", "a"))
 
 

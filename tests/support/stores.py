@@ -49,7 +49,7 @@ EAGER = AgentOptions(
 async def brought(store: ObjectStore, digest: str, target: Path, size_bytes: int) -> bool:
     """Resume a partial download from an object store. Return False if the object does not exist."""
     try:
-        await Download(target, size_bytes, asyncio.to_thread).complete(partial(store.open, digest))
+        await Download(target, size_bytes, asyncio.to_thread).download_remaining_bytes(partial(store.open, digest))
     except NotInObjectStore:
         return False
     return True

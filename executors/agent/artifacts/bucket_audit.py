@@ -90,12 +90,12 @@ class BucketAudit:
                 self._audited_s = now
             await self._update_metadata()
         except (BlobError, ReplicaError, OSError) as error:
-            self._retries.failed(self.name)
+            self._retries.record_failure(self.name)
             self.last_error = f"the audit of bucket {self.name} failed and will be retried within an hour: {error}"
             retry_s = self._retries.remaining_backoff_s(self.name)
             log.warning("event=audit_waits store=%s retry_s=%.0f error=%s", self.name, retry_s, error)
             return
-        self._retries.answered(self.name)
+        self._retries.record_success(self.name)
         self.last_error = ""
 
     def _is_auditing_node(self, state: State) -> bool:
@@ -188,7 +188,7 @@ class BucketAudit:
         self._audited_s = float("-inf")
         self.other_owner = ""
         self.is_requested = True
-        self._store.transfers.backoff.answered(self.name)
+        self._store.transfers.backoff.record_success(self.name)
 
 
 async def _send_concurrent_requests(request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:

@@ -102,10 +102,10 @@ class ArtifactInventory:
         # Read the cluster state before listing the directory, because a file is stored before it is reported.
         digests = await self._cluster.read(partial(artifact_digests, holder=store.peer))
         async with self._orphans_lock:
-            self._orphans = await store.run_in_disk_pool(self._ownership.orphans)
+            self._orphans = await store.run_in_disk_pool(self._ownership.list_orphan_digests)
         await self.restore_listed_orphans()
         stored = await store.run_in_disk_pool(store.blobs.digests)
-        await store.run_in_disk_pool(store.blobs.used_bytes)
+        await store.run_in_disk_pool(store.blobs.measure_used_bytes)
         self.listed_at_ms = self._clock.wall_ms()
         missing = sorted(digests.held - stored)
         unregistered = sorted(d for d in stored & digests.known if d not in digests.held)
@@ -121,19 +121,19 @@ class ArtifactInventory:
         garbage = await self._cluster.register_and_find_unlisted(
             [digest for digest in unreferenced if digest in stored], store.peer
         )
-        deleted = set(await store.run_in_disk_pool(store.blobs.sweep, garbage, age_s))
+        deleted = set(await store.run_in_disk_pool(store.blobs.collect_garbage, garbage, age_s))
         if deleted or missing or unregistered:
             log.info("event=files_listed deleted=%d missing=%d found=%d", len(deleted), len(missing), len(unregistered))
 
     async def _move_foreign_files_to_orphans(self, unlisted: Sequence[str]) -> None:
         """Turn the unlisted files of other clusters into orphans. The remaining files then belong to this cluster."""
         store, ownership, cluster_id = self._store, self._ownership, self._cluster.cluster_id
-        foreign = await store.run_in_disk_pool(ownership.foreign, unlisted, cluster_id)
+        foreign = await store.run_in_disk_pool(ownership.find_foreign_digests, unlisted, cluster_id)
         if orphans := await self._cluster.register_and_find_unlisted(sorted(foreign), store.peer):
             async with self._orphans_lock:
                 await store.run_in_disk_pool(ownership.move_to_orphans, orphans)
                 self._orphans = self._orphans.union(orphans)
-        if await store.run_in_disk_pool(ownership.owner) != cluster_id:
+        if await store.run_in_disk_pool(ownership.read_owner) != cluster_id:
             await store.run_in_disk_pool(ownership.set_owner, cluster_id)
         self.is_owned = True
 
@@ -146,7 +146,7 @@ class ArtifactInventory:
                 return
             await store.run_in_disk_pool(self._ownership.restore_orphans, listed)
             self._orphans = self._orphans - listed
-        await store.run_in_disk_pool(store.blobs.used_bytes)
+        await store.run_in_disk_pool(store.blobs.measure_used_bytes)
         await self._replica.propose_all([AddHolder(digest, store.peer) for digest in sorted(listed)])
 
     async def write_metadata(self, digests: Sequence[str] = ()) -> None:
@@ -178,7 +178,7 @@ class ArtifactInventory:
 
     async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises OSError."""
-        return await self._store.run_in_disk_pool(self._ownership.describe, digests)
+        return await self._store.run_in_disk_pool(self._ownership.describe_orphans, digests)
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises ReplicaError and OSError."""
@@ -187,7 +187,7 @@ class ArtifactInventory:
             orphans = await self._cluster.register_and_find_unlisted(
                 [d for d in digests if d in self._orphans], store.peer
             )
-            await store.run_in_disk_pool(self._ownership.purge, orphans)
+            await store.run_in_disk_pool(self._ownership.delete_orphans, orphans)
             self._orphans = self._orphans.difference(orphans)
         self._check_now()
         return orphans
@@ -199,12 +199,15 @@ class ArtifactInventory:
             return
         projects = self._store.projects
         limit_bytes = blobs.quota_bytes - wanted_bytes - (projects.size_bytes if projects is not None else 0)
-        if blobs.taken_bytes <= limit_bytes or await self._store.run_in_disk_pool(blobs.used_bytes) <= limit_bytes:
+        if (
+            blobs.taken_bytes <= limit_bytes
+            or await self._store.run_in_disk_pool(blobs.measure_used_bytes) <= limit_bytes
+        ):
             return
         if projects is not None and await projects.delete_unused():
             await self.evict(wanted_bytes)
             return
-        files = await self._store.run_in_disk_pool(blobs.stored)
+        files = await self._store.run_in_disk_pool(blobs.list_stored_files)
         excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICTION_TARGET_FRACTION))
         now = self._clock.boot_s()
         unused_since_s = self._clock.wall_ms() / 1000 - self._store.options.evict_min_age_s
@@ -337,7 +340,7 @@ class ChecksumScrubber:
         with path.open("rb") as file:
             while chunk := await self._store.run_in_disk_pool(file.read, CHUNK_BYTES):
                 await self._store.run_in_disk_pool(hasher.update, chunk)
-                await self._limiter.take(len(chunk))
+                await self._limiter.wait_for_bandwidth(len(chunk))
         return hasher.hexdigest()
 
     async def replace_bad_copy(self, digest: str) -> None:

@@ -449,7 +449,7 @@ class ObjectStoreSync:
                 if await self._scrubber.digest(path) != copy.digest:
                     await self._scrubber.replace_bad_copy(copy.digest)
                     return False
-                await self._transfers.limiter.take(copy.size_bytes)
+                await self._transfers.limiter.wait_for_bandwidth(copy.size_bytes)
                 # Write the metadata first, so that the bucket never contains a file of unknown origin.
                 for record in (await self._cluster.metadata([copy.digest])).values():
                     await object_store.put_metadata(record)
@@ -457,11 +457,11 @@ class ObjectStoreSync:
             except FileNotFoundError:
                 return False  # The file was evicted in the meantime.
             except BlobError as error:
-                backoff.failed(object_store.name)
+                backoff.record_failure(object_store.name)
                 self._fail(str(error))
                 log.warning("event=store_waits digest=%s store=%s error=%s", copy.digest, object_store.name, error)
                 return False
-        backoff.answered(object_store.name)
+        backoff.record_success(object_store.name)
         await self._replica.propose([AddHolder(copy.digest, object_store.name)])
         self.stored += 1
         return True

@@ -134,13 +134,13 @@ class Trial:
             if not stop_cause and (interrupted() or is_overdue):
                 stop_cause, stop_requested_s = "asked", now
                 process_control.request_graceful_stop(process, boot_id)
-            if new_progress := self.folder.progress(reader):
+            if new_progress := self.folder.read_new_progress(reader):
                 last_progress = new_progress
                 on_progress(new_progress)
             process_control.reap_child(process.pid)
             time.sleep(POLL_INTERVAL_S)  # Progress is written to files, so it must be polled.
         ended_s = time.monotonic()
-        last_progress = self.folder.progress(reader) or last_progress
+        last_progress = self.folder.read_new_progress(reader) or last_progress
         return self._build_trial_report(
             stop_cause, ended_s - start_s, last_progress, ended_s - stop_requested_s if stop_requested_s else 0.0
         )
@@ -185,7 +185,7 @@ class Trial:
     def _describe_outputs(self, success: Success) -> tuple[tuple[Made, ...], str]:
         outputs = []
         for output in success.outputs:
-            path = self.folder.output(output.path) if is_inside_out_dir(output.path) else None
+            path = self.folder.find_output_path(output.path) if is_inside_out_dir(output.path) else None
             if path is None:
                 return (), f"result.json lists the output {output.path!r}, which is not in out/"
             outputs.append(Made(output.path, output.kind, directory_archive.size_bytes(path), output.counts))

@@ -252,7 +252,7 @@ async def connect(name: str, target: SshTarget, limits: SshLimits) -> tuple[SshC
         except (HostUnreachable, RemoteError) as error:
             if link is not None:
                 await link.close()
-            limits.backoff.failed(name)
+            limits.backoff.record_failure(name)
             log.warning(
                 "event=host_unreachable host=%s retry_s=%.1f error=%s",
                 name,
@@ -327,7 +327,7 @@ class ReconnectingConnection:
         self._ready.clear()
         if link is not None:
             log.warning("event=host_lost host=%s error=%s", self.name, error)
-            self._limits.backoff.failed(self.name)
+            self._limits.backoff.record_failure(self.name)
             await link.close()
         await asyncio.sleep(self._limits.backoff.remaining_backoff_s(self.name))
 

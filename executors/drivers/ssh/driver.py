@@ -150,7 +150,7 @@ class SshDriver:
                 try:
                     link = await self._connection.up()
                     has_more = await self._poll_host(link)
-                    self._limits.backoff.answered(self.name)
+                    self._limits.backoff.record_success(self.name)
                     await self._run_periodic_tasks(link)
                 except HostUnreachable as error:
                     await self._connection.lost(error)
@@ -472,7 +472,7 @@ class SshDriver:
             await run_in_thread_pool(self._limits.disk, (folder / "result-command.log").write_bytes, stderr or b"")
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
-        await run_in_thread_pool(self._limits.disk, folder.clear, checkpoint=checkpoint)
+        await run_in_thread_pool(self._limits.disk, folder.delete_all_but_logs, checkpoint=checkpoint)
         self._jobs.pop(folder.path.name, None)
         checkpoint_name = id_to_file_name(checkpoint) if checkpoint else ""
         self._run_in_background(

@@ -91,7 +91,7 @@ class FileTransfer:
 
     async def _upload_chunk(self, path: Path, offset: int) -> None:
         data = await run_in_thread_pool(self._disk, _read_file_chunk, path, offset, CHUNK_BYTES)
-        await self._limiter.take(len(data))
+        await self._limiter.wait_for_bandwidth(len(data))
         await self._call("put", data, digest=path.name, offset=offset)
 
     async def fetch(self, folder: Path, path: str, size: int) -> None:
@@ -106,7 +106,7 @@ class FileTransfer:
             hash_task = asyncio.ensure_future(request)
             try:
                 for _ in range(MAX_TRANSFER_ATTEMPTS):
-                    local_digest = await download.complete(
+                    local_digest = await download.download_remaining_bytes(
                         partial(self._open_remaining_output, folder.name, path, size)
                     )
                     if local_digest == (await asyncio.shield(hash_task))["sha256"]:

@@ -179,10 +179,10 @@ class RateLimitedFileResponse(FileResponse):
         self._gate = gate
 
     async def __call__(self, scope: Scope_, receive: Receive, send: Send) -> None:
-        with self._gate.transfer(self._digest) as transfer:
+        with self._gate.track_upload(self._digest) as transfer:
 
             async def send_with_rate_limit(message: Message) -> None:
-                await self._gate.limiter.take(len(message.get("body", b"")))
+                await self._gate.limiter.wait_for_bandwidth(len(message.get("body", b"")))
                 await send(message)
                 transfer.sent_bytes += len(message.get("body", b""))
 
@@ -220,7 +220,9 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
     services = call.services
     if services.files.blobs.path(validate_digest(digest)) is not None:
         return Received(0, True)
-    return Received(await asyncio.to_thread(services.files.uploads.received, digest, _uploader_name(call)), False)
+    return Received(
+        await asyncio.to_thread(services.files.uploads.count_received_bytes, digest, _uploader_name(call)), False
+    )
 
 
 @router.put(
@@ -307,7 +309,7 @@ async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
         if chunk_range is None:
             await _receive_complete_file(call, digest, quota)
             return None
-        received, stored = await uploads.take(
+        received, stored = await uploads.receive_chunk(
             digest, _uploader_name(call), chunk_range[0], chunk_range[1], _read_body_chunks(call)
         )
     except QuotaExceeded as error:

@@ -105,7 +105,7 @@ async def get_job_log(call: CurrentCall, job_id: str, query: Query[LogQuery]) ->
     if query.follow + query.whole + bool(query.search) > 1:
         raise Problem(Code.INVALID, "`follow`, `search` and `whole` cannot be combined; set only one of them")
     try:
-        await asyncio.to_thread(call.services.files.logs.folder, job_id)
+        await asyncio.to_thread(call.services.files.logs.find_job_directory, job_id)
     except JobLogsNotFound:
         return await _fetch_remote_log(call, job_id, query)
     chunks = _read_local_log(call.services.files.logs, job_id, query)
@@ -160,7 +160,7 @@ async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery
     if RELAYED_CALLER not in call.scope and is_other_node(call, node):
         request = ForwardedRequest("GET", f"/jobs/{job_id}/losses", urlencode({"most": query.most}))
         return to_streaming_response(await forward_request(call, node, request))
-    points = await asyncio.to_thread(call.services.files.losses.points, job.config, job.work)
+    points = await asyncio.to_thread(call.services.files.losses.read_points, job.config, job.work)
     started_ms = round(points[0].at_s * 1000) if points else 0
     return JobLosses(job.config, run_name(job.config, job.work), started_ms, build_loss_curves(points, query.most))
 

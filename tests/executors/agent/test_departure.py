@@ -87,7 +87,7 @@ def test_a_handover_does_not_trust_a_lagging_replica(
             monkeypatch.setattr(cluster, "read", read)
             if has_last_copy:
                 (tmp_path / "model").write_text("weights")
-                digest, size_bytes = node.agent.resources.store.blobs.adopt(tmp_path / "model")
+                digest, size_bytes = node.agent.resources.store.blobs.add_local_file(tmp_path / "model")
                 cluster.must(RegisterArtifact(digest, size_bytes, artifact_kind="file", config="", peer="n1"))
             # Without another node, only the deadline ends the handover of a last copy.
             is_complete = await node.agent.stop(stop_jobs=True, within_s=0.5 if has_last_copy else 60.0)

@@ -91,7 +91,7 @@ def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path) -> No
                 tries += 1
                 raise OSError("input/output error")
 
-            one.agent.logs.sweep = fail
+            one.agent.logs.delete_old_job_directories = fail
             one.agent.node._last_cleanup_s = -1e9
             await wait_until_async(lambda: tries)
             beats = len(one.cluster.beats)

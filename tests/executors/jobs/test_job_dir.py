@@ -28,24 +28,24 @@ def write(folder: JobDir, text: str) -> None:
 
 
 def test_progress_is_the_newest_complete_line_and_is_reported_once(folder: JobDir) -> None:
-    assert folder.progress() is None
+    assert folder.read_new_progress() is None
     write(folder, '{"counts": {"games": 1}}\n{"counts": {"games": 2}, "total": {"games": 9}}\n{"counts": {"ga')
-    assert folder.progress() == Progress({"games": 2}, {"games": 9})
-    assert folder.progress() is None
+    assert folder.read_new_progress() == Progress({"games": 2}, {"games": 9})
+    assert folder.read_new_progress() is None
     write(folder, 'mes": 3}}\n')
-    assert folder.progress() == Progress({"games": 3})
+    assert folder.read_new_progress() == Progress({"games": 3})
 
 
 def test_progress_that_is_no_json_is_passed_over(folder: JobDir) -> None:
     write(folder, '{"counts": {"games": 1}}\nhello\n{"counts": {"games": -4}}\n\n')
-    assert folder.progress() == Progress({"games": 1})
+    assert folder.read_new_progress() == Progress({"games": 1})
 
 
 def test_progress_is_read_as_programs_write_it(folder: JobDir) -> None:
     (folder.path / "progress.jsonl").write_bytes(b'\xef\xbb\xbf{"counts": {"games": 3.0}}\n')
-    assert folder.progress() == Progress({"games": 3})
+    assert folder.read_new_progress() == Progress({"games": 3})
     write(folder, json.dumps({"counts": {"games": 7}, "loss": float("nan"), "of": [{"x": float("-inf")}]}) + "\n")
-    assert folder.progress() == Progress({"games": 7})
+    assert folder.read_new_progress() == Progress({"games": 7})
 
 
 @pytest.mark.parametrize(
@@ -60,8 +60,8 @@ def test_invalid_progress_lines_count_as_activity_and_are_reported_once(folder: 
     (folder.path / "order.json").touch()
     for length in (1, 2):
         write(folder, line + "\n")
-        assert folder.progress() == Progress({"progress_bytes": length * (len(line) + 1)})
-        assert folder.progress() is None
+        assert folder.read_new_progress() == Progress({"progress_bytes": length * (len(line) + 1)})
+        assert folder.read_new_progress() is None
     (said,) = (folder.path / "stderr.log").read_text().splitlines()
     assert cause in said.replace(line, "")
     assert line in said
@@ -71,20 +71,20 @@ def test_another_programs_file_of_that_name_does_not_hide_the_progress_that_is_p
     (folder.path / "stdout.log").write_text("7 games\n")
     write(folder, '{"step": 3}\n')
     printed = ProgressReader(folder.path, Template(argv=("p",), progress="(?P<games>[0-9]+) games"))
-    assert folder.progress(printed) == Progress({"games": 7})
+    assert folder.read_new_progress(printed) == Progress({"games": 7})
     assert not (folder.path / "stderr.log").exists()
 
 
 def test_progress_of_any_length_is_read_from_its_end(folder: JobDir) -> None:
     write(folder, '{"counts": {"games": 1}}\n' * (PROGRESS_WINDOW_BYTES // 10) + '{"counts": {"games": 7}}\n')
-    assert folder.progress() == Progress({"games": 7})
+    assert folder.read_new_progress() == Progress({"games": 7})
 
 
 def test_recreated_progress_file_is_read_from_the_start(folder: JobDir) -> None:
     write(folder, '{"counts": {"games": 100}}\n')
-    folder.progress()
+    folder.read_new_progress()
     (folder.path / "progress.jsonl").write_text('{"counts": {"games": 1}}\n')
-    assert folder.progress() == Progress({"games": 1})
+    assert folder.read_new_progress() == Progress({"games": 1})
 
 
 def test_an_output_is_a_plain_file_below_out(folder: JobDir, tmp_path: Path) -> None:
@@ -93,11 +93,11 @@ def test_an_output_is_a_plain_file_below_out(folder: JobDir, tmp_path: Path) -> 
     (folder.out / "good").write_text("y")
     (folder.out / "link").symlink_to(secret)
     (folder.out / "dir").symlink_to(tmp_path)
-    assert folder.output("good") == folder.out / "good"
-    assert folder.output("link") is None
-    assert folder.output("dir/secret") is None
-    assert folder.output("absent") is None
-    assert folder.output("") is None
+    assert folder.find_output_path("good") == folder.out / "good"
+    assert folder.find_output_path("link") is None
+    assert folder.find_output_path("dir/secret") is None
+    assert folder.find_output_path("absent") is None
+    assert folder.find_output_path("") is None
 
 
 def test_nobody_else_may_look_into_the_folders_of_jobs(tmp_path: Path) -> None:

@@ -68,7 +68,7 @@ def test_old_folders_go_first_and_kept_ones_stay(tmp_path: Path) -> None:
     big = folder(tmp_path, "big-2", "x" * 5000, ended_s=now - 50)
     new = folder(tmp_path, "new-3", "x" * 10, ended_s=now - 10)
     live = folder(tmp_path, "live-4", "x" * 9000, ended_s=now - 5000)
-    assert JobLogReader(tmp_path).sweep([live], max_age_s=500, max_bytes=2000) == [old, big]
+    assert JobLogReader(tmp_path).delete_old_job_directories([live], max_age_s=500, max_bytes=2000) == [old, big]
     assert new.exists()
     assert live.exists()
 

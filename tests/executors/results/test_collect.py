@@ -245,7 +245,7 @@ def test_progress_is_read_as_people_read_it(tmp_path: Path, output: str, found: 
     printed = ProgressReader(folder(tmp_path), says)
     (tmp_path / "stdout.log").write_text(output)
     assert printed.poll() == found
-    assert bool(printed.unread) == (not found.counts)
+    assert bool(printed.parse_problem) == (not found.counts)
 
 
 @pytest.mark.parametrize("figure", ["12,5", "50%", "50 %"])

@@ -27,7 +27,7 @@ X = "ab" * 32
 class OrderedDownloader(ArtifactDownloader):
     """Transfers that ask holders in the order of their names."""
 
-    def _order(self, digest: str, holders: Any) -> list[tuple[str, str]]:
+    def _order_holders_for_this_node(self, digest: str, holders: Any) -> list[tuple[str, str]]:
         return sorted(super()._order(digest, holders))
 
 
@@ -104,16 +104,16 @@ def test_unresponsive_node_gets_increasing_but_bounded_backoff() -> None:
     backoff = PeerBackoff(lambda: now[0], random.Random(1))
     waits = []
     for _ in range(12):
-        backoff.failed("a")
+        backoff.record_failure("a")
         waits.append(backoff.remaining_backoff_s("a"))
         now[0] += waits[-1]
         assert backoff.remaining_backoff_s("a") == 0.0
     assert waits[0] <= 1.0 < waits[3] < waits[6] <= 60.0
     assert max(waits) <= 60.0
-    backoff.failed("a")
-    backoff.answered("a")
+    backoff.record_failure("a")
+    backoff.record_success("a")
     assert backoff.remaining_backoff_s("a") == 0.0
-    backoff.failed("a")
+    backoff.record_failure("a")
     backoff.clear()
     assert backoff.remaining_backoff_s("a") == 0.0
 
@@ -169,7 +169,7 @@ def test_a_holder_sends_its_share_while_others_hold_the_file_or_are_about_to() -
     gate, rules = UploadLimiter(lambda: now[0]), Artifacts(copies_per_holder=2, uploads_per_holder=3)
 
     def sent() -> None:
-        with gate.transfer(X) as one:
+        with gate.track_upload(X) as one:
             one.sent_bytes = 100
 
     assert gate.can_start_upload(X, 100, 0, rules, spread=True)
@@ -190,7 +190,7 @@ def test_a_holder_sends_its_share_while_others_hold_the_file_or_are_about_to() -
 
 def test_transfers_at_a_time_are_bounded_for_everybody() -> None:
     gate, rules = UploadLimiter(), Artifacts(uploads_per_holder=2)
-    with gate.transfer("a" * 64), gate.transfer("b" * 64):
+    with gate.track_upload("a" * 64), gate.track_upload("b" * 64):
         assert not gate.can_start_upload(X, 1, 0, rules, spread=False)
         assert gate.active_upload_count == 2
     assert gate.can_start_upload(X, 1, 0, rules, spread=False)
@@ -201,6 +201,6 @@ def test_partial_transfer_counts_by_its_bytes() -> None:
     gate, rules = UploadLimiter(), Artifacts(copies_per_holder=1)
     for _ in range(9):
         assert gate.can_start_upload(X, 100, 1, rules, spread=True) or gate.refused
-        with gate.transfer(X) as one:
+        with gate.track_upload(X) as one:
             one.sent_bytes = 1
     assert gate.refused

@@ -48,10 +48,10 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
 
     async def go() -> None:
         async with node(tmp_path, options=EAGER, cluster_id=CURRENT):
-            await wait_until_async(lambda: blobs.path(digest) is None and StoreOwnership(blobs).owner() == CURRENT)
+            await wait_until_async(lambda: blobs.path(digest) is None and StoreOwnership(blobs).read_owner() == CURRENT)
 
     asyncio.run(go())
-    assert StoreOwnership(blobs).orphans() == ({digest} if is_kept else set())
+    assert StoreOwnership(blobs).list_orphan_digests() == ({digest} if is_kept else set())
     assert not metadata_path(blobs.path_for_digest(digest)).exists()
 
 
@@ -61,7 +61,7 @@ def test_metadata_is_deleted_with_its_file_or_after_it(tmp_path: Path) -> None:
     for file in (kept, lost):
         metadata_path(file).write_text("{}")
     lost.unlink()
-    blobs.sweep([], 3600)
+    blobs.collect_garbage([], 3600)
     assert metadata_path(lost).exists()
-    blobs.sweep([], 0)
+    blobs.collect_garbage([], 0)
     assert list(tmp_path.glob("*/*.json")) == [metadata_path(kept)]

@@ -32,7 +32,7 @@ def fetch(blobs: BlobStore, *addresses: str, size: int = len(DATA), times: int =
 def test_the_file_count_follows_every_change_without_a_scan(tmp_path: Path) -> None:
     BlobStore(tmp_path / "store").add(b"from an earlier process")
     blobs, aside = BlobStore(tmp_path / "store"), tmp_path / "aside"
-    blobs.used_bytes()
+    blobs.measure_used_bytes()
     changes: list[Callable[[], object]] = [
         lambda: blobs.add(DATA),
         lambda: blobs.move_out_of_store(DIGEST, aside),
@@ -41,7 +41,7 @@ def test_the_file_count_follows_every_change_without_a_scan(tmp_path: Path) -> N
         lambda: blobs.add(DATA),
         lambda: blobs.begin_delete(DIGEST) and blobs.finish_delete(DIGEST),
         lambda: blobs.add(DATA),
-        lambda: blobs.sweep([DIGEST], -1.0),
+        lambda: blobs.collect_garbage([DIGEST], -1.0),
     ]
     for change, expected in zip(changes, [2, 1] * 4, strict=True):
         for _ in range(2):
@@ -89,8 +89,8 @@ def test_an_output_is_linked_into_the_store_and_stays_where_it_was(tmp_path: Pat
     blobs = BlobStore(tmp_path / "store")
     source = tmp_path / "model.pt"
     source.write_bytes(DATA)
-    assert blobs.adopt(source) == (DIGEST, len(DATA))
-    assert blobs.adopt(source) == (DIGEST, len(DATA))
+    assert blobs.add_local_file(source) == (DIGEST, len(DATA))
+    assert blobs.add_local_file(source) == (DIGEST, len(DATA))
     path = blobs.path(DIGEST)
     assert path is not None
     assert path.samefile(source)
@@ -164,12 +164,16 @@ def test_missing_holders_are_reported(tmp_path: Path) -> None:
 def test_sweep_keeps_referenced_pinned_and_recent_files(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     named, pinned, nobody = (blobs.add(text) for text in (b"named", b"pinned", b"nobody"))
-    assert blobs.find_unreferenced_digests({named}, min_age_s=3600) == blobs.sweep([nobody], min_age_s=3600) == []
+    assert (
+        blobs.find_unreferenced_digests({named}, min_age_s=3600)
+        == blobs.collect_garbage([nobody], min_age_s=3600)
+        == []
+    )
     with blobs.pin_files([pinned]):
         assert blobs.find_unreferenced_digests({named}, min_age_s=0) == [nobody]
-        assert blobs.sweep([pinned, nobody], min_age_s=0) == [nobody]
+        assert blobs.collect_garbage([pinned, nobody], min_age_s=0) == [nobody]
     assert blobs.digests() == {named, pinned}
-    assert blobs.sweep(blobs.find_unreferenced_digests({named}, min_age_s=0), min_age_s=0) == [pinned]
+    assert blobs.collect_garbage(blobs.find_unreferenced_digests({named}, min_age_s=0), min_age_s=0) == [pinned]
 
 
 def test_a_file_that_is_pinned_while_the_log_releases_it_is_not_deleted(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ def recorder(folder: Path, template: Template | None = None) -> LossRecorder:
 
 
 def kept(folder: Path) -> list[tuple[int, dict[str, float]]]:
-    return [(point.step, dict(point.values)) for point in LossFileReader(folder.parents[1]).points(CONFIG, WORK)]
+    return [(point.step, dict(point.values)) for point in LossFileReader(folder.parents[1]).read_points(CONFIG, WORK)]
 
 
 def add(path: Path, text: str) -> None:
@@ -48,24 +48,24 @@ def test_people_recognise_a_run_by_its_name() -> None:
 
 def test_printed_losses_are_kept_while_the_program_runs(folder: Path) -> None:
     one = recorder(folder)
-    one.look(1000)
+    one.record_new_losses(1000)
     assert kept(folder) == []
     add(folder / "stderr.log", "Epoch [1/3], Train Loss: 0.5\nEpoch [2/3], Train Lo")
-    one.look(1003)
+    one.record_new_losses(1003)
     assert kept(folder) == [(1, {"train_loss": 0.5})]
     add(folder / "stderr.log", "ss: 0.25\nEpoch [3/3], Train Loss: 0.125")
-    one.look(1006)
+    one.record_new_losses(1006)
     assert kept(folder)[1:] == [(2, {"train_loss": 0.25})]
-    one.look(1009, ended=True)
+    one.record_new_losses(1009, ended=True)
     assert kept(folder)[2:] == [(3, {"train_loss": 0.125})]
 
 
 def test_tensorboard_shows_the_recorded_losses_of_a_run(folder: Path) -> None:
     event_multiplexer = pytest.importorskip("tensorboard.backend.event_processing.event_multiplexer")
     add(folder / "stdout.log", "step 1 policy_loss 2.5 value_loss 0.75\n")
-    recorder(folder).look(1_800_000_000)
+    recorder(folder).record_new_losses(1_800_000_000)
     add(folder / "stdout.log", "step 300 policy_loss 0.125\n")
-    recorder(folder).look(1_800_000_060, ended=True)
+    recorder(folder).record_new_losses(1_800_000_060, ended=True)
     board = event_multiplexer.EventMultiplexer().AddRunsFromDirectory(str(folder.parents[1] / "losses")).Reload()
     run = f"{CONFIG}/g12"
     assert list(board.Runs()) == [run]
@@ -81,12 +81,12 @@ def test_tensorboard_shows_the_recorded_losses_of_a_run(folder: Path) -> None:
 
 def test_restarted_node_repairs_and_continues_the_loss_file(folder: Path) -> None:
     add(folder / "stdout.log", "step 1 loss 0.5\n")
-    recorder(folder).look(1000)
+    recorder(folder).record_new_losses(1000)
     (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
     with file.open("ab") as torn:
         torn.write(b"\x20\0\0")
     add(folder / "stdout.log", "step 2 loss 0.25\n")
-    recorder(folder).look(1010)
+    recorder(folder).record_new_losses(1010)
     assert kept(folder) == [(1, {"loss": 0.5}), (2, {"loss": 0.25})]
     assert len(list(records(file.read_bytes()))) == 3
 
@@ -97,11 +97,11 @@ def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -
     add(folder / "out" / "metrics.jsonl", '{"step": 1, "value_loss": 0.25}\nnonsense loss\n[]\n')
     add(folder / "out" / "games.csv", "white,black\n1,0\n")
     one = recorder(folder)
-    one.look(1000)
+    one.record_new_losses(1000)
     add(folder / "out" / "history.csv", "2;0,25;0,4\n")
     add(folder / "stdout.log", "epoch 2: train_loss 0.25\n")
-    one.look(1003)
-    found = build_loss_curves(LossFileReader(folder.parents[1]).points(CONFIG, WORK), 10)
+    one.record_new_losses(1003)
+    found = build_loss_curves(LossFileReader(folder.parents[1]).read_points(CONFIG, WORK), 10)
     assert {name: curve.values for name, curve in found.items()} == {
         "policy_loss": [0.9],
         "train_loss": [0.5, 0.25],
@@ -112,7 +112,7 @@ def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -
 def test_named_groups_in_a_template_define_custom_losses(folder: Path) -> None:
     add(folder / "stdout.log", "@ 40 > 0.5 | 0.25\n")
     template = Template(argv=("x",), progress=r"@ (?P<steps>\d+) > (?P<policy_loss>\S+) \| (?P<value_loss>\S+)")
-    recorder(folder, template).look(1000)
+    recorder(folder, template).record_new_losses(1000)
     assert kept(folder) == [(40, {"policy_loss": 0.5, "value_loss": 0.25})]
 
 
@@ -122,8 +122,8 @@ def test_long_training_is_downsampled_and_keeps_its_last_report(folder: Path, mo
     for start in range(0, 1000, 100):
         lines = [json.dumps({"counts": {"steps": n}, "metrics": {"loss": n}}) for n in range(start, start + 100)]
         add(folder / "progress.jsonl", "\n".join(lines) + "\n")
-        one.look(1000 + start)
-    one.look(3000, ended=True)
+        one.record_new_losses(1000 + start)
+    one.record_new_losses(3000, ended=True)
     steps = [step for step, _ in kept(folder)]
     assert steps[:12] == [0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14]
     assert steps[-1] == 999
@@ -144,11 +144,11 @@ def test_response_has_the_requested_number_of_evenly_spaced_points() -> None:
 
 def test_a_program_that_starts_again_goes_on_from_its_checkpoint(folder: Path) -> None:
     add(folder / "stdout.log", "".join(f"step {n} loss 0.5\n" for n in range(1, 6)))
-    recorder(folder).look(1000, ended=True)
+    recorder(folder).record_new_losses(1000, ended=True)
     again = folder.with_name(folder.name + ".1")
     again.mkdir()
     add(again / "stdout.log", "step 4 loss 0.25\n")
-    recorder(again).look(2000, ended=True)
+    recorder(again).record_new_losses(2000, ended=True)
     assert kept(folder) == [(1, {"loss": 0.5}), (2, {"loss": 0.5}), (3, {"loss": 0.5}), (4, {"loss": 0.25})]
 
 
@@ -166,13 +166,13 @@ def test_the_first_loss_of_a_training_prunes_the_oldest_runs(folder: Path) -> No
         (runs / f"old{number}").mkdir(parents=True)
         os.utime(runs / f"old{number}", (1_000 + number, 1_000 + number))
     add(folder / "stdout.log", "loss 0.5\n")
-    recorder(folder).look(1000)
+    recorder(folder).record_new_losses(1000)
     assert {path.name for path in runs.iterdir()} == {"g12", *(f"old{n}" for n in range(1, loss_recorder.MAX_RUNS))}
 
 
 def test_old_files_are_repaired_sequentially(folder: Path) -> None:
     add(folder / "stdout.log", "loss 0.5\nloss 0.25\n")
-    recorder(folder).look(1000)
+    recorder(folder).record_new_losses(1000)
     (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
     data = bytearray(whole := file.read_bytes())
     data[-1] ^= 1

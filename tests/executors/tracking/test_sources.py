@@ -31,8 +31,8 @@ class Job:
             file.write(content.encode() if isinstance(content, str) else content)
 
     def curves(self, *, ended: bool = False) -> Curves:
-        self._recorder.look(1000.0, ended=ended)
-        curves = build_loss_curves(self._reader.points("c", "w"), 1000)
+        self._recorder.record_new_losses(1000.0, ended=ended)
+        curves = build_loss_curves(self._reader.read_points("c", "w"), 1000)
         return {name: list(zip(curve.steps, curve.values, strict=True)) for name, curve in curves.items()}
 
 

@@ -33,14 +33,14 @@ def test_curves_recorded_during_a_run_match_the_trainer(tmp_path: Path, program:
         ) as process,
     ):
         while process.returncode is None:
-            recorder.look(time.time())
+            recorder.record_new_losses(time.time())
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(0.05)
     assert process.returncode == 0, (job / "stderr.log").read_text()
-    recorder.look(time.time(), ended=True)
+    recorder.record_new_losses(time.time(), ended=True)
 
     expected = json.loads((job / "expected.json").read_text())
-    curves = build_loss_curves(reader.points("c", "w"), 1000)
+    curves = build_loss_curves(reader.read_points("c", "w"), 1000)
     # The Hugging Face Trainer prints four significant digits.
     assert {name: curve.values for name, curve in curves.items()} == {
         name: pytest.approx(values, rel=1e-3) for name, values in expected.items()

@@ -111,7 +111,7 @@ class CheckpointReplicator:
             return
         packed = runner.folder.path / SNAPSHOT
         try:
-            digest, size_bytes = await resources.run_in_disk_pool(resources.store.blobs.adopt, packed)
+            digest, size_bytes = await resources.run_in_disk_pool(resources.store.blobs.add_local_file, packed)
         finally:
             await resources.run_in_disk_pool(packed.unlink, missing_ok=True)
         if not await register_checkpoint(runner, digest, size_bytes):
@@ -120,7 +120,7 @@ class CheckpointReplicator:
         # Record the snapshot as the directory's base only if the job writes to it directly, and not for a gateway's
         # copy.
         if await resources.run_in_disk_pool((runner.folder.path / "checkpoint").is_dir):
-            await resources.run_in_disk_pool(runner.checkpoint.saved, digest)
+            await resources.run_in_disk_pool(runner.checkpoint.record_saved_digest, digest)
 
     async def _upload_last_checkpoint(self) -> None:
         """Upload the last checkpoint to another node, unless it is replicated. Raises UploadFailed and ReplicaError."""

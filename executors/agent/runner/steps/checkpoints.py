@@ -98,7 +98,7 @@ async def save_checkpoint(runner: JobContext) -> None:
         await report_not_saved(runner, str(error))
         return
     if packed is not None and await register_checkpoint(runner, *packed):
-        await resources.run_in_disk_pool(checkpoint.saved, packed[0])
+        await resources.run_in_disk_pool(checkpoint.record_saved_digest, packed[0])
         runner.events.checkpoint_saved.emit()
 
 

@@ -26,6 +26,6 @@ async def record_losses(runner: JobContext, end: JobOutcome | None = None) -> No
         return
     now_s = resources.clock.wall_ms() / 1000
     try:
-        await resources.run_in_disk_pool(losses.look, now_s, ended=end is not None)
+        await resources.run_in_disk_pool(losses.record_new_losses, now_s, ended=end is not None)
     except OSError as error:
         log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)

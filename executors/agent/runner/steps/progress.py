@@ -22,7 +22,7 @@ class JobProgressTracker:
         """Read the progress files and return whether there are totals to send. If so, mark the totals as sent."""
         if now_s - self.sent_s < every_s:
             return False
-        new_totals = self._folder.progress(self._reader)
+        new_totals = self._folder.read_new_progress(self._reader)
         if new_totals is None and (self.sent_s or self.totals is None):
             return False
         self.totals, self.sent_s = new_totals or self.totals, now_s

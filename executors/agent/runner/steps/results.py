@@ -128,7 +128,7 @@ def _store_outputs(
     success: Success, job: Job, folder: JobDir, blobs: BlobStore, at_ms: int, has_state: bool = False
 ) -> CompleteJob | Failure:
     """Move the outputs into the artifact store and return the command that reports them. Blocks while hashing."""
-    files = [(output, folder.output(output.path)) for output in success.outputs]
+    files = [(output, folder.find_output_path(output.path)) for output in success.outputs]
     state = folder.path / STATE_DIR
     # A stopped program may have left its state half written. The state of an SSH host arrives as an archive.
     if has_state and not success.stopped and job_results.is_directory_output(state):
@@ -138,7 +138,7 @@ def _store_outputs(
         if path is None:
             return Failure("no_output", f"result.json lists the output {output.path!r}, which is not in out/")
         try:
-            digest, size = _store_directory(path, blobs) if path.is_dir() else blobs.adopt(path)
+            digest, size = _store_directory(path, blobs) if path.is_dir() else blobs.add_local_file(path)
         except TreeArchiveError as error:
             return Failure("no_output", f"cannot store the directory {output.path!r}: {error}", success.exit_code)
         except OSError as error:

@@ -71,7 +71,7 @@ async def test_downloads_respect_the_rate_limit(client: httpx.AsyncClient, servi
     taken: list[int] = []
 
     class Counted(RateLimiter):
-        async def take(self, size_bytes: int) -> None:
+        async def wait_for_bandwidth(self, size_bytes: int) -> None:
             taken.append(size_bytes)
 
     services.files.gate.limiter = Counted()
@@ -144,8 +144,8 @@ async def test_invalid_chunks_are_discarded_without_affecting_other_uploads(
     async def piece() -> AsyncIterator[bytes]:
         yield BODY[:10]
 
-    assert await services.files.uploads.take(DIGEST, "one", 0, len(BODY), piece()) == (10, False)
-    assert services.files.uploads.received(DIGEST, "another") == 0
+    assert await services.files.uploads.receive_chunk(DIGEST, "one", 0, len(BODY), piece()) == (10, False)
+    assert services.files.uploads.count_received_bytes(DIGEST, "another") == 0
 
 
 async def test_abandoned_uploads_do_not_block_new_uploads(tmp_path: Path) -> None:
@@ -155,14 +155,14 @@ async def test_abandoned_uploads_do_not_block_new_uploads(tmp_path: Path) -> Non
         yield BODY[:10]
 
     for sender in ("one", "two"):
-        await uploads.take(DIGEST, sender, 0, len(BODY), piece())
+        await uploads.receive_chunk(DIGEST, sender, 0, len(BODY), piece())
     with pytest.raises(UploadBusy):
-        await uploads.take(DIGEST, "three", 0, len(BODY), piece())
-    assert await uploads.take(DIGEST, "two", 10, len(BODY), piece()) == (20, False)
+        await uploads.receive_chunk(DIGEST, "three", 0, len(BODY), piece())
+    assert await uploads.receive_chunk(DIGEST, "two", 10, len(BODY), piece()) == (20, False)
     for path in (tmp_path / "partial").glob("push-*"):
         os.utime(path, (0, time.time() - ABANDONED_S))
-    assert await uploads.take(DIGEST, "three", 0, len(BODY), piece()) == (10, False)
-    assert await uploads.take(DIGEST, "one", 10, len(BODY), piece()) == (20, False)
+    assert await uploads.receive_chunk(DIGEST, "three", 0, len(BODY), piece()) == (10, False)
+    assert await uploads.receive_chunk(DIGEST, "one", 10, len(BODY), piece()) == (20, False)
 
 
 async def test_pieces_over_the_limit_or_the_quota_are_refused_at_the_first_byte(

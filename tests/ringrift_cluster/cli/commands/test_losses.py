@@ -46,5 +46,5 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
         assert str(tmp_path / "file") in losses(CONFIG, "--tensorboard", str(tmp_path / "file"), code=2)
         assert "square8_2p" in losses("square8_2p", code=5)
     assert [path.relative_to(out).parts[:2] for path in out.rglob("*tfevents*")] == [(CONFIG, "g2")]
-    found = LossFileReader(out.parent).points(CONFIG, work_of(CONFIG, 2))
+    found = LossFileReader(out.parent).read_points(CONFIG, work_of(CONFIG, 2))
     assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 2), (9, 1e9 + 60, 1)]

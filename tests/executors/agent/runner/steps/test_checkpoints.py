@@ -219,7 +219,7 @@ async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tm
         async def late(commands: Sequence[bytes]) -> CommittedProposal:
             for command in map(decode_command, commands):
                 if isinstance(command, SaveCheckpoint):
-                    swept.extend(blobs.sweep([command.digest], 0.0))
+                    swept.extend(blobs.collect_garbage([command.digest], 0.0))
             return await propose(commands)
 
         one.cluster.propose = late

@@ -26,7 +26,7 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
     monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 0.05)
 
     def steps() -> list[int]:
-        return [point.step for point in LossFileReader(tmp_path / "n").points("", "w")]
+        return [point.step for point in LossFileReader(tmp_path / "n").read_points("", "w")]
 
     async def go() -> None:
         async with node(tmp_path / "n") as one:
@@ -61,6 +61,6 @@ def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: 
             trainer.cluster.add_work("w", "t", work_type="training")
             trainer.cluster.place_work("w", "n1")
             await wait_until_async(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)
-            assert [point.step for point in LossFileReader(tmp_path / "n").points("", "w")] == [2]
+            assert [point.step for point in LossFileReader(tmp_path / "n").read_points("", "w")] == [2]
 
     run(go)
