@@ -132,11 +132,11 @@ class Agent:
         )
         self._subscribe_to_events()
         if resources.store.projects is not None:
-            resources.store.projects.protect_versions_in_use(self.runners.versions)
+            resources.store.projects.protect_versions_in_use(self.runners.list_code_versions_in_use)
 
     def _subscribe_to_events(self) -> None:
         self.events.checkpoint_saved.subscribe(self.departure.on_checkpoint_saved)
-        self.events.gpus_freed.subscribe(self.runners.freed)
+        self.events.gpus_freed.subscribe(self.runners.record_gpus_freed)
         self.events.program_failed.subscribe(self._report_program_status)
         if isinstance(self.storage, SshHostStorage):
             self.events.files_registered.subscribe(self.storage.queue_registered_files)
@@ -158,7 +158,7 @@ class Agent:
             await run_until_first_done(check_data_directory(self.resources), self._halt.wait())
             if self._halt.is_set():
                 return
-            await self.runners.adopt()
+            await self.runners.reattach_to_jobs()
             self._adopted.set()
             await run_until_first_done(self._join_cluster_and_run_tasks(), self._halt.wait())
         finally:
@@ -200,7 +200,7 @@ class Agent:
             return True
         if stop_jobs:
             # Also stop the jobs of an earlier agent. A new data directory has none, but its check may take minutes.
-            if within_s is None or self.resources.state_db.entries():
+            if within_s is None or self.resources.state_db.list_job_records():
                 await run_until_first_done(self._adopted.wait(), self._ended.wait())
             steps = self.departure.stop_jobs(leave=leave) if within_s is None else self.departure.hand_over(within_s)
             await run_until_first_done(steps, self._ended.wait())
@@ -245,7 +245,7 @@ class Agent:
 
     async def _kill_leftover_processes(self) -> None:
         """Kill processes left by earlier agents. Call this after joining, so that a rejected agent kills nothing."""
-        records = await self.resources.run_in_disk_pool(self.resources.state_db.entries)
+        records = await self.resources.run_in_disk_pool(self.resources.state_db.list_job_records)
         boot_id = self.resources.boot_id
         active_dirs = [
             Path(record.folder) for record in records if not record.is_reported and record.process.boot_id == boot_id

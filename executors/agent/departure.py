@@ -109,12 +109,12 @@ class NodeShutdownCoordinator:
                 if notice_text:
                     self._heartbeat.update_facts(replace(self._heartbeat.facts, not_ready=notice_text))
             if notice_text:
-                self._runners.stop_all(notice_text)
+                self._runners.stop_all_jobs(notice_text)
                 self._storage.replicate_now()
             await asyncio.sleep(resources.options.notice_every_s)
         await asyncio.Event().wait()
 
-    async def is_taken_away(self) -> bool:
+    async def is_being_preempted(self) -> bool:
         """Return whether the machine is being preempted. Poll again: some providers give notice only at shutdown."""
         resources = self._resources
         with contextlib.suppress(TimeoutError):
@@ -134,7 +134,7 @@ class NodeShutdownCoordinator:
         """Stop the jobs with their full grace period. With `leave`, also leave unless a last copy is here."""
         resources, runners = self._resources, self._runners
         is_connected = await self._refuse_new_jobs(ACK_TIMEOUT_S)
-        runners.stop_all("the node is stopping")
+        runners.stop_all_jobs("the node is stopping")
         grace_s = max((runner.grace_s for runner in runners.values()), default=0.0)
         if runners.tasks:
             await asyncio.wait(runners.tasks.values(), timeout=grace_s + resources.options.margin_s + 5.0)
@@ -156,7 +156,7 @@ class NodeShutdownCoordinator:
         # Slurm signals every process of an allocation. With a notice, a job that dies from this is not at fault.
         self._runtime.preemption_notice = self._runtime.preemption_notice or STOPPING
         await self._refuse_new_jobs(min(ACK_TIMEOUT_S, within_s * NOT_READY_BY))
-        runners.stop_all("the node is leaving the cluster")
+        runners.stop_all_jobs("the node is leaving the cluster")
         if runners.tasks:
             await asyncio.wait(runners.tasks.values(), timeout=start_s + within_s * JOBS_BY - loop.time())
         for runner in runners.values():

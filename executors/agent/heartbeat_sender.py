@@ -194,13 +194,13 @@ class HeartbeatSender:
     def _find_runners_with_progress_to_send(self, runners: list[JobRunner]) -> list[JobRunner]:
         """Read the progress files of `runners`, and return the runners whose new progress is due to be sent."""
         now_s, every_s = self._resources.clock.boot_s(), self._resources.options.progress_every_s * DUE_FRACTION
-        due_runners = (runner for runner in runners if runner.progress.is_due(now_s, every_s))
+        due_runners = (runner for runner in runners if runner.progress.refresh_totals_if_due(now_s, every_s))
         return list(islice(due_runners, MAX_PROGRESS_PER_HEARTBEAT))
 
     def _renew_leases(self, runners: list[JobRunner]) -> None:
         for runner in runners:
-            if not runner.orders.disowned:
-                runner.renew(self._runtime.last_heartbeat_s + runner.job.lease_ms / 1000)
+            if not runner.stop_requests.disowned:
+                runner.renew_lease(self._runtime.last_heartbeat_s + runner.job.lease_ms / 1000)
 
 
 def _build_job_progress(runner: JobRunner) -> JobProgress:

@@ -170,7 +170,7 @@ class StateDb:
             job, fence, assignment, folder, boot_id, at_s,
         )  # fmt: skip
 
-    def handle(self, job: str, fence: int, process: ProcessIdentity) -> None:
+    def record_shim_process(self, job: str, fence: int, process: ProcessIdentity) -> None:
         """Record the shim's process after the job has started."""
         self._execute_write(
             "update attempt set pid = ?, ticks = ? where job = ? and fence = ?", process.pid, process.ticks, job, fence
@@ -193,7 +193,7 @@ class StateDb:
     def delete_job_record(self, job: str, fence: int) -> None:
         self._execute_write("delete from attempt where job = ? and fence = ?", job, fence)
 
-    def entries(self) -> list[JobRecord]:
+    def list_job_records(self) -> list[JobRecord]:
         rows = self._query_rows(
             "select job, fence, assignment, folder, boot_id, pid, ticks, started_at_s, stop_cause, reported, "
             "restarts, due_s, failure from attempt order by fence"

@@ -99,7 +99,7 @@ class LocalAgent:
 
     async def is_machine_being_reclaimed(self) -> bool:
         """Return whether the provider is reclaiming this machine, which would kill its jobs."""
-        return self.agent is not None and await self.agent.departure.is_taken_away()
+        return self.agent is not None and await self.agent.departure.is_being_preempted()
 
     def set_preemption_notice(self, source: str) -> None:
         """Treat the machine as being preempted."""
@@ -158,7 +158,7 @@ class LocalAgent:
         """Start fetching an artifact that a client requested. Return False if the storage service is not running."""
         storage = self._storage_service()
         if storage is not None:
-            storage.bring(digest)
+            storage.start_fetch_for_client(digest)
         return storage is not None
 
     def expect_listing(self, digest: str) -> None:

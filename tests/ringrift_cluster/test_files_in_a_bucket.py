@@ -86,7 +86,7 @@ def test_requested_file_is_fetched_with_the_nodes_credentials(run: Callable[...,
             spoken.append(caller_authorization.get())
 
         gate.storage._fetch_for_client = restored  # type: ignore[method-assign]
-        gate.storage.bring("ab" * 32)
+        gate.storage.start_fetch_for_client("ab" * 32)
         await wait_until_async(lambda: spoken == [""])
 
     run(go)

@@ -133,7 +133,7 @@ class StorageNode:
         self.app = create_app(self.services)
 
     def bring(self, digest: str) -> bool:
-        self.storage.bring(digest)
+        self.storage.start_fetch_for_client(digest)
         return True
 
     def make(self, data: bytes, kind: str = "games") -> str:

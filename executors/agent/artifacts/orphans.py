@@ -77,7 +77,7 @@ class NodeOrphanTracker:
             holders.append(self.bucket)
         return {holder.name: holder for holder in holders}
 
-    async def report(self) -> None:
+    async def report_orphans(self) -> None:
         """Update the orphans in the cluster state if they have changed. Raises BlobError, ReplicaError and OSError."""
         orphans = {holder: await holder.orphans() for holder in self.holders().values()}
         await self._report_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})

@@ -67,7 +67,7 @@ class Replicator:
         #: Number of copies that this node still has to create, according to the last plan.
         self.waiting = 0
 
-    def restart(self) -> None:
+    def restart_planning(self) -> None:
         """Restart planning from the first file, and clear the record of earlier failures."""
         self._transfers.backoff.clear()
         self._missing_since_s.clear()

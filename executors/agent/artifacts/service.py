@@ -125,7 +125,7 @@ class StorageService:
             orphans=self.orphans.counts,
         )
 
-    def bring(self, digest: str) -> None:
+    def start_fetch_for_client(self, digest: str) -> None:
         """Start fetching a file that a client requested, using this node's permissions instead of the client's."""
         if digest not in self._client_fetches and len(self._client_fetches) < MAX_CONCURRENT_FETCHES:
             task = asyncio.create_task(self._fetch_for_client(digest), name=f"fetch of {digest}", context=Context())
@@ -247,7 +247,7 @@ class StorageService:
         """Run the listing, replication and bucket audit if they are due, or if `is_forced` is true."""
         now = self._clock.boot_s()
         if is_forced:
-            self.replicator.restart()
+            self.replicator.restart_planning()
         if is_forced or now - self._listed_s >= rules.manifest_age_ms / 1000:
             self._listed_s = now
             try:
@@ -272,7 +272,7 @@ class StorageService:
                 self._last_error = ""
             if is_forced and not self._urgent:
                 self._checked.set()
-        await self.orphans.report()
+        await self.orphans.report_orphans()
 
     async def _restore_orphans_and_write_metadata(self) -> None:
         """Restore orphans that are now listed, and write metadata for new files and promoted or demoted models."""

@@ -24,13 +24,16 @@ import msgspec
 from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJob, LocalJobPhase
 from executors.agent.resources import NodeResources
-from executors.agent.runner.restart_policy import with_restart_count
-from executors.agent.runner.steps.checkpoint_replication import replicating_checkpoints
-from executors.agent.runner.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
-from executors.agent.runner.steps.gang import apply_member_outcome, discard_local_checkpoint, wait_at_barrier
+from executors.agent.runner.restart_policy import add_restart_count_to_error
+from executors.agent.runner.steps.checkpoint_replication import replicate_checkpoints_in_background
+from executors.agent.runner.steps.checkpoints import restore_checkpoint, save_checkpoint, save_checkpoint_after_failure
+from executors.agent.runner.steps.gang import (
+    adjust_gang_member_outcome,
+    discard_local_checkpoint,
+    wait_at_gang_start_barrier,
+)
 from executors.agent.runner.steps.inputs import fetch_inputs
 from executors.agent.runner.steps.losses import exclude_earlier_losses, record_losses
-from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
 from executors.agent.runner.steps.players import prepare_player_builds, prepare_players
 from executors.agent.runner.steps.program import create_job_dir, require_template, start_program
 from executors.agent.runner.steps.progress import JobProgressTracker
@@ -44,8 +47,9 @@ from executors.agent.runner.steps.results import (
     upload_ephemeral_outputs,
 )
 from executors.agent.runner.steps.speed import measure_machine_speed
-from executors.agent.runner.steps.start_lease import extending_lease_for_downloads, require_full_lease
+from executors.agent.runner.steps.start_lease import extend_lease_during_downloads, require_full_lease
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.agent.state_db import JobRecord, tolerate_write_failure
 from executors.backoff import Backoff
@@ -82,7 +86,7 @@ PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] 
     prepare_player_builds,
     restore_checkpoint,
     measure_machine_speed,
-    wait_at_barrier,
+    wait_at_gang_start_barrier,
     confirm_restart,
     require_full_lease,
     create_job_dir,
@@ -93,9 +97,9 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     collect_job_outputs,
     record_losses,
     set_job_outcome,
-    apply_member_outcome,
+    adjust_gang_member_outcome,
     schedule_local_restart,
-    save_after_failure,
+    save_checkpoint_after_failure,
     reject_duplicate_games,
     publish_job_result,
     upload_ephemeral_outputs,
@@ -118,7 +122,7 @@ class JobRunner:
         self.process: ProcessIdentity | None = None
         #: Time at which the job process was first started.
         self.started_at_s = 0.0
-        self.orders = JobStopRequests()
+        self.stop_requests = JobStopRequests()
         self.restarts = LocalRestartState()
         #: Whether an internal error of the agent has been reported as this job's failure.
         self.fault_reported = False
@@ -127,11 +131,11 @@ class JobRunner:
         #: Whether the job failed with a CUDA error that a faulty GPU could have caused.
         self.failed_with_cuda_error = False
         self._starting_report: asyncio.Future[Result | None] | None = None
-        self.use_job_dir()
+        self.switch_to_latest_job_dir()
 
-    def use_job_dir(self) -> None:
+    def switch_to_latest_job_dir(self) -> None:
         """Switch to the job directory of the latest start. Each restart has its own directory."""
-        self.folder = JobDir(self.resources.data_dir, *self.key, self.job.work, self.restarts.begun)
+        self.folder = JobDir(self.resources.data_dir, *self.key, self.job.work, self.restarts.started_restart_count)
         self.progress = JobProgressTracker(self.folder, self.assignment.template)
         self.losses = (
             None
@@ -140,7 +144,7 @@ class JobRunner:
         )
 
     @classmethod
-    async def adopt(
+    async def reattach_from_record(
         cls, resources: NodeResources, runtime: AgentRuntimeState, events: AgentEvents, record: JobRecord
     ) -> JobRunner | None:
         """Reattach to a job that an earlier node process started, and return its runner.
@@ -148,10 +152,10 @@ class JobRunner:
         If the job process never ran, kill any leftover processes and return None. Raises msgspec.MsgspecError.
         """
         runner = cls(resources, runtime, events, _decode_assignment(record.assignment))
-        runner.started_at_s, runner.orders.stop_cause = record.started_at_s, record.stop_cause
+        runner.started_at_s, runner.stop_requests.stop_cause = record.started_at_s, record.stop_cause
         failure = _decode_failure(record.failure) if record.failure else None
         runner.restarts = LocalRestartState(record.restarts, failure, record.due_s)
-        runner.use_job_dir()
+        runner.switch_to_latest_job_dir()
         if record.is_reported or record.due_s:
             runner.phase = LocalJobPhase.REPORTED if record.is_reported else LocalJobPhase.WAITING
             return runner
@@ -166,11 +170,11 @@ class JobRunner:
                 runner.phase = LocalJobPhase.WAITING  # The job ran before, so it cannot be released. Retry the restart.
             return runner
         if record.process.pid == 0:
-            resources.state_db.handle(*runner.key, runner.process)
+            resources.state_db.record_shim_process(*runner.key, runner.process)
         runner.phase = LocalJobPhase.RUNNING
         if record.stop_cause:
             runner.phase = LocalJobPhase.STOPPING
-            runner.orders.stop_by_s = resources.clock.boot_s() + runner.grace_s
+            runner.stop_requests.stop_by_s = resources.clock.boot_s() + runner.grace_s
             driver.stop(path, runner.process)  # The earlier node process may have died before sending the signal.
         return runner
 
@@ -211,9 +215,9 @@ class JobRunner:
             work=self.job.work,
             phase=self.phase,
             started_at_s=self.started_at_s,
-            stop_by_s=self.orders.stop_by_s,
+            stop_by_s=self.stop_requests.stop_by_s,
             gpus=self.job.gpus,
-            ordered_at_s=self.orders.ordered_at_s,
+            ordered_at_s=self.stop_requests.ordered_at_s,
             due_s=self.restarts.due_s,
             lease_ends_s=self.lease_ends_s,
         )
@@ -222,9 +226,9 @@ class JobRunner:
 
     def stop(self, cause: str) -> None:
         """Stop the job process gracefully. `cause` is `asked` or `timeout`."""
-        self.orders.stop_cause = cause
+        self.stop_requests.stop_cause = cause
         self.phase = LocalJobPhase.STOPPING
-        self.orders.stop_by_s = self.resources.clock.boot_s() + self.grace_s
+        self.stop_requests.stop_by_s = self.resources.clock.boot_s() + self.grace_s
         with tolerate_write_failure(*self.key):
             self.resources.state_db.record_stop_cause(*self.key, cause)
         if self.process is not None:
@@ -232,8 +236,8 @@ class JobRunner:
 
     def kill(self) -> None:
         """Kill the job process immediately. If the shim ignored an earlier request, kill the shim too."""
-        is_repeated = self.is_alive and self.orders.ordered_at_s > 0
-        self.orders.ordered_at_s = self.resources.clock.boot_s()
+        is_repeated = self.is_alive and self.stop_requests.ordered_at_s > 0
+        self.stop_requests.ordered_at_s = self.resources.clock.boot_s()
         if self.process is None:
             return
         if is_repeated:
@@ -243,24 +247,24 @@ class JobRunner:
 
     def kill_unassigned_job(self) -> None:
         """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""
-        self.orders.disowned = True
-        self.orders.interrupt()
+        self.stop_requests.disowned = True
+        self.stop_requests.interrupt_current_step()
         self.kill()
 
-    def release(self, reason: str) -> None:
+    def release_to_cluster(self, reason: str) -> None:
         """Release the job back to the cluster before its process starts. If an earlier start failed, report that
         failure.
         """
-        self.orders.release_reason = reason
-        self.orders.ordered_at_s = self.resources.clock.boot_s()
-        self.orders.interrupt()
+        self.stop_requests.release_reason = reason
+        self.stop_requests.ordered_at_s = self.resources.clock.boot_s()
+        self.stop_requests.interrupt_current_step()
 
-    def restart(self) -> None:
+    def permit_restart(self) -> None:
         """Allow a waiting job to restart its process."""
-        if not self.orders.cancel_reason:
+        if not self.stop_requests.cancel_reason:
             self.restarts.permitted.set()
 
-    def renew(self, ends_at_s: float) -> None:
+    def renew_lease(self, ends_at_s: float) -> None:
         """Send the new lease expiry time to the shim."""
         try:
             self.resources.driver.renew(self.folder.path, ends_at_s)
@@ -284,9 +288,11 @@ class JobRunner:
                     return
             if self.is_alive:
                 await self._wait_for_process_exit()
-            end = await self._run_post_run_steps()
+            outcome = await self._run_post_run_steps()
             if self.phase is not LocalJobPhase.WAITING:
-                await self.close(self._build_failure_command(end.failure) if end.failure else end.report)
+                await self.report_result_and_clean_up(
+                    self._build_failure_command(outcome.failure) if outcome.failure else outcome.report
+                )
                 return
 
     def _list_input_and_checkpoint_digests(self) -> list[str]:
@@ -299,10 +305,10 @@ class JobRunner:
         """Run the preparation steps and start the job process. Raises JobPreparationCancelled and JobStartError."""
         prepared = PreparedJob()
         try:
-            async with extending_lease_for_downloads(self):
+            async with extend_lease_during_downloads(self):
                 for step in PRE_RUN_STEPS:
                     await step(self, prepared)
-                    self.orders.raise_if_cancelled()
+                    self.stop_requests.raise_if_cancelled()
         except OSError as error:
             raise JobStartError("infrastructure", f"cannot store the job's inputs: {error}") from error
         await start_program(self, prepared)
@@ -313,46 +319,48 @@ class JobRunner:
         """
         self.phase = LocalJobPhase.ENDED
         self.events.reconcile_requested.set()
-        end = JobOutcome()
+        outcome = JobOutcome()
         for step in POST_RUN_STEPS:
-            await step(self, end)
-            if end.over:
+            await step(self, outcome)
+            if outcome.skip_remaining_steps:
                 break
-        return end
+        return outcome
 
     def report_starting(self) -> None:
-        """Report `starting` in the background. If the fencing token turns out to be stale, `report` disowns the job."""
+        """Report `starting` in the background. If the fencing token turns out to be stale, the job is disowned."""
         if self._starting_report is None:
             command = ReportJob(*self.key, Actual.STARTING, self.resources.clock.wall_ms())
-            self._starting_report = asyncio.ensure_future(self.report(command))
+            self._starting_report = asyncio.ensure_future(self.report_to_cluster(command))
 
     async def _report_not_started(self, reason: JobPreparationCancelled | JobStartError) -> None:
         """Release a job that never ran. If the job ran before or could not be started, report it as failed."""
         self.phase = LocalJobPhase.ENDED
-        if self.restarts.failure is not None and not self.orders.disowned:
+        if self.restarts.failure is not None and not self.stop_requests.disowned:
             await save_checkpoint(self)
         if isinstance(reason, JobStartError):
-            await self.close(self._build_failure_command(reason.failure))
+            await self.report_result_and_clean_up(self._build_failure_command(reason.failure))
         elif self.restarts.failure is None:
-            await self.close(ReleaseJob(*self.key, self.orders.cancel_reason[:MAX_REASON]))
+            await self.report_result_and_clean_up(ReleaseJob(*self.key, self.stop_requests.cancel_reason[:MAX_REASON]))
         else:
-            restart_count = self.restarts.begun
+            restart_count = self.restarts.started_restart_count
             log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *self.key, restart_count, reason)
             message = f"the job was not restarted ({reason}): {self.restarts.failure.error}"
-            failure = replace(self.restarts.failure, error=with_restart_count(restart_count, message))
-            await self.close(failure.build_fail_job_command(self.job, self.resources.clock.wall_ms()))
+            failure = replace(self.restarts.failure, error=add_restart_count_to_error(restart_count, message))
+            await self.report_result_and_clean_up(
+                failure.build_fail_job_command(self.job, self.resources.clock.wall_ms())
+            )
 
     async def _wait_for_process_exit(self) -> None:
         """Report the job as running, and wait for its shim to exit."""
-        if self.restarts.failure is None and not self.orders.disowned:
-            await self.report(ReportJob(*self.key, Actual.RUNNING, self.resources.clock.wall_ms()))
+        if self.restarts.failure is None and not self.stop_requests.disowned:
+            await self.report_to_cluster(ReportJob(*self.key, Actual.RUNNING, self.resources.clock.wall_ms()))
         if self.process is not None:
-            async with replicating_checkpoints(self):
+            async with replicate_checkpoints_in_background(self):
                 await self.resources.driver.wait(self.folder.path, self.process)
 
     # --- Reporting ---
 
-    async def close(self, command: Command | None) -> None:
+    async def report_result_and_clean_up(self, command: Command | None) -> None:
         """Report the job's result, unless the job is no longer assigned to this node, and clean up."""
         resources = self.resources
         self.phase = LocalJobPhase.ENDED
@@ -361,15 +369,15 @@ class JobRunner:
         outputs = [output.digest for output in command.outputs] if isinstance(command, CompleteJob) else []
         with resources.store.blobs.pin_files(outputs):
             result = None
-            if command is not None and not self.orders.disowned:
-                result = await self.report(command)
+            if command is not None and not self.stop_requests.disowned:
+                result = await self.report_to_cluster(command)
             if isinstance(result, Rejected) and isinstance(command, CompleteJob) and result.code not in _SETTLED:
                 # The cluster rejected the result itself. Report a failure, so that the job is not retried indefinitely.
                 error_class = "infrastructure" if result.code == Code.INTERNAL else "no_output"
                 failure = Failure(
                     error_class, f"the cluster rejected the job's result: {result.detail}", command.exit_code
                 )
-                await self.close(self._build_failure_command(failure))
+                await self.report_result_and_clean_up(self._build_failure_command(failure))
                 return
             published = _is_result_accepted(command, result)
             succeeded = published or (self.job.rank > 0 and isinstance(command, CompleteJob))
@@ -390,10 +398,10 @@ class JobRunner:
         self.phase = LocalJobPhase.REPORTED
         self.events.reconcile_requested.set()
 
-    async def report(self, command: Command) -> Result | None:
+    async def report_to_cluster(self, command: Command) -> Result | None:
         """Propose a command, retrying until the cluster responds. Return None if the job is no longer assigned here."""
         pauses = Backoff(0.1, 5.0).retry_delays()
-        while not self.orders.disowned:
+        while not self.stop_requests.disowned:
             try:
                 (result,) = await self.resources.replica.propose([command])
             except ReplicaError as error:
@@ -408,7 +416,7 @@ class JobRunner:
 
     def _build_failure_command(self, failure: Failure) -> FailJob:
         """Build the command that reports a failure, including the number of preceding restarts."""
-        failure = replace(failure, error=with_restart_count(self.restarts.count, failure.error))
+        failure = replace(failure, error=add_restart_count_to_error(self.restarts.count, failure.error))
         return failure.build_fail_job_command(self.job, self.resources.clock.wall_ms())
 
 

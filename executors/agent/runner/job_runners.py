@@ -51,14 +51,14 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         self._start_limits = limits
         self._halt = halt
 
-    async def adopt(self) -> None:
+    async def reattach_to_jobs(self) -> None:
         """Reattach to the jobs of this node's previous process. Kill and discard jobs that cannot be resumed."""
         resources = self.resources
-        for record in resources.state_db.entries():
+        for record in resources.state_db.list_job_records():
             runner = None
             if record.process.boot_id == resources.boot_id:  # No process survives a reboot.
                 try:
-                    runner = await JobRunner.adopt(resources, self.runtime, self.events, record)
+                    runner = await JobRunner.reattach_from_record(resources, self.runtime, self.events, record)
                 except msgspec.MsgspecError as error:
                     # Another release wrote this record. Kill the process, so that it cannot run in parallel with the
                     # work item's next job.
@@ -83,9 +83,9 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             self._start_runner_task(new_runner, new_runner.run())
         elif action.kind is ActionKind.RESTART and runner is not None:
             self._start_limits.record_job_start()
-            runner.restart()
+            runner.permit_restart()
         elif action.kind in (ActionKind.RELEASE, ActionKind.GIVE_UP) and runner is not None:
-            runner.release(action.reason)
+            runner.release_to_cluster(action.reason)
         elif action.kind in (ActionKind.RELEASE, ActionKind.LOST) and assignment is not None:
             new_runner = self[key] = JobRunner(self.resources, self.runtime, self.events, assignment)
             command: Command = ReleaseJob(*key, action.reason)
@@ -94,7 +94,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                 command = Failure(error_class, action.reason).build_fail_job_command(
                     assignment.job, self.resources.clock.wall_ms()
                 )
-            self._start_runner_task(new_runner, new_runner.close(command))
+            self._start_runner_task(new_runner, new_runner.report_result_and_clean_up(command))
         elif runner is None:
             return
         elif action.kind is ActionKind.STOP:
@@ -121,7 +121,10 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             runner.fault_reported = True
             fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
             self._start_runner_task(
-                runner, runner.close(fault.build_fail_job_command(runner.job, self.resources.clock.wall_ms()))
+                runner,
+                runner.report_result_and_clean_up(
+                    fault.build_fail_job_command(runner.job, self.resources.clock.wall_ms())
+                ),
             )
 
     def remove_finished_runners(self, assigned: Collection[tuple[str, int]]) -> None:
@@ -135,9 +138,9 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                 )
                 with tolerate_write_failure(*key):
                     self.resources.state_db.delete_job_record(*key)
-                self.freed(runner.job.gpus)
+                self.record_gpus_freed(runner.job.gpus)
 
-    def freed(self, gpus: Collection[str]) -> None:
+    def record_gpus_freed(self, gpus: Collection[str]) -> None:
         """Record that a job on these GPUs has finished. GPUs that another running job shares remain in use."""
         shared = {uuid for other in self.values() if other.is_alive for uuid in other.job.gpus}
         self.node.record_job_ended_on_gpus(set(gpus) - shared)
@@ -155,10 +158,10 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         return [
             runner
             for key, runner in self.items()
-            if runner.is_alive and not runner.orders.disowned and key in self.assigned
+            if runner.is_alive and not runner.stop_requests.disowned and key in self.assigned
         ]
 
-    def versions(self) -> set[str]:
+    def list_code_versions_in_use(self) -> set[str]:
         """Return the code versions that unfinished jobs use. The versions of players are digest prefixes."""
         open_jobs = [runner for runner in self.values() if runner.phase is not LocalJobPhase.REPORTED]
         players = (
@@ -166,14 +169,17 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
         )
         return {*(runner.job.version or "" for runner in open_jobs), *map(extract_build_digest_prefix, players)} - {""}
 
-    def stop_all(self, reason: str) -> None:
+    def stop_all_jobs(self, reason: str) -> None:
         for runner in list(self.values()):
-            if runner.phase in (LocalJobPhase.PREPARING, LocalJobPhase.WAITING) and not runner.orders.release_reason:
-                runner.release(reason)
+            if (
+                runner.phase in (LocalJobPhase.PREPARING, LocalJobPhase.WAITING)
+                and not runner.stop_requests.release_reason
+            ):
+                runner.release_to_cluster(reason)
             elif runner.phase is LocalJobPhase.RUNNING:
                 runner.stop("asked")
             if self.runtime.preemption_notice and (left_s := self.resources.options.notice.left_s) is not None:
                 # Reserve half of the remaining time for sending the checkpoint to another node.
-                runner.orders.stop_by_s = min(
-                    runner.orders.stop_by_s, self.resources.clock.boot_s() + left_s / 2 - OVERDUE_S
+                runner.stop_requests.stop_by_s = min(
+                    runner.stop_requests.stop_by_s, self.resources.clock.boot_s() + left_s / 2 - OVERDUE_S
                 )

@@ -47,22 +47,22 @@ class ProcessFailureDetails:
     #: Number of times that this job has been restarted so far.
     restarts: int
     #: Whether the process exited without being stopped by the cluster or by an expired lease.
-    by_itself: bool
+    exited_without_request: bool
     #: Whether all of the job's processes have exited.
-    gone: bool
+    all_processes_exited: bool
     #: Time at which the shim would have to stop a running process because the lease expires.
     lease_ends_s: float
     #: Time at which the job times out, or 0 if it has no timeout.
     limit_s: float = 0.0
 
 
-def restart_delay_s(policy: Restart, failed: ProcessFailureDetails, now_s: float, draw: float) -> float:
+def decide_restart_delay_s(policy: Restart, failed: ProcessFailureDetails, now_s: float, draw: float) -> float:
     """Return the seconds to wait before a restart. `draw` is a random number in [0, 1]. Raises RestartDenied."""
     if not policy.attempts:
         raise RestartDenied("the template does not enable restarts")
-    if not failed.by_itself:
+    if not failed.exited_without_request:
         raise RestartDenied("the job was stopped on request")
-    if not failed.gone:
+    if not failed.all_processes_exited:
         raise RestartDenied("some of the job's processes survived SIGKILL")
     if failed.error_class in NON_RESTARTABLE_ERRORS:
         raise RestartDenied(f"{failed.error_class}: {NON_RESTARTABLE_ERRORS[failed.error_class]}")
@@ -72,13 +72,13 @@ def restart_delay_s(policy: Restart, failed: ProcessFailureDetails, now_s: float
         raise RestartDenied(f"the template's restart limit was reached (restarts: {failed.restarts})")
     if now_s >= failed.lease_ends_s:
         raise RestartDenied("the job's lease has expired")
-    delay_s = backoff_s(policy, failed.restarts, draw)
+    delay_s = compute_backoff_s(policy, failed.restarts, draw)
     if failed.limit_s and now_s + delay_s >= failed.limit_s:
         raise RestartDenied("the job would time out before the restart")
     return delay_s
 
 
-def backoff_s(policy: Restart, restarts: int, draw: float) -> float:
+def compute_backoff_s(policy: Restart, restarts: int, draw: float) -> float:
     """Return the restart delay, which doubles with each restart up to the maximum and is then extended by jitter."""
     wait_s = Backoff(policy.delay_ms / 1000, policy.cap_ms / 1000).pause_s(restarts + 1)
     return wait_s * (1 + policy.jitter_percent / 100 * draw)
@@ -91,7 +91,7 @@ def exited_without_stop_request(ended: ExitRecord | None, stop_cause: str) -> bo
     return not stop_cause and (ended is None or ended.cause in ("exited", "spawn"))
 
 
-def with_restart_count(restarts: int, error: str) -> str:
+def add_restart_count_to_error(restarts: int, error: str) -> str:
     """Prefix an error message with the number of restarts that preceded the error, if any."""
     if not restarts:
         return error

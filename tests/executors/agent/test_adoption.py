@@ -65,7 +65,7 @@ async def test_a_job_that_is_not_wanted_any_more_is_killed_by_the_next_agent(tmp
 async def test_a_shim_whose_handle_was_not_saved_in_time_is_found_again(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(WAIT)
-        one.agent.resources.state_db.handle(job.job, job.fence, process_control.ProcessIdentity("", 0, 0))
+        one.agent.resources.state_db.record_shim_process(job.job, job.fence, process_control.ProcessIdentity("", 0, 0))
         await one.crash()
         pids = strays_of(tmp_path)
         await one.again()
@@ -79,9 +79,9 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         await one.crash()
         state_db = StateDb(tmp_path / "ledger.sqlite")
-        (entry,) = state_db.entries()
+        (entry,) = state_db.list_job_records()
         state_db.record_start_intent(job.job, job.fence, b"words of another time", entry.folder, host.boot_id(), 1.0)
-        state_db.handle(job.job, job.fence, entry.process)
+        state_db.record_shim_process(job.job, job.fence, entry.process)
         state_db.close()
         await one.again()
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -93,7 +93,7 @@ async def test_first_release_can_read_the_stored_job_state(tmp_path: Path) -> No
 
     async with node(tmp_path) as one:
         job = await one.runs(STUBBORN)
-        (entry,) = one.agent.resources.state_db.entries()
+        (entry,) = one.agent.resources.state_db.list_job_records()
         read: Any = msgspec.msgpack.decode(entry.assignment, type=struct_type_at_level(Assignment, 1))
         template = one.cluster.state.template(read.work.spec.template)
         assert template is not None
@@ -111,7 +111,7 @@ async def test_after_a_reboot_nothing_is_adopted(tmp_path: Path) -> None:
         await one.again()
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.LOST)
         await wait_until_async(lambda: not one.agent.runners)
-        assert not one.agent.resources.state_db.entries()
+        assert not one.agent.resources.state_db.list_job_records()
 
 
 async def test_agent_shutdown_either_leaves_jobs_running_or_stops_them(tmp_path: Path) -> None:

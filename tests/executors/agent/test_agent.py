@@ -245,7 +245,7 @@ async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> No
         assert left == set()
         # The agent's own task count fluctuates; a leak would add one task per attempt.
         await wait_until_async(lambda: len(asyncio.all_tasks()) <= before + 6)
-        assert one.agent.resources.state_db.entries() == []
+        assert one.agent.resources.state_db.list_job_records() == []
 
 
 async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(tmp_path: Path) -> None:

@@ -118,7 +118,7 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
         await wait_until_async(lambda: not one.agent.runners)
         counted = sum(w.counts.get("games", 0) for w in cluster.state.work.values() if w.status is WorkStatus.COMPLETED)
         assert cluster.state.totals[""].games == counted
-        assert not one.agent.resources.state_db.entries()
+        assert not one.agent.resources.state_db.list_job_records()
         assert all(job.times_restarted <= 2 for job in cluster.state.jobs.values())
         await wait_until_async(lambda: not strays_of(tmp_path))
         await one.agent.stop()

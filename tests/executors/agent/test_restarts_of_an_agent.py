@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from executors.agent.runner.restart_policy import with_restart_count
+from executors.agent.runner.restart_policy import add_restart_count_to_error
 from executors.agent.state_db import StateDb
 from executors.machine import host
 from statemachine.commands import decode_command
@@ -41,7 +41,7 @@ async def test_restarted_agent_keeps_the_restart_delay_and_count(
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert len(starts(tmp_path)) == 3
         row = one.cluster.state.jobs["w.1"]
-        assert with_restart_count(2, "") in row.error
+        assert add_restart_count_to_error(2, "") in row.error
         assert "start 3 was in vain" in row.error
         announced = [c.count for c in one.cluster.commands if isinstance(c, RestartJob)]
         assert announced == [1, 2]
@@ -68,10 +68,10 @@ async def test_restart_interrupted_before_the_shim_started_is_repeated(
         await wait_until_async(lambda: restarting(one))
         await one.crash()
         state_db = StateDb(tmp_path / "ledger.sqlite")
-        (entry,) = state_db.entries()
+        (entry,) = state_db.list_job_records()
         folder = tmp_path / "jobs" / f"w.1-{job.fence}.1"
         state_db.record_start_intent(job.job, job.fence, entry.assignment, str(folder), host.boot_id(), 1.0)
-        (intended,) = state_db.entries()
+        (intended,) = state_db.list_job_records()
         assert intended.started_at_s == entry.started_at_s
         state_db.close()
         await one.again()
@@ -148,7 +148,7 @@ async def test_pending_restart_survives_a_killed_node_process(
     assert killed.returncode == -signal.SIGKILL, killed.stderr
     assert not strays_of(tmp_path), "nothing runs while it waits"
     state_db = StateDb(tmp_path / "ledger.sqlite")
-    (entry,) = state_db.entries()
+    (entry,) = state_db.list_job_records()
     assert (entry.restarts, entry.is_reported) == (1, False)
     # Shorten the 10-minute delay; the test checks that the delay is read from the state database.
     state_db.record_pending_restart(
@@ -185,6 +185,6 @@ def test_state_db_of_an_earlier_release_gets_the_new_columns(tmp_path: Path) -> 
     old.close()
     for _ in range(2):
         state_db = StateDb(path)
-        (entry,) = state_db.entries()
+        (entry,) = state_db.list_job_records()
         assert (entry.restarts, entry.due_s, entry.failure) == (0, 0.0, b"")
         state_db.close()

@@ -14,10 +14,10 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
     state_db = StateDb(tmp_path / "l")
     state_db.record_start_intent("a.1", 5, b"assignment", "/j/a", "boot", 12.5)
     state_db.record_start_intent("b.1", 6, b"other", "/j/b", "boot", 13.5)
-    state_db.handle("a.1", 5, ProcessIdentity("boot", 99, 1234))
+    state_db.record_shim_process("a.1", 5, ProcessIdentity("boot", 99, 1234))
     state_db.record_stop_cause("a.1", 5, "timeout")
     again = StateDb(tmp_path / "l")  # The first database is left open, as if its process had been killed.
-    a, b = again.entries()
+    a, b = again.list_job_records()
     assert (a.job, a.fence, a.assignment, a.folder) == ("a.1", 5, b"assignment", "/j/a")
     assert (a.process, a.started_at_s, a.stop_cause, a.is_reported) == (
         ProcessIdentity("boot", 99, 1234),
@@ -28,7 +28,7 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
     assert b.process == ProcessIdentity("boot", 0, 0)
     again.mark_job_reported("a.1", 5)
     again.delete_job_record("b.1", 6)
-    assert [(e.job, e.is_reported) for e in again.entries()] == [("a.1", True)]
+    assert [(e.job, e.is_reported) for e in again.list_job_records()] == [("a.1", True)]
     again.close()
     state_db.close()
 

@@ -12,7 +12,7 @@ import logging
 from collections.abc import AsyncIterator
 from functools import partial
 
-from executors.agent.runner.steps.checkpoints import register_checkpoint, report_not_saved
+from executors.agent.runner.steps.checkpoints import register_checkpoint, report_checkpoint_not_saved
 from executors.agent.runner.steps.step import JobContext
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
@@ -32,7 +32,7 @@ FAILURES_BEFORE_REPORT = 3
 
 
 @contextlib.asynccontextmanager
-async def replicating_checkpoints(runner: JobContext) -> AsyncIterator[None]:
+async def replicate_checkpoints_in_background(runner: JobContext) -> AsyncIterator[None]:
     """Replicate the job's checkpoints for the duration of the `async with` block."""
     task = asyncio.create_task(CheckpointReplicator(runner).run(), name=f"checkpoints of {runner.job.job}")
     task.add_done_callback(partial(_log_replication_error, runner.job.job))
@@ -70,7 +70,7 @@ class CheckpointReplicator:
         # Measure from the start of the job process, so that agent restarts do not postpone a checkpoint.
         attempted_s = failing_since_s = self._runner.started_at_s
         failures, reported = 0, False
-        while not self._runner.orders.disowned:
+        while not self._runner.stop_requests.disowned:
             retry_delay_s = RETRY_S * 2 ** min(failures - 1, 20) if failures else float("inf")
             await self._wait_until_checkpoint_is_due(attempted_s, retry_delay_s)
             attempted_s = self._resources.clock.boot_s()
@@ -84,7 +84,7 @@ class CheckpointReplicator:
                 is_persistent = failures >= FAILURES_BEFORE_REPORT and attempted_s - failing_since_s >= self._interval_s
                 if is_persistent and not reported:
                     reported = True
-                    await report_not_saved(self._runner, str(error))
+                    await report_checkpoint_not_saved(self._runner, str(error))
             else:
                 failures, reported = 0, False
 
@@ -125,7 +125,7 @@ class CheckpointReplicator:
     async def _upload_last_checkpoint(self) -> None:
         """Upload the last checkpoint to another node, unless it is replicated. Raises UploadFailed and ReplicaError."""
         resources, digest = self._resources, self._digest
-        if not digest or self._runner.orders.disowned:
+        if not digest or self._runner.stop_requests.disowned:
             return
         targets = await resources.replica.read(partial(checkpoints.upload_targets, digest=digest))
         errors = []

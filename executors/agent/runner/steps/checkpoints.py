@@ -9,8 +9,8 @@ from functools import partial
 import msgspec
 
 from executors.agent.runner.steps.inputs import fetch_input_file
-from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.jobs.checkpoint_archive import BadCheckpoint, find_truncated_file
 from executors.storage.fetch import FetchFailed
 from statemachine import queries
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 MAX_PROBLEM_CHARS = 512
 
 
-async def restore_checkpoint(runner: JobContext, start: PreparedJob) -> None:
+async def restore_checkpoint(runner: JobContext, prepared: PreparedJob) -> None:
     """Restore the newest checkpoint that can be fetched and unpacked. If there is none, keep the local directory."""
     newest, restored, errors = runner.assignment.checkpoint, None, []
     # On a restart, keep the directory: the failed process left newer files there than the checkpoint it started from.
@@ -47,7 +47,7 @@ async def restore_checkpoint(runner: JobContext, start: PreparedJob) -> None:
     if errors:
         outcome = f"resumes from the older checkpoint {restored.digest[:12]}" if restored else "starts without it"
         text = f"the latest checkpoint could not be restored, so the job {outcome} ({'; '.join(errors)})"
-        await runner.orders.await_interruptible_step(report_checkpoint_problem(runner, text, lost=True))
+        await runner.stop_requests.await_interruptible_step(report_checkpoint_problem(runner, text, lost=True))
 
 
 async def _list_restorable_checkpoints(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
@@ -71,12 +71,12 @@ async def _fetch_and_unpack_checkpoint(runner: JobContext, saved: ResolvedInput)
     """Unpack a checkpoint, unless the directory is based on it. Raises FetchFailed, BadCheckpoint and OSError."""
     if not await runner.resources.run_in_disk_pool(runner.checkpoint.is_based_on, saved.digest):
         runner.report_starting()
-        packed = await runner.orders.await_interruptible_step(fetch_input_file(runner, saved))
+        packed = await runner.stop_requests.await_interruptible_step(fetch_input_file(runner, saved))
         await runner.resources.run_in_disk_pool(runner.checkpoint.unpack, packed, saved.digest)
 
 
-async def save_after_failure(runner: JobContext, end: JobOutcome) -> None:
-    if end.failure is not None and not runner.job.rank:
+async def save_checkpoint_after_failure(runner: JobContext, outcome: JobOutcome) -> None:
+    if outcome.failure is not None and not runner.job.rank:
         await save_checkpoint(runner)
 
 
@@ -84,7 +84,7 @@ async def save_checkpoint(runner: JobContext) -> None:
     """Store and register the contents of the checkpoint directory, so that the work item's next job can resume."""
     resources, checkpoint = runner.resources, runner.checkpoint
     try:
-        fetched = await runner.orders.await_interruptible_step(resources.driver.checkpoint(runner.folder))
+        fetched = await runner.stop_requests.await_interruptible_step(resources.driver.checkpoint(runner.folder))
         if fetched is not None:
             await resources.run_in_disk_pool(checkpoint.unpack, fetched, "")
             await resources.run_in_disk_pool(fetched.unlink)  # The archive would count against the space for logs.
@@ -95,7 +95,7 @@ async def save_checkpoint(runner: JobContext) -> None:
     except JobPreparationCancelled:
         return
     except (BadCheckpoint, OSError) as error:
-        await report_not_saved(runner, str(error))
+        await report_checkpoint_not_saved(runner, str(error))
         return
     if packed is not None and await register_checkpoint(runner, *packed):
         await resources.run_in_disk_pool(checkpoint.record_saved_digest, packed[0])
@@ -115,13 +115,13 @@ async def _reject_truncated_checkpoint(runner: JobContext) -> None:
 async def register_checkpoint(runner: JobContext, digest: str, size_bytes: int) -> bool:
     """Register a checkpoint archive under the job's fencing token. Return False if the cluster rejects it."""
     with runner.resources.store.blobs.pin_files([digest]):  # The cluster may take a long time to respond.
-        accepted = isinstance(await runner.report(SaveCheckpoint(*runner.key, digest, size_bytes)), Done)
+        accepted = isinstance(await runner.report_to_cluster(SaveCheckpoint(*runner.key, digest, size_bytes)), Done)
     if accepted:
         runner.events.files_registered.emit([digest])
     return accepted
 
 
-async def report_not_saved(runner: JobContext, error: str) -> None:
+async def report_checkpoint_not_saved(runner: JobContext, error: str) -> None:
     """Log why a checkpoint was not saved or uploaded, and report it to the cluster."""
     log.warning("event=checkpoint_not_saved job=%s error=%s", runner.job.job, error)
     await report_checkpoint_problem(runner, f"the checkpoint was not saved: {error}", lost=False)
@@ -132,4 +132,4 @@ async def report_checkpoint_problem(runner: JobContext, text: str, *, lost: bool
     if runner.resources.replica.feature_level >= CHECKPOINT_REPLICATION:
         # The text may contain file names that are not valid UTF-8.
         printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM_CHARS]
-        await runner.report(ReportCheckpointProblem(*runner.key, lost, printable))
+        await runner.report_to_cluster(ReportCheckpointProblem(*runner.key, lost, printable))

@@ -21,7 +21,7 @@ from statemachine.settings.templates import Template
 MIN_PAUSE_S = 0.05
 
 
-async def discard_local_checkpoint(runner: JobContext, start: PreparedJob) -> None:
+async def discard_local_checkpoint(runner: JobContext, prepared: PreparedJob) -> None:
     """Delete checkpoint files that an earlier attempt left on this node, so that all members resume from the same ones.
 
     Rank 0 may have saved files that it could not register, and the other ranks' files are never registered.
@@ -30,7 +30,7 @@ async def discard_local_checkpoint(runner: JobContext, start: PreparedJob) -> No
         await runner.resources.run_in_disk_pool(runner.checkpoint.discard)
 
 
-async def wait_at_barrier(runner: JobContext, start: PreparedJob) -> None:
+async def wait_at_gang_start_barrier(runner: JobContext, prepared: PreparedJob) -> None:
     """Report that this member is prepared, and wait for the others. The job then has the rendezvous address."""
     if not runner.job.gang:
         return
@@ -48,11 +48,11 @@ async def wait_at_barrier(runner: JobContext, start: PreparedJob) -> None:
             except OSError as error:
                 raise JobStartError("infrastructure", f"cannot reserve a port on {address}: {error}") from error
             command = replace(command, address=address, port=port_holder.getsockname()[1])
-        response = await runner.orders.await_interruptible_step(runner.report(command))
-        runner.orders.raise_if_cancelled()
+        response = await runner.stop_requests.await_interruptible_step(runner.report_to_cluster(command))
+        runner.stop_requests.raise_if_cancelled()
         if isinstance(response, Rejected):
             raise JobStartError("infrastructure", f"cannot join the start barrier: {response.detail}")
-        runner.job = await runner.orders.await_interruptible_step(_wait_for_other_members(runner))
+        runner.job = await runner.stop_requests.await_interruptible_step(_wait_for_other_members(runner))
     runner.assignment = replace(runner.assignment, job=runner.job)
 
 
@@ -68,19 +68,19 @@ async def _wait_for_other_members(runner: JobContext) -> Job:
         await asyncio.sleep(MIN_PAUSE_S)
 
 
-def without_result_rules(template: Template) -> Template:
+def remove_output_rules(template: Template) -> Template:
     """Return the template for a rank other than 0, from which no outputs are collected."""
     return replace(template, outputs=(), summary="", result=())
 
 
-async def apply_member_outcome(runner: JobContext, end: JobOutcome) -> None:
+async def adjust_gang_member_outcome(runner: JobContext, outcome: JobOutcome) -> None:
     """Turn a partial result into a stop, so that the gang resumes from its checkpoint. Only rank 0 needs a result."""
     if not runner.job.gang:
         return
-    if end.success is not None and end.success.stopped:
-        end.record_failure(Failure("stopped", "the job was stopped before it finished", end.success.exit_code))
-    elif runner.job.rank and (end.failure is None or _is_missing_result(end.failure)):
-        end.success, end.failure = Success({}, {}, (), None, stopped=False, exit_code=0), None
+    if outcome.success is not None and outcome.success.stopped:
+        outcome.record_failure(Failure("stopped", "the job was stopped before it finished", outcome.success.exit_code))
+    elif runner.job.rank and (outcome.failure is None or _is_missing_result(outcome.failure)):
+        outcome.success, outcome.failure = Success({}, {}, (), None, stopped=False, exit_code=0), None
 
 
 def _is_missing_result(failure: Failure) -> bool:

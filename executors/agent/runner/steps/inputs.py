@@ -12,23 +12,23 @@ from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 
 
-async def fetch_inputs(runner: JobContext, start: PreparedJob) -> None:
+async def fetch_inputs(runner: JobContext, prepared: PreparedJob) -> None:
     inputs, resources = runner.assignment.inputs, runner.resources
 
     def find_local_inputs() -> dict[str, Path]:
         paths = {item.name: resources.store.blobs.touch(item.digest) for item in inputs}
         return {name: path for name, path in paths.items() if path is not None}
 
-    start.files = await resources.run_in_disk_pool(find_local_inputs) if inputs else {}
-    missing = [item for item in inputs if item.name not in start.files]
+    prepared.files = await resources.run_in_disk_pool(find_local_inputs) if inputs else {}
+    missing = [item for item in inputs if item.name not in prepared.files]
     if missing:
         runner.report_starting()
         fetching = asyncio.gather(*(fetch_input_file(runner, item) for item in missing))
         try:
-            paths = await runner.orders.await_interruptible_step(fetching)
+            paths = await runner.stop_requests.await_interruptible_step(fetching)
         except FetchFailed as error:
             raise JobStartError("infrastructure", str(error)) from error
-        start.files |= {item.name: path for item, path in zip(missing, paths, strict=True)}
+        prepared.files |= {item.name: path for item, path in zip(missing, paths, strict=True)}
 
 
 async def fetch_input_file(runner: JobContext, item: ResolvedInput) -> Path:

@@ -31,10 +31,10 @@ from statemachine.settings.projects import ProjectVersion
 from statemachine.state import State
 
 
-async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
+async def prepare_player_builds(runner: JobContext, prepared: PreparedJob) -> None:
     """If a player is a code version, build it and pass its directory as `{tree_a}` or `{tree_b}`."""
     template, projects = runner.assignment.template, runner.resources.store.projects
-    if template is None or start.template is None or projects is None or not template.project:
+    if template is None or prepared.template is None or projects is None or not template.project:
         return
     for side in "ab":
         prefix = version_players.extract_build_digest_prefix(
@@ -49,14 +49,16 @@ async def prepare_player_builds(runner: JobContext, start: PreparedJob) -> None:
                 partial(_find_code_version, project=template.project, prefix=prefix)
             )
             fetch = partial(fetch_input_file, runner, archive)
-            tree = await runner.orders.await_interruptible_step(
+            tree = await runner.stop_requests.await_interruptible_step(
                 projects.get_or_build_version(version, fetch, template.defaults.get("python", ""))
             )
         except (FetchFailed, ReplicaError, OSError) as error:
             raise JobStartError("infrastructure", f"cannot fetch the code of player {side}: {error}") from error
         except (ProgramUnavailable, BuildFailed, TreeArchiveError) as error:
             raise JobStartError("user", f"player {side} cannot play: {error}") from error
-        start.template = replace(start.template, defaults={**start.template.defaults, f"tree_{side}": str(tree)})
+        prepared.template = replace(
+            prepared.template, defaults={**prepared.template.defaults, f"tree_{side}": str(tree)}
+        )
 
 
 def _find_code_version(state: State, project: str, prefix: str) -> tuple[ProjectVersion, queries.ResolvedInput]:
@@ -68,9 +70,9 @@ def _find_code_version(state: State, project: str, prefix: str) -> tuple[Project
     raise ProgramUnavailable(f"version {prefix} of the project is no longer available")
 
 
-async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
+async def prepare_players(runner: JobContext, prepared: PreparedJob) -> None:
     spec, resources = runner.assignment.work.spec, runner.resources
-    if spec.template != version_players.TEMPLATE or start.template is None:
+    if spec.template != version_players.TEMPLATE or prepared.template is None:
         return
     if resources.store.projects is None:
         release_unrunnable_job(runner, spec.template, "project code cannot be deployed to SSH hosts", lasting=True)
@@ -85,7 +87,7 @@ async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
 
         try:
             stage_program = await resources.replica.read(find_player_program)
-            template, _ = await runner.orders.await_interruptible_step(
+            template, _ = await runner.stop_requests.await_interruptible_step(
                 prepare_stage_program(resources, stage_program, participant_model_digest(player))
             )
         except (FileFetchError, ReplicaError) as error:
@@ -93,6 +95,6 @@ async def prepare_players(runner: JobContext, start: PreparedJob) -> None:
         except ProgramUnavailable as error:
             raise JobStartError("user", f"player {name} cannot play: {error}") from error
         sides.append(MatchSide(template, stage_program.config, stage_program.params))
-    start.template = replace(
-        start.template, defaults={**start.template.defaults, "sides": msgspec.json.encode(sides).decode()}
+    prepared.template = replace(
+        prepared.template, defaults={**prepared.template.defaults, "sides": msgspec.json.encode(sides).decode()}
     )

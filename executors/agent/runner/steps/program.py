@@ -9,8 +9,8 @@ import msgspec
 from msgspec.structs import replace
 
 from executors.agent.reconcile import LocalJobPhase
-from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError
 from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
@@ -29,44 +29,46 @@ log = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def require_template(runner: JobContext, start: PreparedJob) -> None:
+async def require_template(runner: JobContext, prepared: PreparedJob) -> None:
     if runner.assignment.template is None:
         name = runner.assignment.work.spec.template
         raise JobStartError("user", f"the setting template/{name} does not exist; set it and retry the item")
-    start.template = runner.assignment.template
+    prepared.template = runner.assignment.template
 
 
-async def create_job_dir(runner: JobContext, start: PreparedJob) -> None:
+async def create_job_dir(runner: JobContext, prepared: PreparedJob) -> None:
     """Create the job directory with the job's input files, and build the instructions for its shim."""
     resources, driver, checkpoint = runner.resources, runner.resources.driver, runner.assignment.checkpoint
-    template = start.template
+    template = prepared.template
     assert template is not None  # Checked by `require_template`.
     try:
-        start.order = await run_in_thread_pool(resources.start_pool, _write_job_description, runner, template, start)
+        prepared.order = await run_in_thread_pool(
+            resources.start_pool, _write_job_description, runner, template, prepared
+        )
         checkpoint_archive = resources.store.blobs.path(checkpoint.digest) if checkpoint else None
-        await runner.orders.await_interruptible_step(
-            driver.populate(runner.folder, start.files, template, checkpoint_archive)
+        await runner.stop_requests.await_interruptible_step(
+            driver.populate(runner.folder, prepared.files, template, checkpoint_archive)
         )
     except ProgramNotInstalled as error:
-        _handle_not_installed(runner, error)
+        _handle_missing_program(runner, error)
     except (templates.TemplateError, BadInputName, ValueError) as error:
         raise JobStartError("user", str(error)) from error
     except OSError as error:
         raise JobStartError("infrastructure", f"cannot create the job directory: {error}") from error
 
 
-def _handle_not_installed(runner: JobContext, error: ProgramNotInstalled) -> NoReturn:
-    """Release or fail a job whose template needs a path that this machine lacks. Raises Cancelled or NotStarted."""
+def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> NoReturn:
+    """Release or fail a job whose program is missing here. Always raises JobPreparationCancelled or JobStartError."""
     if runner.resources.replica.feature_level < PROGRAM_STATUS:
         raise JobStartError("user", str(error)) from error
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
-def _write_job_description(runner: JobContext, template: Template, start: PreparedJob) -> ShimOrder:
+def _write_job_description(runner: JobContext, template: Template, prepared: PreparedJob) -> ShimOrder:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     resources, assignment = runner.resources, runner.assignment
     program = resources.driver.program_context(runner.folder)
-    paths = runner.folder.prepare(assignment, start.files, template, program)
+    paths = runner.folder.prepare(assignment, prepared.files, template, program)
     gang_variables = interface_variables(resources.options.gang_interface) if runner.job.gang else {}
     order = templates.render(template, assignment.work.spec, runner.job, paths, {**program.environ, **gang_variables})
     return replace(
@@ -78,12 +80,13 @@ def _write_job_description(runner: JobContext, template: Template, start: Prepar
     )
 
 
-async def start_program(runner: JobContext, start: PreparedJob) -> None:
-    """Start the job process under a shim, recording the start in the state database before and after. Raises
-    NotStarted.
+async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
+    """Start the job process under a shim, recording the start in the state database before and after.
+
+    Raises JobStartError and JobPreparationCancelled.
     """
     resources, driver, path = runner.resources, runner.resources.driver, runner.folder.path
-    assert start.order is not None  # Set by `create_job_dir`.
+    assert prepared.order is not None  # Set by `create_job_dir`.
     start_s = resources.clock.boot_s()
     lease_ends_s = runner.runtime.last_heartbeat_s + runner.job.lease_ms / 1000
     assignment = _encode_assignment(runner.assignment)
@@ -97,16 +100,16 @@ async def start_program(runner: JobContext, start: PreparedJob) -> None:
         secrets = (
             await run_in_thread_pool(resources.start_pool, secrets_file.read, env_file) if env_file is not None else {}
         )
-        process = await driver.start(path, start.order, lease_ends_s, secrets)
+        process = await driver.start(path, prepared.order, lease_ends_s, secrets)
     except InvalidTextError as error:
-        runner.release(str(error))  # The node reports this error and accepts no jobs until it is fixed.
-        raise JobPreparationCancelled(runner.orders.cancel_reason) from error
+        runner.release_to_cluster(str(error))  # The node reports this error and accepts no jobs until it is fixed.
+        raise JobPreparationCancelled(runner.stop_requests.cancel_reason) from error
     except ProgramNotInstalled as error:
-        _handle_not_installed(runner, error)
+        _handle_missing_program(runner, error)
     except OSError as error:
         raise JobStartError("infrastructure", f"cannot start the job's shim process: {error}") from error
     try:
-        await run_in_thread_pool(resources.start_pool, resources.state_db.handle, *runner.key, process)
+        await run_in_thread_pool(resources.start_pool, resources.state_db.record_shim_process, *runner.key, process)
     except StateDbError as error:
         # The work item will be requeued, so its unrecorded process must not keep running.
         await driver.end(path, process)
@@ -122,9 +125,9 @@ async def start_program(runner: JobContext, start: PreparedJob) -> None:
         restart_count = runner.restarts.count
         log.info("event=job_restarted job=%s fence=%d restart=%d pid=%d", *runner.key, restart_count, process.pid)
     # Apply any request that arrived while the shim was starting.
-    if runner.orders.disowned:
+    if runner.stop_requests.disowned:
         runner.kill()
-    elif runner.orders.release_reason:
+    elif runner.stop_requests.release_reason:
         runner.stop("asked")
 
 

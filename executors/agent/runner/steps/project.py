@@ -11,7 +11,7 @@ from executors.storage.fetch import FetchFailed
 from executors.storage.tar_extraction import TreeArchiveError
 
 
-async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
+async def prepare_project(runner: JobContext, prepared: PreparedJob) -> None:
     template, version, packed = runner.assignment.template, runner.assignment.version, runner.assignment.packed
     if template is None or not template.project:
         return
@@ -25,7 +25,7 @@ async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
         release_unrunnable_job(runner, version.digest, text, lasting=True)
     runner.report_starting()
     try:
-        tree = await runner.orders.await_interruptible_step(
+        tree = await runner.stop_requests.await_interruptible_step(
             projects.get_or_build_version(
                 version, partial(fetch_input_file, runner, packed), template.defaults.get("python", "")
             )
@@ -37,4 +37,4 @@ async def prepare_project(runner: JobContext, start: PreparedJob) -> None:
             runner.runtime.program_failures.record_fetch_failure(packed)
         text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
         release_unrunnable_job(runner, version.digest, text)
-    start.template = bind_template_to_build(template, version, tree)
+    prepared.template = bind_template_to_build(template, version, tree)

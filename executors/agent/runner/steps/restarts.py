@@ -20,11 +20,11 @@ from executors.agent.reconcile import LocalJobPhase
 from executors.agent.runner.restart_policy import (
     ProcessFailureDetails,
     RestartDenied,
+    decide_restart_delay_s,
     exited_without_stop_request,
-    restart_delay_s,
 )
-from executors.agent.runner.steps.orders import JobPreparationCancelled
 from executors.agent.runner.steps.step import JobContext, JobOutcome, LocalRestartState, PreparedJob
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError
 from executors.process import shim_client
 from executors.results.outcome import Failure
@@ -40,17 +40,17 @@ MAX_RESTART_ERROR_CHARS = 1000
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
+async def schedule_local_restart(runner: JobContext, outcome: JobOutcome) -> None:
     """Schedule a restart of the failed process on this node, if the template and the cluster allow it."""
     template = runner.assignment.template
     # A member of a gang cannot rejoin the others, so the cluster restarts the whole gang.
     policy = template.restart if template and not runner.job.gang else None
-    if end.failure is None or not end.collected or policy is None:
+    if outcome.failure is None or not outcome.collected or policy is None:
         return
-    resources, path, failure, restarts = runner.resources, runner.folder.path, end.failure, runner.restarts
+    resources, path, failure, restarts = runner.resources, runner.folder.path, outcome.failure, runner.restarts
     exit_record = await resources.run_in_disk_pool(shim_client.read_exit_record, path)
     try:
-        all_exited = await runner.orders.await_interruptible_step(resources.driver.end_leftovers(path))
+        all_exited = await runner.stop_requests.await_interruptible_step(resources.driver.end_leftovers(path))
     except JobPreparationCancelled:
         return
     except OSError:
@@ -58,14 +58,14 @@ async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
     failed = ProcessFailureDetails(
         error_class=failure.error_class,
         restarts=restarts.count,
-        by_itself=exited_without_stop_request(exit_record, runner.orders.stop_cause),
-        gone=all_exited,
+        exited_without_request=exited_without_stop_request(exit_record, runner.stop_requests.stop_cause),
+        all_processes_exited=all_exited,
         lease_ends_s=runner.lease_ends_s,
         limit_s=runner.started_at_s + runner.job.timeout_ms / 1000 if runner.job.timeout_ms else 0.0,
     )
     now_s = resources.clock.boot_s()
     try:
-        delay_s = restart_delay_s(policy, failed, now_s, random.random())
+        delay_s = decide_restart_delay_s(policy, failed, now_s, random.random())
         await _report_restart(runner, failure, now_s + delay_s)
     except (RestartDenied, StateDbError) as reason:
         log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *runner.key, restarts.count, reason)
@@ -76,7 +76,7 @@ async def schedule_local_restart(runner: JobContext, end: JobOutcome) -> None:
     )  # fmt: skip
     runner.phase = LocalJobPhase.WAITING
     runner.process = None
-    end.over = True
+    outcome.skip_remaining_steps = True
     runner.events.gpus_freed.emit(runner.job.gpus)
     runner.events.reconcile_requested.set()
 
@@ -85,7 +85,7 @@ async def _report_restart(runner: JobContext, failure: Failure, due_s: float) ->
     """Report a restart to the cluster and record it locally. Raises RestartDenied and StateDbError."""
     count, error = runner.restarts.count + 1, failure.error[:MAX_RESTART_ERROR_CHARS] or "no error message"
     command = RestartJob(*runner.key, count, failure.error_class, error, runner.resources.clock.wall_ms())
-    if obstacle := _extract_denial_reason(await runner.report(command)):
+    if obstacle := _extract_denial_reason(await runner.report_to_cluster(command)):
         raise RestartDenied(obstacle)
     runner.resources.state_db.record_pending_restart(*runner.key, count, due_s, _encode(failure))
     runner.restarts = LocalRestartState(count, failure, due_s)
@@ -93,24 +93,24 @@ async def _report_restart(runner: JobContext, failure: Failure, due_s: float) ->
 
 async def wait_for_restart(runner: JobContext) -> None:
     """Wait until the job process may restart, or until the job is reassigned or released."""
-    if not runner.orders.cancel_reason:
+    if not runner.stop_requests.cancel_reason:
         with contextlib.suppress(JobPreparationCancelled):
-            await runner.orders.await_interruptible_step(runner.restarts.permitted.wait())
+            await runner.stop_requests.await_interruptible_step(runner.restarts.permitted.wait())
     runner.phase = LocalJobPhase.PREPARING
 
 
-async def confirm_restart(runner: JobContext, start: PreparedJob) -> None:
+async def confirm_restart(runner: JobContext, prepared: PreparedJob) -> None:
     """Before a restart, confirm with the cluster that the job may continue, and switch to a new job directory."""
     if runner.restarts.failure is None:
         return
-    orders = runner.orders
-    denial_reason = await orders.await_interruptible_step(_check_restart_with_cluster(runner))
+    stop_requests = runner.stop_requests
+    denial_reason = await stop_requests.await_interruptible_step(_check_restart_with_cluster(runner))
     if denial_reason:
-        orders.release_reason = denial_reason
-    orders.raise_if_cancelled()
+        stop_requests.release_reason = denial_reason
+    stop_requests.raise_if_cancelled()
     previous_dir = runner.folder
     runner.restarts.due_s = 0.0
-    runner.use_job_dir()
+    runner.switch_to_latest_job_dir()
     await runner.resources.driver.clear(previous_dir)
 
 
@@ -120,7 +120,7 @@ async def _check_restart_with_cluster(runner: JobContext) -> str:
     Without this check, a job that was reassigned during the restart delay would run here until this node learned of it.
     """
     clock = runner.resources.clock
-    response = await runner.report(ReportJob(*runner.key, Actual.RUNNING, clock.wall_ms()))
+    response = await runner.report_to_cluster(ReportJob(*runner.key, Actual.RUNNING, clock.wall_ms()))
     lease_expired = clock.boot_s() >= runner.lease_ends_s
     return _extract_denial_reason(response) or ("the job's lease has expired" if lease_expired else "")
 

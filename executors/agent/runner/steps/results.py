@@ -13,9 +13,9 @@ from typing import IO, cast
 from msgspec import structs
 
 from executors.agent.artifacts.durable_copies import stage_outputs
-from executors.agent.runner.steps.gang import without_result_rules
-from executors.agent.runner.steps.orders import JobPreparationCancelled
+from executors.agent.runner.steps.gang import remove_output_rules
 from executors.agent.runner.steps.step import JobContext, JobOutcome
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.game_records import duplicates, importer
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import JobDir
@@ -37,29 +37,29 @@ from statemachine.types import Output
 log = logging.getLogger(__name__)
 
 
-async def collect_job_outputs(runner: JobContext, end: JobOutcome) -> None:
+async def collect_job_outputs(runner: JobContext, outcome: JobOutcome) -> None:
     """Copy the job's outputs into the local job directory, unless the job is no longer assigned to this node."""
     template, driver, path = runner.assignment.template, runner.resources.driver, runner.folder.path
-    if not runner.orders.disowned and template is not None:
+    if not runner.stop_requests.disowned and template is not None:
         try:
-            await runner.orders.await_interruptible_step(driver.collect(path, template))
+            await runner.stop_requests.await_interruptible_step(driver.collect(path, template))
         except JobPreparationCancelled:
             pass
         except OSError as error:
-            end.record_failure(Failure("infrastructure", f"cannot fetch the job's outputs: {error}"))
-            end.collected = False
-    if runner.orders.disowned:
+            outcome.record_failure(Failure("infrastructure", f"cannot fetch the job's outputs: {error}"))
+            outcome.collected = False
+    if runner.stop_requests.disowned:
         await driver.end_leftovers(path)
-        end.failure, end.over = None, True
+        outcome.failure, outcome.skip_remaining_steps = None, True
 
 
-async def set_job_outcome(runner: JobContext, end: JobOutcome) -> None:
-    if end.collected:
+async def set_job_outcome(runner: JobContext, outcome: JobOutcome) -> None:
+    if outcome.collected:
         verdict = await runner.resources.run_in_disk_pool(determine_outcome, runner)
         if isinstance(verdict, Failure):
-            end.record_failure(verdict)
+            outcome.record_failure(verdict)
         else:
-            end.success = verdict
+            outcome.success = verdict
 
 
 def determine_outcome(runner: JobContext) -> Success | Failure:
@@ -67,19 +67,19 @@ def determine_outcome(runner: JobContext) -> Success | Failure:
     template, resources = runner.assignment.template, runner.resources
     assert template is not None  # A job cannot start without a template.
     if runner.job.rank:
-        template = without_result_rules(template)
+        template = remove_output_rules(template)
     run_result_command = partial(resources.driver.run_result_command, runner.folder.path, template)
     work, is_preempted = runner.assignment.work, bool(runner.runtime.preemption_notice)
     return job_results.determine_job_outcome(
-        runner.folder, work, template, runner.orders.stop_cause, run_result_command, notice=is_preempted
+        runner.folder, work, template, runner.stop_requests.stop_cause, run_result_command, notice=is_preempted
     )
 
 
-async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
+async def reject_duplicate_games(runner: JobContext, outcome: JobOutcome) -> None:
     """Fail a job whose games duplicate the games of another work item."""
-    if end.success is None:
+    if outcome.success is None:
         return
-    moves = end.success.metrics.get(duplicates.MOVES)
+    moves = outcome.success.metrics.get(duplicates.MOVES)
     if not moves:
         return
     work = runner.assignment.work
@@ -87,41 +87,43 @@ async def reject_duplicate_games(runner: JobContext, end: JobOutcome) -> None:
         if duplicate_error := await runner.resources.replica.read(
             lambda state: duplicates.duplicate_games_error(state, work, moves)
         ):
-            end.record_failure(Failure("no_output", duplicate_error, end.success.exit_code))
+            outcome.record_failure(Failure("no_output", duplicate_error, outcome.success.exit_code))
 
 
-async def publish_job_result(runner: JobContext, end: JobOutcome) -> None:
-    if end.success is not None:
+async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
+    if outcome.success is not None:
         resources, commit = runner.resources, runner.folder.commit
         if commit and not runner.job.version and resources.replica.feature_level >= CODE_VERSIONS:
-            other_metrics = list(end.success.metrics.items())[: MAX_METRICS - 1]
-            end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
+            other_metrics = list(outcome.success.metrics.items())[: MAX_METRICS - 1]
+            outcome.success = replace(outcome.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = resources.clock.wall_ms()
         template = runner.assignment.template
         has_state = template is not None and template.state and not runner.job.rank
         report = await resources.run_in_disk_pool(
-            _store_outputs, end.success, runner.job, runner.folder, resources.store.blobs, now_ms, has_state
+            _store_outputs, outcome.success, runner.job, runner.folder, resources.store.blobs, now_ms, has_state
         )
         if isinstance(report, Failure):
-            end.record_failure(report)
+            outcome.record_failure(report)
         else:
-            end.report = report
+            outcome.report = report
 
 
-async def upload_ephemeral_outputs(runner: JobContext, end: JobOutcome) -> None:
+async def upload_ephemeral_outputs(runner: JobContext, outcome: JobOutcome) -> None:
     """On an ephemeral node, upload the outputs to another node before the result is reported.
 
     If no node accepts them, the job fails, because its result could be counted and then lost with this node's disk.
     """
     resources = runner.resources
-    if resources.options.ephemeral and isinstance(end.report, CompleteJob):
-        digests = [output.digest for output in end.report.outputs]
+    if resources.options.ephemeral and isinstance(outcome.report, CompleteJob):
+        digests = [output.digest for output in outcome.report.outputs]
         with resources.store.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
             try:
-                await runner.orders.await_interruptible_step(stage_outputs(resources.store, resources.replica, digests))
+                await runner.stop_requests.await_interruptible_step(
+                    stage_outputs(resources.store, resources.replica, digests)
+                )
             except UploadFailed as error:
                 log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)
-                end.record_failure(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
+                outcome.record_failure(Failure("infrastructure", f"cannot upload the job's outputs: {error}"))
 
 
 def _store_outputs(
@@ -150,7 +152,7 @@ def _store_outputs(
         counts=success.counts,
         metrics=success.metrics,
         # Each file needs a game count, because a training job reads the newest files until it has enough games.
-        outputs=_with_game_counts(success.counts.get("games", 0), outputs),
+        outputs=_add_game_counts_to_outputs(success.counts.get("games", 0), outputs),
         match=success.match,
         stopped=success.stopped,
         exit_code=success.exit_code,
@@ -171,7 +173,7 @@ def _store_directory(directory: Path, blobs: BlobStore) -> tuple[str, int]:
         writer.abandon()  # This has no effect after a successful commit.
 
 
-def _with_game_counts(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
+def _add_game_counts_to_outputs(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
     """Divide a job's games among its games files that have no count, and likewise among its records."""
     as_games = [structs.replace(output, kind="games") for output in outputs if output.kind == RECORDS]
     record_counts = {output.path: output.counts for output in importer.distribute_game_count(games, as_games)}

@@ -7,15 +7,17 @@ from executors.agent.runner.steps.step import JobContext, JobStartError, Prepare
 from executors.jobs import machine_speed
 
 
-async def measure_machine_speed(runner: JobContext, start: PreparedJob) -> None:
-    if start.template is None or not machine_speed.needs_measurement(start.template):
+async def measure_machine_speed(runner: JobContext, prepared: PreparedJob) -> None:
+    if prepared.template is None or not machine_speed.needs_measurement(prepared.template):
         return
     resources = runner.resources
     runner.report_starting()
     # A probe runs on the job's own machine and cores, also if that is an SSH host.
     probes = ProbeRunner(resources.driver, resources.data_dir, resources.cpus)
     try:
-        speed = await runner.orders.await_interruptible_step(probes.run(machine_speed.SCRIPT, machine_speed.TIMEOUT_S))
+        speed = await runner.stop_requests.await_interruptible_step(
+            probes.run(machine_speed.SCRIPT, machine_speed.TIMEOUT_S)
+        )
     except ProbeError as error:
         raise JobStartError("infrastructure", f"cannot measure the speed of the machine: {error}") from error
-    start.template = machine_speed.add_speed_to_template(start.template, speed)
+    prepared.template = machine_speed.add_speed_to_template(prepared.template, speed)

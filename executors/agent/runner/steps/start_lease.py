@@ -18,20 +18,20 @@ from statemachine.errors import Done
 from statemachine.types import JobProgress
 
 
-async def require_full_lease(runner: JobContext, start: PreparedJob) -> None:
+async def require_full_lease(runner: JobContext, prepared: PreparedJob) -> None:
     """Obtain the job's full lease. Raises JobStartError, or JobPreparationCancelled if the job is being stopped."""
-    if runner.job.full_lease_ms and not await runner.orders.await_interruptible_step(_extend_lease(runner)):
-        runner.orders.raise_if_cancelled()
+    if runner.job.full_lease_ms and not await runner.stop_requests.await_interruptible_step(_extend_lease(runner)):
+        runner.stop_requests.raise_if_cancelled()
         raise JobStartError("infrastructure", "the cluster did not extend the job's start lease")
 
 
 async def _extend_lease(runner: JobContext) -> bool:
     """Ask the cluster for the full lease, and return whether it was granted. Release the job if it must not start."""
-    response = await runner.report(RenewJobs((JobProgress(*runner.key),)))
+    response = await runner.report_to_cluster(RenewJobs((JobProgress(*runner.key),)))
     if not isinstance(response, Done) or not isinstance(response.value, dict):
         return False
     if response.value["over"] or response.value["stop"]:
-        runner.release("stop requested before the job started")
+        runner.release_to_cluster("stop requested before the job started")
         return False
     runner.job = replace(runner.job, lease_ms=runner.job.full_lease_ms or runner.job.lease_ms, full_lease_ms=UNSET)
     runner.assignment = replace(runner.assignment, job=runner.job)
@@ -39,7 +39,7 @@ async def _extend_lease(runner: JobContext) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def extending_lease_for_downloads(runner: JobContext) -> AsyncIterator[None]:
+async def extend_lease_during_downloads(runner: JobContext) -> AsyncIterator[None]:
     """Give the preparation in the `async with` block the full lease if it is slow because files are still arriving."""
     if not runner.job.full_lease_ms:
         yield

@@ -11,7 +11,7 @@ from typing import NoReturn, Protocol
 from executors.agent.events import AgentEvents
 from executors.agent.reconcile import LocalJobPhase
 from executors.agent.resources import NodeResources
-from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
@@ -40,7 +40,7 @@ class LocalRestartState:
     permitted: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
-    def begun(self) -> int:
+    def started_restart_count(self) -> int:
         """The number of restarts, excluding a pending restart."""
         return self.count - bool(self.due_s)
 
@@ -56,7 +56,7 @@ class JobContext(Protocol):
     checkpoint: CheckpointDirectory
     folder: JobDir
     losses: LossRecorder | None
-    orders: JobStopRequests
+    stop_requests: JobStopRequests
     phase: LocalJobPhase
     process: ProcessIdentity | None
     restarts: LocalRestartState
@@ -69,12 +69,12 @@ class JobContext(Protocol):
     @property
     def lease_ends_s(self) -> float: ...
 
-    def use_job_dir(self) -> None: ...
+    def switch_to_latest_job_dir(self) -> None: ...
     def stop(self, cause: str) -> None: ...
     def kill(self) -> None: ...
-    def release(self, reason: str) -> None: ...
+    def release_to_cluster(self, reason: str) -> None: ...
     def report_starting(self) -> None: ...
-    async def report(self, command: Command) -> Result | None: ...
+    async def report_to_cluster(self, command: Command) -> Result | None: ...
 
 
 class JobStartError(Exception):
@@ -100,8 +100,8 @@ def release_unrunnable_job(
     runner.runtime.program_failures.record_failure(
         name, reason, resources.clock.boot_s(), template, paths, lasting=lasting
     )
-    runner.release(reason)
-    raise JobPreparationCancelled(runner.orders.cancel_reason)
+    runner.release_to_cluster(reason)
+    raise JobPreparationCancelled(runner.stop_requests.cancel_reason)
 
 
 @dataclass
@@ -126,7 +126,7 @@ class JobOutcome:
     #: The command that reports a successful result.
     report: CompleteJob | None = None
     #: Whether to skip the remaining steps.
-    over: bool = False
+    skip_remaining_steps: bool = False
 
     def record_failure(self, failure: Failure) -> None:
         self.success, self.failure = None, failure

@@ -38,7 +38,7 @@ async def test_a_job_completes_and_its_output_is_in_the_store_under_its_digest(t
         assert path.read_bytes() == made
         assert one.cluster.state.artifacts[output.digest].holders == ("n1",)
         await wait_until_async(lambda: not one.agent.runners)
-        assert not one.agent.resources.state_db.entries()
+        assert not one.agent.resources.state_db.list_job_records()
         assert not (one.folder("w.1") / "out").exists()
 
 

@@ -13,10 +13,10 @@ from executors.agent.runner.restart_policy import (
     NON_RESTARTABLE_ERRORS,
     ProcessFailureDetails,
     RestartDenied,
-    backoff_s,
+    add_restart_count_to_error,
+    compute_backoff_s,
+    decide_restart_delay_s,
     exited_without_stop_request,
-    restart_delay_s,
-    with_restart_count,
 )
 from executors.process.shim_client import ExitRecord
 from statemachine.settings.templates import Restart
@@ -29,7 +29,11 @@ NOW = 1_000.0
 
 def failed(error_class: str = "cuda", **more: Any) -> ProcessFailureDetails:
     return ProcessFailureDetails(
-        error_class, **({"restarts": 0, "by_itself": True, "gone": True, "lease_ends_s": NOW + 60} | more)
+        error_class,
+        **(
+            {"restarts": 0, "exited_without_request": True, "all_processes_exited": True, "lease_ends_s": NOW + 60}
+            | more
+        ),
     )
 
 
@@ -39,8 +43,8 @@ TABLE = [
     ("a class the template names", POLICY, failed("user"), 1.0),
     ("a class it does not name", replace(POLICY, on=("cuda",)), failed("user"), None),
     ("a policy of none", replace(POLICY, attempts=0), failed(), None),
-    ("told to stop, or by its lease", POLICY, failed(by_itself=False), None),
-    ("with processes that are left", POLICY, failed(gone=False), None),
+    ("told to stop, or by its lease", POLICY, failed(exited_without_request=False), None),
+    ("with processes that are left", POLICY, failed(all_processes_exited=False), None),
     ("memory", POLICY, failed("oom"), None),
     ("somebody else's SIGTERM", POLICY, failed("preempted"), None),
     ("its limit", POLICY, failed("timeout"), None),
@@ -59,15 +63,15 @@ TABLE = [
 def test_the_table_of_restarts(policy: Restart, what: ProcessFailureDetails, answer: float | None) -> None:
     if answer is None:
         with pytest.raises(RestartDenied):
-            restart_delay_s(policy, what, NOW, 0.0)
+            decide_restart_delay_s(policy, what, NOW, 0.0)
     else:
-        assert restart_delay_s(policy, what, NOW, 0.0) == answer
+        assert decide_restart_delay_s(policy, what, NOW, 0.0) == answer
 
 
 @pytest.mark.parametrize("error_class", NON_RESTARTABLE_ERRORS)
 def test_some_failures_are_not_restarted_even_if_the_template_names_them(error_class: str) -> None:
     with pytest.raises(RestartDenied, match=error_class):
-        restart_delay_s(replace(POLICY, on=(error_class,)), failed(error_class), NOW, 0.0)
+        decide_restart_delay_s(replace(POLICY, on=(error_class,)), failed(error_class), NOW, 0.0)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +79,7 @@ def test_some_failures_are_not_restarted_even_if_the_template_names_them(error_c
     [(0, 0.0, 1.0), (0, 0.5, 1.25), (1, 0.0, 2.0), (2, 0.0, 3.0), (3, 0.0, 3.0), (19, 0.9, 4.35)],
 )
 def test_delay_doubles_up_to_its_cap_before_jitter_is_applied(restarts: int, draw: float, waits: float) -> None:
-    assert backoff_s(POLICY, restarts, draw) == pytest.approx(waits)
+    assert compute_backoff_s(POLICY, restarts, draw) == pytest.approx(waits)
 
 
 policies = st.builds(
@@ -92,8 +96,8 @@ failures = st.builds(
     ProcessFailureDetails,
     error_class=st.sampled_from((*NON_RESTARTABLE_ERRORS, "infrastructure", "cuda", "user", "poisoned", "hung")),
     restarts=st.integers(0, 25),
-    by_itself=st.booleans(),
-    gone=st.booleans(),
+    exited_without_request=st.booleans(),
+    all_processes_exited=st.booleans(),
     lease_ends_s=st.floats(0, 2_000),
     limit_s=st.one_of(st.just(0.0), st.floats(0, 5_000)),
 )
@@ -104,14 +108,14 @@ def test_a_restart_is_within_its_budget_its_bounds_its_lease_and_its_time(
     policy: Restart, what: ProcessFailureDetails, now_s: float, draw: float
 ) -> None:
     try:
-        delay_s = restart_delay_s(policy, what, now_s, draw)
+        delay_s = decide_restart_delay_s(policy, what, now_s, draw)
     except RestartDenied:
         return
     assert what.restarts < policy.attempts
     assert what.error_class in policy.on
     assert what.error_class not in NON_RESTARTABLE_ERRORS
-    assert what.by_itself
-    assert what.gone
+    assert what.exited_without_request
+    assert what.all_processes_exited
     assert now_s < what.lease_ends_s
     longest = policy.cap_ms * (1 + policy.jitter_percent / 100) / 1000
     assert min(policy.delay_ms, policy.cap_ms) / 1000 <= delay_s <= longest
@@ -121,9 +125,9 @@ def test_a_restart_is_within_its_budget_its_bounds_its_lease_and_its_time(
 @given(policy=policies)
 def test_no_program_is_started_again_more_often_than_its_template_allows(policy: Restart) -> None:
     for restarts in range(policy.attempts):
-        assert restart_delay_s(policy, failed(policy.on[0], restarts=restarts), NOW - 1e6, 0.0) >= 0
+        assert decide_restart_delay_s(policy, failed(policy.on[0], restarts=restarts), NOW - 1e6, 0.0) >= 0
     with pytest.raises(RestartDenied):
-        restart_delay_s(policy, failed(policy.on[0], restarts=policy.attempts), NOW - 1e6, 0.0)
+        decide_restart_delay_s(policy, failed(policy.on[0], restarts=policy.attempts), NOW - 1e6, 0.0)
 
 
 def test_shim_reports_who_terminated_the_program() -> None:
@@ -135,7 +139,7 @@ def test_shim_reports_who_terminated_the_program() -> None:
 
 
 def test_error_text_includes_the_restart_count() -> None:
-    assert with_restart_count(0, "it broke") == "it broke"
+    assert add_restart_count_to_error(0, "it broke") == "it broke"
     for count in (1, 2):
-        assert str(count) in with_restart_count(count, "it broke")
-        assert "it broke" in with_restart_count(count, "it broke")
+        assert str(count) in add_restart_count_to_error(count, "it broke")
+        assert "it broke" in add_restart_count_to_error(count, "it broke")

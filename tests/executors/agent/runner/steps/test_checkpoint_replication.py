@@ -189,6 +189,6 @@ async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_pa
         # The runner's reports now carry the wrong fencing token.
         runner.job = replace(current, fence=current.fence + 1)
         (directory / "step").write_text("2")
-        await wait_until_async(lambda: runner.orders.disowned)
+        await wait_until_async(lambda: runner.stop_requests.disowned)
         runner.job = current
         assert (kept(cluster), set(requested)) == ([digest], {digest})

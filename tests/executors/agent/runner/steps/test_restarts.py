@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from executors.agent.reconcile import AgentClusterView, read_agent_view
-from executors.agent.runner.restart_policy import with_restart_count
+from executors.agent.runner.restart_policy import add_restart_count_to_error
 from executors.jobs.logs import JobLogReader
 from executors.machine import host
 from executors.process import control as process_control
@@ -53,7 +53,7 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert (status.started, status.restarted, status.completed, status.failed) == (1, 2, 1, 0)
         assert JobLogReader(tmp_path).tail("w.1") == "start 3\n"
         await wait_until_async(lambda: not one.agent.runners)
-        assert not one.agent.resources.state_db.entries()
+        assert not one.agent.resources.state_db.list_job_records()
 
 
 async def test_persistent_failure_is_reported_once_with_the_last_error(
@@ -64,7 +64,7 @@ async def test_persistent_failure_is_reported_once_with_the_last_error(
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
-        assert with_restart_count(2, "") in row.error
+        assert add_restart_count_to_error(2, "") in row.error
         assert row.exit_code == 1
         assert "start 3 was in vain" in row.error
         assert len(starts(tmp_path)) == 3
@@ -156,7 +156,7 @@ ENDS = [
     ("a cancelled item", lambda one, job: one.cluster.must(CancelWork("w", "not needed")), "not needed"),
     (
         "an agent that stops its jobs",
-        lambda one, job: one.agent.runners.stop_all("stop-marker"),
+        lambda one, job: one.agent.runners.stop_all_jobs("stop-marker"),
         "stop-marker",
     ),
 ]
@@ -188,7 +188,7 @@ async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) 
         one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         await wait_until_async(lambda: not one.agent.runners)
         assert len(starts(tmp_path)) == 1
-        assert not one.agent.resources.state_db.entries()
+        assert not one.agent.resources.state_db.list_job_records()
 
 
 async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) -> None:

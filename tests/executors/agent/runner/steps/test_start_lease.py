@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.runner.steps import start_lease
-from executors.agent.runner.steps.orders import JobPreparationCancelled, JobStopRequests
 from executors.agent.runner.steps.step import JobStartError, PreparedJob
+from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import RenewJobs, ReportJob, StopJob
 from statemachine.commands.peers import RecordHeartbeats
@@ -38,18 +38,24 @@ def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
         state_machine.assign_work("w", "a"),
     )
     (assignment,) = node_job_assignments(cluster.state, "a")
-    orders = JobStopRequests()
+    stop_requests = JobStopRequests()
 
     async def report(command: RenewJobs) -> object:
         return cluster.apply(command)[0]
 
     def release(reason: str) -> None:
-        orders.release_reason = reason
-        orders.interrupt()
+        stop_requests.release_reason = reason
+        stop_requests.interrupt_current_step()
 
     transfers = SimpleNamespace(fetched_bytes=0, active_downloads={"file": SimpleNamespace(received_bytes=0)})
     job, resources = assignment.job, SimpleNamespace(store=SimpleNamespace(transfers=transfers))
-    fields = {"assignment": assignment, "resources": resources, "orders": orders, "report": report, "release": release}
+    fields = {
+        "assignment": assignment,
+        "resources": resources,
+        "stop_requests": stop_requests,
+        "report_to_cluster": report,
+        "release_to_cluster": release,
+    }
     return cluster, SimpleNamespace(job=job, key=(job.job, job.fence), **fields)
 
 
@@ -106,6 +112,6 @@ async def test_a_slow_download_extends_the_lease_and_a_stalled_one_does_not(
 
     virtual_time = SimpleNamespace(sleep=receive_one_byte_per_ms, create_task=create_task, gather=asyncio.gather)
     monkeypatch.setattr(start_lease, "asyncio", virtual_time)
-    async with start_lease.extending_lease_for_downloads(runner):
+    async with start_lease.extend_lease_during_downloads(runner):
         await asyncio.gather(*tasks)
     assert (cluster.job("w").lease_ms, runner.job.lease_ms) == (lease_ms, lease_ms)

@@ -39,7 +39,7 @@ class JobStopRequests:
             raise JobPreparationCancelled(self.cancel_reason)
 
     async def await_interruptible_step(self, step: Awaitable[T]) -> T:
-        """Await `step`, and raise JobPreparationCancelled if `interrupt` cancels it."""
+        """Await `step`, and raise JobPreparationCancelled if `interrupt_current_step` cancels it."""
         task: asyncio.Future[T] = asyncio.ensure_future(step)
         self._step = task
         try:
@@ -52,6 +52,6 @@ class JobStopRequests:
         finally:
             self._step = None
 
-    def interrupt(self) -> None:
+    def interrupt_current_step(self) -> None:
         if self._step is not None:
             self._step.cancel()
