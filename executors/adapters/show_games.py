@@ -58,7 +58,7 @@ class CellLayout:
     def display_cell(self, x: int, y: int) -> list[int]:
         return [y + self.middle, x + self.middle]
 
-    def lines(self, board: Any) -> list[str]:
+    def render_rows(self, board: Any) -> list[str]:
         indexes = range(self.size)
         symbols = [
             [" " if self.hexagons and abs(row + column - 2 * self.middle) > self.middle else "." for column in indexes]
@@ -70,11 +70,11 @@ class CellLayout:
             **{key: str(stack.controlling_player) for key, stack in board.stacks.items()},
         }
         for key, symbol in owners.items():
-            row, column = self.display_cell(*self.place(key))
+            row, column = self.display_cell(*self.parse_cell_key(key))
             symbols[row][column] = symbol
         return ["".join(line) for line in symbols]
 
-    def place(self, key: str) -> tuple[int, int]:
+    def parse_cell_key(self, key: str) -> tuple[int, int]:
         x, y, *_ = map(int, key.split(","))
         return x, y
 
@@ -83,24 +83,25 @@ def replay_positions(initial: Any, moves: list[Any], winner: int | None, replay:
     """Yield the positions of a game. `replay` applies a move to a state and returns the next state."""
     state, board = initial, CellLayout(initial.board_type.value, initial.board.size)
 
-    def shown() -> dict[str, Any]:
+    def describe_board() -> dict[str, Any]:
         heights = [
-            [*board.display_cell(*board.place(key)), str(s.stack_height)] for key, s in state.board.stacks.items()
+            [*board.display_cell(*board.parse_cell_key(key)), str(s.stack_height)]
+            for key, s in state.board.stacks.items()
         ]
         grid = {"grid": "hex"} if board.hexagons else {}
-        return {"board": board.lines(state.board), **grid, "labels": heights}
+        return {"board": board.render_rows(state.board), **grid, "labels": heights}
 
     for move in moves:
         if not move.type.value.startswith(PASS_MOVE_PREFIXES):
             cells = [board.display_cell(place.x, place.y) for place in (move.from_pos, move.to) if place is not None]
-            yield {**shown(), "player": move.player, "move": cells, "text": move.type.value.replace("_", " ")}
+            yield {**describe_board(), "player": move.player, "move": cells, "text": move.type.value.replace("_", " ")}
         state = replay(state, move)
     # Use the recorded winner, because the rules cannot determine the winner of a truncated game.
     players = [player.player_number for player in state.players]
-    yield {**shown(), "value": [float(n == winner) if winner else round(1 / len(players), 3) for n in players]}
+    yield {**describe_board(), "value": [float(n == winner) if winner else round(1 / len(players), 3) for n in players]}
 
 
-def positions_from_record(record: dict[str, Any]) -> list[dict[str, Any]]:
+def replay_json_record(record: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the positions of a JSON game record, or an empty list if the record omits forced moves."""
     from app.game_engine import GameEngine
     from app.models import BoardType, GameState, Move
@@ -116,7 +117,7 @@ def positions_from_record(record: dict[str, Any]) -> list[dict[str, Any]]:
         return []
 
 
-def positions_from_database(path: Path, line: bytes, board: str, players: int, number: int) -> list[dict[str, Any]]:
+def replay_database_game(path: Path, line: bytes, board: str, players: int, number: int) -> list[dict[str, Any]]:
     """Return the positions of a game in a database. If `line` is given, import it into the database first."""
     from app.db.game_replay import GameReplayDB
     from app.game_engine import GameEngine
@@ -148,10 +149,10 @@ def main() -> None:
     # Redirect stdout, because the checkout's modules also print to it.
     output, sys.stdout = sys.stdout, sys.stderr
     with tempfile.TemporaryDirectory() as folder:
-        game_positions = positions_from_record(json.loads(line)) if line else []
+        game_positions = replay_json_record(json.loads(line)) if line else []
         if not game_positions:
             path, number = (Path(folder, "game.db"), 1) if line else (args.file, args.number)
-            game_positions = positions_from_database(path, line, args.board_type, args.num_players, number)
+            game_positions = replay_database_game(path, line, args.board_type, args.num_players, number)
     for position in game_positions:
         output.write(json.dumps(position) + "\n")
     output.flush()

@@ -32,11 +32,11 @@ def find_resume_checkpoint(directory: Path, arguments: list[str]) -> Path | None
     epochs = parser.parse_known_args(arguments)[0].epochs
     # The early-stopping state is saved after its checkpoint and is not a checkpoint itself.
     files = [path for path in directory.glob("*.pth") if not path.stem.endswith("_early_stopping")]
-    usable = [path for path in files if completed_epochs(path) < epochs]
+    usable = [path for path in files if parse_completed_epochs(path) < epochs]
     return max(usable, key=lambda path: path.stat().st_mtime, default=None)
 
 
-def completed_epochs(checkpoint: Path) -> int:
+def parse_completed_epochs(checkpoint: Path) -> int:
     """Return the number of completed epochs, based on the file name. Emergency checkpoints number epochs from 0."""
     match = re.search(r"epoch_(\d+)$", checkpoint.stem)
     return int(match[1]) + ("emergency" in checkpoint.stem) if match else 0

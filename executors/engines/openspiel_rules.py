@@ -66,7 +66,7 @@ def load(rules: str) -> Any:
     return game
 
 
-def inspect(rules: str) -> GameFacts:
+def measure_game_properties(rules: str) -> GameFacts:
     """Load a game and measure it by playing random games. Raises UnsupportedGameError."""
     game = load("".join(rules.split()) if "fen=" not in rules else rules)
     generator, plies, most_choices = random.Random(0), 0, 0

@@ -46,7 +46,7 @@ def read_head(path: Path) -> bytes:
         return file.read(HEAD_BYTES)
 
 
-def content_problem(head: bytes) -> str:
+def describe_unusable_content(head: bytes) -> str:
     """Return the reason why a file that starts with these bytes cannot hold games or a model, or ""."""
     if not head.strip() and len(head) < HEAD_BYTES:
         return "the file is empty"

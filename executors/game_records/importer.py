@@ -89,7 +89,7 @@ def read(
         if not _may_be_compressed_by_selfplay(path, rules, declared_games):
             path = formats.decompress(path, formats.read_head(path), folder, max_bytes)
         head = formats.read_head(path)
-        if problem := formats.content_problem(head):
+        if problem := formats.describe_unusable_content(head):
             raise GameImportError(problem)
         file_format = formats.detect_format(head)
         rule = _select_output_rule(path.name, file_format, rules, is_ringrift=is_ringrift)

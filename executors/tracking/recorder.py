@@ -349,7 +349,9 @@ class LossRecorder:
                 if names:
                     points.append(point._replace(values={name: point.values[name] for name in names}))
             name = f"events.out.tfevents.{int(now_s)}.{self._job_dir.name}.r{state.revision + 1}"
-            write_atomically(self._run / name, tensorboard.file_header(now_s) + tensorboard.encode_points(points))
+            write_atomically(
+                self._run / name, tensorboard.encode_file_header(now_s) + tensorboard.encode_points(points)
+            )
             state.file, state.revision = name, state.revision + 1
             self._save_state()
             old_file.unlink()
@@ -365,7 +367,8 @@ class LossRecorder:
             size = file.tell()
             try:
                 file.write(
-                    (b"" if size else tensorboard.file_header(points[0].at_s)) + tensorboard.encode_points(points)
+                    (b"" if size else tensorboard.encode_file_header(points[0].at_s))
+                    + tensorboard.encode_points(points)
                 )
                 file.flush()
             except OSError:

@@ -55,7 +55,7 @@ def encode_points(points: Iterable[ScalarPoint]) -> bytes:
     return b"".join(_encode_record(_encode_point_event(point)) for point in points)
 
 
-def file_header(at_s: float) -> bytes:
+def encode_file_header(at_s: float) -> bytes:
     """Return the version record that starts an event file."""
     return _encode_record(_encode_version_event(at_s))
 

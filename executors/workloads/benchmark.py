@@ -50,11 +50,11 @@ def random_positions(game: AnyGame, count: int, generator: np.random.Generator) 
     """Return ``count`` unfinished positions after up to OPENING_PLIES random plies."""
     state: State = game.start(count)
     for _ in range(OPENING_PLIES):
-        state = _restart_finished(game, game.step(state, sample(game.legal(state), generator)))
+        state = _restart_finished_games(game, game.step(state, sample(game.legal(state), generator)))
     return state
 
 
-def _restart_finished(game: AnyGame, state: State) -> State:
+def _restart_finished_games(game: AnyGame, state: State) -> State:
     finished = np.flatnonzero(game.done(state))
     state.put(finished, game.start(len(finished)))
     return state
@@ -98,8 +98,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     spec = NetSpec.of(game, args.channels, args.blocks, lines=not game.openspiel)
     network, generator = players.network(args.model or spec, game, args), players.generator(args.seed, selfplay.PLAY)
     print(f"device: {devices.select(args.device).name}", flush=True)
-    alone = network_speed(network, game.observe(random_positions(game, FULL_BATCH, generator)), args.seconds / 6)
-    print(f"network alone: {alone:,.0f} positions/s", flush=True)
+    network_positions_per_s = network_speed(
+        network, game.observe(random_positions(game, FULL_BATCH, generator)), args.seconds / 6
+    )
+    print(f"network alone: {network_positions_per_s:,.0f} positions/s", flush=True)
     counted = CountedAsyncNetwork(network) if isinstance(network, AsyncNetwork) else CountedNetwork(network)
     engine = players.search_engine(game, counted, generator, args)
     state = random_positions(game, args.batch, generator)
@@ -107,10 +109,10 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     while not plies or time.perf_counter() - start < args.seconds:
         if stop.requested:
             return EXIT_STOPPED
-        state = _restart_finished(game, game.step(state, engine.decide(state).action))
+        state = _restart_finished_games(game, game.step(state, engine.decide(state).action))
         plies += 1
     elapsed = time.perf_counter() - start
-    share = counted.positions / elapsed / alone
+    share = counted.positions / elapsed / network_positions_per_s
     print(
         f"one self-play job: {counted.positions / elapsed:,.0f} positions/s, "
         f"{plies * args.batch / elapsed:,.0f} moves/s, "

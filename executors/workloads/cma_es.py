@@ -146,7 +146,15 @@ def _results_to_costs(values: Sequence[str], maximize: bool) -> list[float | Non
     sign = -1.0 if maximize else 1.0
     valid_costs = [sign * float(text) for text in values if text not in ("", FAILED)] or [0.0]
     failure_cost = 2 * max(valid_costs) - min(valid_costs)
-    return [None if not text else failure_cost if text == FAILED else sign * float(text) for text in values]
+    costs: list[float | None] = []
+    for text in values:
+        if not text:
+            costs.append(None)
+        elif text == FAILED:
+            costs.append(failure_cost)
+        else:
+            costs.append(sign * float(text))
+    return costs
 
 
 def _serialize_state(fresh: Any, optimizer: Any, solutions: Sequence[Any]) -> str:

@@ -49,7 +49,7 @@ def select(requested: str) -> Device:
     if not required and not _has_gpu_driver():
         return CPU  # Avoid importing torch, which takes seconds.
     try:
-        return _verified_cuda_device()
+        return _select_and_test_cuda_device()
     except UnusableGpuError as error:
         if required:
             raise
@@ -65,13 +65,13 @@ def _has_gpu_driver() -> bool:
     return True
 
 
-def _verified_cuda_device() -> Device:
+def _select_and_test_cuda_device() -> Device:
     """Return the GPU after running one kernel on it. Raises UnusableGpuError with the cause and the fix."""
     import torch
 
     build = f"torch {torch.__version__} in {sys.executable}"
     if not torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
-        raise _unusable_gpu_error(
+        raise _build_unusable_gpu_error(
             f"{build} was built without CUDA",
             "Install a CUDA build of torch that matches the CUDA version shown by nvidia-smi",
         )
@@ -81,8 +81,8 @@ def _verified_cuda_device() -> Device:
         warnings.simplefilter("always")
         available = torch.cuda.is_available()
     if not available:
-        cause = f" ({_first_line(caught[-1].message)})" if caught else ""
-        raise _unusable_gpu_error(
+        cause = f" ({_extract_first_line(caught[-1].message)})" if caught else ""
+        raise _build_unusable_gpu_error(
             f"{build} finds no CUDA device{cause}",
             "If nvidia-smi shows an older CUDA version, install torch for that version or update the driver",
         )
@@ -93,16 +93,16 @@ def _verified_cuda_device() -> Device:
         if "no kernel image" not in str(error):
             raise  # Memory and device errors are classified separately.
         major, minor = torch.cuda.get_device_capability()
-        raise _unusable_gpu_error(
+        raise _build_unusable_gpu_error(
             f"{build} has no kernels for the {name}, compute capability {major}.{minor}",
             "Install a build of torch that supports this GPU",
         ) from error
     return Device("cuda", f"cuda ({name})")
 
 
-def _unusable_gpu_error(cause: str, fix: str) -> UnusableGpuError:
+def _build_unusable_gpu_error(cause: str, fix: str) -> UnusableGpuError:
     return UnusableGpuError(f"{UNUSABLE_GPU}: {cause}. {fix}, or run without a GPU.")
 
 
-def _first_line(message: object) -> str:
+def _extract_first_line(message: object) -> str:
     return str(message).partition("\n")[0][:160]

@@ -59,7 +59,10 @@ def launch(module: str, arguments: Sequence[str]) -> int | None:
         # torchrun's report would hide the end of the worker's output, from which the agent classifies the failure.
         rank, failure = error.get_first_failure()
         print(f"The training process with rank {rank} exited with code {failure.exitcode}.", file=sys.stderr)
-        return 128 - failure.exitcode if failure.exitcode < 0 else failure.exitcode or EXIT_FAILED
+        exit_code: int = failure.exitcode
+        if exit_code < 0:
+            return 128 - exit_code  # A signal terminated the process.
+        return exit_code or EXIT_FAILED
     return EXIT_OK
 
 
@@ -87,7 +90,7 @@ class SingleProcess:
         """End the communication with the other processes."""
 
 
-class _SilentJob(Job):
+class _NonPrimaryProcessJob(Job):
     """The job of a process other than the primary, which may share its directory. It only reads the checkpoint."""
 
     def progress(self, *args: Any, **options: Any) -> None:
@@ -110,7 +113,7 @@ class ProcessGroup(SingleProcess):
     def open_job(self, job_dir: Path | None) -> Job:
         if self.is_primary:
             return Job.open(job_dir)
-        return _SilentJob(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
+        return _NonPrimaryProcessJob(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
 
     def losses(self, function: LossFunction, network: nn.Module, batch: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
         rows = len(batch[0])

@@ -104,10 +104,12 @@ class Heuristic(Generic[S]):
             loses |= self.game.winning(next_state).any(1) & (self.game.mover(next_state) != mover)
             safe[row, action] = ~loses
         best = np.where(wins.any(1, keepdims=True), wins, np.where(safe.any(1, keepdims=True), safe, legal))
-        weights = best * self.game.preference if self.weights == Weights() else self._action_weights(state, best)
+        weights = (
+            best * self.game.preference if self.weights == Weights() else self._compute_action_weights(state, best)
+        )
         return Decision(sample(weights, self.generator), weights / weights.sum(1, keepdims=True))
 
-    def _action_weights(self, state: S, best: Array) -> Array:
+    def _compute_action_weights(self, state: S, best: Array) -> Array:
         """Return sampling weights, float [batch, actions], with a maximum of 1. Actions outside ``best`` get 0."""
         weights = self.weights
         own_lines, opponent_lines = cast(LineGame, self.game).lines(state)

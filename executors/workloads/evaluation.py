@@ -41,7 +41,7 @@ def seatings(seats: int) -> Array:
 def opening_plies(game: AnyGame, fewest: int) -> int:
     """Return the number of random opening plies needed to make duplicate openings within a match unlikely."""
     if game.openspiel:
-        sequences = np.cumprod(_opening_branching(game))
+        sequences = np.cumprod(_measure_opening_branching_factors(game))
         return min(max(fewest, int((sequences < SEQUENCES).sum()) + 1), len(sequences))
     plies = fewest
     while game.actions**plies < SEQUENCES:
@@ -49,7 +49,7 @@ def opening_plies(game: AnyGame, fewest: int) -> int:
     return plies
 
 
-def _opening_branching(game: AnyGame) -> list[float]:
+def _measure_opening_branching_factors(game: AnyGame) -> list[float]:
     """Return the mean number of legal actions at each ply of random games, for as long as an opening may be.
 
     An opening may take up to a third of a typical random game, so that the players decide the result.
@@ -75,7 +75,7 @@ class Openings:
         self.plies = plies
         self.generator = generator
         self.dealt = np.zeros(0, np.uint64)
-        self._most_plies = len(_opening_branching(game)) if game.openspiel else None
+        self._most_plies = len(_measure_opening_branching_factors(game)) if game.openspiel else None
 
     def deal(self, count: int) -> State:
         """Return ``count`` unused openings. Raises WorkloadError if nearly all games end during the opening."""

@@ -42,7 +42,7 @@ class TimedSearch(Generic[S]):
 
     def __init__(self, game: Game[S], network: Network, clock: Callable[[], float] = time.perf_counter) -> None:
         self._game = game
-        self._evaluate = Evaluator(game, self._ask, foresight=not game.openspiel)
+        self._evaluate = Evaluator(game, self._run_network_and_count_positions, foresight=not game.openspiel)
         self._network = network
         #: Number of positions evaluated by the network. Cached positions are excluded because they cost almost nothing.
         self._evaluated_count = 0
@@ -51,7 +51,7 @@ class TimedSearch(Generic[S]):
         for _ in range(TRIALS):
             self._search_within_time_budget(game.start(1))
 
-    def _ask(self, observation: Array) -> tuple[Array, Array]:
+    def _run_network_and_count_positions(self, observation: Array) -> tuple[Array, Array]:
         self._evaluated_count += len(observation)
         return self._network(observation)
 
@@ -67,7 +67,7 @@ class TimedSearch(Generic[S]):
             self.simulations = min(max(affordable_simulations, 1), 2 * self.simulations, MOST)
         return result
 
-    def _expected_scores(self, state: S, mover: int, search_score: float) -> Array:
+    def _estimate_player_scores(self, state: S, mover: int, search_score: float) -> Array:
         """Estimate each player's score.
 
         The player to move gets the search's estimate. The other players split the rest as the network predicts.
@@ -105,7 +105,7 @@ class OpenSpielPlayer(TimedSearch[OpenSpielState]):
             move=(),
             text=names[choice],
             labels=tuple((*cell, name) for action, name in names.items() for cell in view.cells(action)),
-            value=shares(self._expected_scores(state, int(state.mover[0]), float(result.score[0]))),
+            value=shares(self._estimate_player_scores(state, int(state.mover[0]), float(result.score[0]))),
             moves={name: view.cells(action) for action, name in names.items()},
             choice=names[choice],
         )
@@ -140,7 +140,7 @@ class ModelPlayer(TimedSearch[Drop]):
                 for column, cell in landing.items()
                 if policy[column] >= LEAST_SHARE
             ),
-            value=shares(self._expected_scores(state, mover, float(result.score[0]))),
+            value=shares(self._estimate_player_scores(state, mover, float(result.score[0]))),
             moves={str(column + 1): (cell,) for column, cell in landing.items()},
             choice=str(result.action[0] + 1),
         )

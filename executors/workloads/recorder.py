@@ -36,11 +36,11 @@ class Recorder:
             "search_score": search_score.astype(np.float32),
         }
         if isinstance(state, OpenSpielState):
-            choices = _action_matrix(state.choices.tolist())
+            choices = _pad_action_lists_to_matrix(state.choices.tolist())
             plies = zip(state.states, decision.action, self._started[number], strict=True)
             moves = [[action] if started else [*position.history(), action] for position, action, started in plies]
             policy = np.take_along_axis(columns["policy"], choices, 1) * (choices != NO_ACTION)
-            columns |= {"policy": policy, "choices": choices, "moves": _action_matrix(moves)}
+            columns |= {"policy": policy, "choices": choices, "moves": _pad_action_lists_to_matrix(moves)}
         self._started[number] = True
         self._plies.append(columns)
 
@@ -69,7 +69,7 @@ class Recorder:
         )
 
 
-def _action_matrix(rows: list[list[int]]) -> Array:
+def _pad_action_lists_to_matrix(rows: list[list[int]]) -> Array:
     """Return lists of actions as an int32 matrix that is padded with NO_ACTION."""
     matrix = np.full((len(rows), max(map(len, rows), default=1)), NO_ACTION, np.int32)
     for matrix_row, actions in zip(matrix, rows, strict=True):
@@ -88,7 +88,7 @@ def targets(score: Array, belief: Array, ply: Array, mover: Array | None = None)
     """
     target = score.copy()
     is_last_ply = np.append(ply[1:] == 0, True)
-    seats = _seats_in_next_row(score, ply, mover)
+    seats = _map_players_to_next_ply_columns(score, ply, mover)
     for turn in range(int(ply.max(initial=-1)), -1, -1):
         rows = np.flatnonzero((ply == turn) & ~np.isnan(belief))
         following = np.take_along_axis(target[(rows + 1) % len(target)], seats[rows], 1)
@@ -108,13 +108,13 @@ def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None)
     Positions that were not searched get NaN.
     """
     is_last_ply = np.append(ply[1:] == 0, True)
-    following = np.take_along_axis(np.roll(target, -1, 0), _seats_in_next_row(score, ply, mover), 1)
+    following = np.take_along_axis(np.roll(target, -1, 0), _map_players_to_next_ply_columns(score, ply, mover), 1)
     next_target = np.where(is_last_ply[:, None], score, following)
     estimates = (target - (1 - SEARCH_SHARE) * next_target) / SEARCH_SHARE
     return np.where((target == score).all(1, keepdims=True), np.nan, estimates)
 
 
-def _seats_in_next_row(score: Array, ply: Array, mover: Array | None) -> Array:
+def _map_players_to_next_ply_columns(score: Array, ply: Array, mover: Array | None) -> Array:
     """Return the column that each player of a row has in the next row, int64 [rows, players]."""
     mover = ply if mover is None else mover
     players = score.shape[1]

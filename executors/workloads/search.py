@@ -121,36 +121,38 @@ class GumbelSearch(Generic[S]):
         preference = np.where(
             evaluation.logits > IMPOSSIBLE / 2, noise.astype(np.float32) + evaluation.logits, IMPOSSIBLE
         )
-        tree = _Tree(self, root, evaluation, preference)
-        if tree.kept is not None:
-            preference = np.take_along_axis(preference, tree.kept[tree.origin], 1)
+        tree = _SearchTreeBatch(self, root, evaluation, preference)
+        if tree.edge_actions is not None:
+            preference = np.take_along_axis(preference, tree.edge_actions[tree.origin], 1)
         legal = preference > IMPOSSIBLE / 2
         round_sizes = self._round_sizes[legal.sum(1).clip(max=self._max_considered)]
         # Number of nodes that each tree has used before a round, including the root.
         used = 1 + round_sizes.cumsum(1) - round_sizes
         for round_ in range(np.count_nonzero(round_sizes.any(0))):
             games = np.flatnonzero(round_sizes[:, round_])
-            chosen = self._round_actions(tree, games, round_, round_sizes[games, round_], preference)
+            chosen = self._select_root_actions_for_round(tree, games, round_, round_sizes[games, round_], preference)
             rows, action = np.nonzero(chosen)
             roots = tree.origin[games[rows]]
             new_nodes = roots + used[games[rows], round_] + np.arange(len(rows)) - np.searchsorted(rows, rows)
             yield from tree.simulate(roots, action, new_nodes)
-        _, visits, completed = tree.searched(tree.origin)
+        _, visits, completed = tree.get_node_statistics(tree.origin)
         most_visited = legal & (visits == visits.max(1, keepdims=True))
         action = np.where(most_visited, preference + self._scale_q_values(visits, completed), 2 * IMPOSSIBLE).argmax(1)
-        if tree.kept is not None:
-            action = tree.kept[tree.origin, action]
-            visits, completed = tree.roots_with_all_actions(evaluation.logits)
+        if tree.edge_actions is not None:
+            action = tree.edge_actions[tree.origin, action]
+            visits, completed = tree.get_root_statistics_for_all_actions(evaluation.logits)
         policy = softmax(evaluation.logits + self._scale_q_values(visits, completed))
         return action, policy, (policy * completed).sum(1)
 
-    def _round_actions(self, tree: _Tree[S], games: Array, round_: int, sizes: Array, preference: Array) -> Array:
+    def _select_root_actions_for_round(
+        self, tree: _SearchTreeBatch[S], games: Array, round_: int, sizes: Array, preference: Array
+    ) -> Array:
         """Return the root actions to visit in a round, bool [games, width]: the best of the previous round."""
         preference = preference[games]
         eligible: Array = (preference > IMPOSSIBLE / 2) & (tree.visits[tree.origin[games]] == round_)
         halved = np.flatnonzero(eligible.sum(1) > sizes)
         if len(halved):
-            _, visits, completed = tree.searched(tree.origin[games[halved]])
+            _, visits, completed = tree.get_node_statistics(tree.origin[games[halved]])
             preference = np.where(eligible[halved], preference[halved], 2 * IMPOSSIBLE)
             first = (preference + self._scale_q_values(visits, completed)).argmax(1)
             # The first simulation of a round raises the maximum visit count, which weighs the remaining actions.
@@ -165,12 +167,12 @@ class GumbelSearch(Generic[S]):
         return weight * completed
 
 
-class _Tree(Generic[S]):
+class _SearchTreeBatch(Generic[S]):
     """The search trees of one batch. Each tree has a block of nodes: its root, and one node for each simulation.
 
     Each node has ``width`` edges, and an edge is identified by its flat index over (node, edge). If the game has more
-    actions than that, ``kept`` [nodes, width] holds the action of each edge. A root keeps the actions with the highest
-    ``preference``.
+    actions than that, ``edge_actions`` [nodes, width] holds the action of each edge. A root keeps the actions with the
+    highest ``preference``.
     """
 
     def __init__(self, search: GumbelSearch[S], root: S, evaluation: Evaluation, preference: Array) -> None:
@@ -181,35 +183,35 @@ class _Tree(Generic[S]):
         nodes = batch * block
         self.origin = np.arange(batch) * block
         self.states = root.take(np.arange(batch).repeat(block))
-        self.kept = np.zeros((nodes, width), np.int64) if width < game.actions else None
+        self.edge_actions = np.zeros((nodes, width), np.int64) if width < game.actions else None
         self.logits = np.zeros((nodes, width), np.float32)
         self.scores = np.zeros((nodes, game.players), np.float32)
         self.mover = np.zeros(nodes, np.int64)
-        self.own = np.zeros(nodes, np.float32)
+        self.mover_scores = np.zeros(nodes, np.float32)
         self.done = np.zeros(nodes, np.bool_)
         self.visits = np.zeros((nodes, width), np.float32)
         self.totals = np.zeros((nodes, width), np.float32)
         self.children = np.full(nodes * width, -1)
         # Cache each node's next edge, which changes only when a simulation passes through the node.
-        self.chosen = np.zeros(nodes, np.int64)
+        self.next_edge = np.zeros(nodes, np.int64)
         self._store_nodes(self.origin, evaluation, root, preference)
 
-    def searched(self, nodes: Array) -> tuple[Array, Array, Array]:
+    def get_node_statistics(self, nodes: Array) -> tuple[Array, Array, Array]:
         """Return the logits, visit counts and completed Q-values of the nodes, each of shape [nodes, width]."""
         # Fortran order lets numpy reduce over the short action axis for all nodes together, which is several times
         # faster.
         logits, visits, totals = (
             np.asfortranarray(field.take(nodes, 0)) for field in (self.logits, self.visits, self.totals)
         )
-        return logits, visits, _completed_q_values(logits, self.own.take(nodes), visits, totals)
+        return logits, visits, _compute_completed_q_values(logits, self.mover_scores.take(nodes), visits, totals)
 
-    def roots_with_all_actions(self, logits: Array) -> tuple[Array, Array]:
+    def get_root_statistics_for_all_actions(self, logits: Array) -> tuple[Array, Array]:
         """Return the visit counts and completed Q-values of the roots, each of shape [batch, actions]."""
-        assert self.kept is not None
+        assert self.edge_actions is not None
         visits, totals = np.zeros_like(logits), np.zeros_like(logits)
         for dense, field in ((visits, self.visits), (totals, self.totals)):
-            np.put_along_axis(dense, self.kept[self.origin], field[self.origin], 1)
-        return visits, _completed_q_values(logits, self.own[self.origin], visits, totals)
+            np.put_along_axis(dense, self.edge_actions[self.origin], field[self.origin], 1)
+        return visits, _compute_completed_q_values(logits, self.mover_scores[self.origin], visits, totals)
 
     def simulate(self, roots: Array, first_edge: Array, new_nodes: Array) -> Generator[None, None, None]:
         """Descend from each root through ``first_edge`` to a new or terminal node, and backpropagate its scores."""
@@ -224,7 +226,7 @@ class _Tree(Generic[S]):
             if not len(descending):
                 break
             node, paths = node[descending], paths[descending]
-            edge = node * width + self.chosen[node]
+            edge = node * width + self.next_edge[node]
             last_edge[paths] = edge
             edges.append(edge)
             paths_by_depth.append(paths)
@@ -241,7 +243,7 @@ class _Tree(Generic[S]):
 
     def _expand(self, edge: Array, new_nodes: Array) -> Generator[None, None, None]:
         """Add the nodes to which the edges lead."""
-        action = edge % self.width if self.kept is None else self.kept.take(edge)
+        action = edge % self.width if self.edge_actions is None else self.edge_actions.take(edge)
         state = self.game.step(self.states.take(edge // self.width), action)
         pending = self.search._submit(state)
         self.states.put(new_nodes, state)
@@ -254,24 +256,24 @@ class _Tree(Generic[S]):
     def _store_nodes(self, nodes: Array, evaluation: Evaluation, state: S, preference: Array) -> None:
         """Store the evaluation of new nodes. Until a node is visited, its improved policy is the network's policy."""
         mover, logits = self.game.mover(state), evaluation.logits
-        if self.kept is not None:
-            self.kept[nodes] = kept = np.argpartition(-preference, self.width - 1, 1)[:, : self.width]
-            logits = np.take_along_axis(logits, kept, 1)
+        if self.edge_actions is not None:
+            self.edge_actions[nodes] = edge_actions = np.argpartition(-preference, self.width - 1, 1)[:, : self.width]
+            logits = np.take_along_axis(logits, edge_actions, 1)
         self.logits[nodes] = logits
         self.scores[nodes] = evaluation.scores
         self.mover[nodes] = mover
-        self.own[nodes] = evaluation.scores[np.arange(len(mover)), mover]
-        self.chosen[nodes] = logits.argmax(1)
+        self.mover_scores[nodes] = evaluation.scores[np.arange(len(mover)), mover]
+        self.next_edge[nodes] = logits.argmax(1)
 
     def _select_actions(self, nodes: Array) -> None:
         """Select each node's next action: the one whose share of visits is furthest below the improved policy."""
-        logits, visits, completed = self.searched(nodes)
+        logits, visits, completed = self.get_node_statistics(nodes)
         improved = softmax(logits + self.search._scale_q_values(visits, completed))
         visit_deficit = improved - visits / (1 + visits.sum(1, keepdims=True))
-        self.chosen[nodes] = np.where(logits < IMPOSSIBLE / 2, IMPOSSIBLE, visit_deficit).argmax(1)
+        self.next_edge[nodes] = np.where(logits < IMPOSSIBLE / 2, IMPOSSIBLE, visit_deficit).argmax(1)
 
 
-def _completed_q_values(logits: Array, node_value: Array, visits: Array, totals: Array) -> Array:
+def _compute_completed_q_values(logits: Array, node_value: Array, visits: Array, totals: Array) -> Array:
     """Return the completed Q-value of each action.
 
     A visited action gets its mean score. Other actions get the mixed value (Danihelka et al., appendix D, equation 33).

@@ -87,7 +87,8 @@ class OpenSpielPositions(Positions):
 def concatenate_padded(arrays: Sequence[Array]) -> Array:
     """Concatenate arrays. Narrower matrices are padded: with NO_ACTION if they hold integers, and otherwise with 0."""
     if arrays[0].ndim == 2:
-        width, fill = max(array.shape[1] for array in arrays), NO_ACTION if arrays[0].dtype.kind == "i" else 0
+        width = max(array.shape[1] for array in arrays)
+        fill = NO_ACTION if arrays[0].dtype.kind == "i" else 0
         arrays = [
             array
             if array.shape[1] == width
@@ -138,7 +139,7 @@ def read(path: Path, config: str, height: int, width: int, players: int) -> Posi
     """
     arrays = _read_arrays(path, config, "")
     shapes = {"observation": (height, width), "policy": (width,), "score": (players,), "target": (players,)}
-    _validate(path, arrays, _DTYPES, shapes)
+    _validate_shard_arrays(path, arrays, _DTYPES, shapes)
     return Positions(**arrays)
 
 
@@ -150,7 +151,7 @@ def read_for(path: Path, game: AnyGame) -> Positions:
     shapes = {"observation": game.observe(game.start(0)).shape[1:], "moves": arrays["moves"].shape[1:2] or (1,)}
     shapes |= dict.fromkeys(("policy", "choices"), arrays["choices"].shape[1:2] or (1,))
     shapes |= dict.fromkeys(("score", "target"), (game.players,))
-    _validate(path, arrays, _OPENSPIEL_DTYPES, shapes)
+    _validate_shard_arrays(path, arrays, _OPENSPIEL_DTYPES, shapes)
     for name in ("choices", "moves"):
         if ((arrays[name] < NO_ACTION) | (arrays[name] >= game.actions)).any():
             raise WorkloadError(f"The {name} array in the data file {path} contains actions that do not exist.")
@@ -159,12 +160,12 @@ def read_for(path: Path, game: AnyGame) -> Positions:
 
 def openspiel_game(path: Path) -> str:
     """Return the OpenSpiel game that a shard contains, or "" for a built-in game. Raises WorkloadError."""
-    with _open(path) as archive:
-        return _text(archive.get("openspiel"))
+    with _open_shard(path) as archive:
+        return _decode_text_array(archive.get("openspiel"))
 
 
 @contextmanager
-def _open(path: Path) -> Iterator[Mapping[str, Array]]:
+def _open_shard(path: Path) -> Iterator[Mapping[str, Array]]:
     file_bytes = read_bounded(path, MAX_SHARD_BYTES, "data file")
     try:
         with np.load(io.BytesIO(file_bytes), allow_pickle=False) as archive:
@@ -173,15 +174,18 @@ def _open(path: Path) -> Iterator[Mapping[str, Array]]:
         raise WorkloadError(f"The data file {path} is not a self-play shard in the built-in format.") from error
 
 
-def _text(array: Array | None) -> str:
+def _decode_text_array(array: Array | None) -> str:
     return "" if array is None else array.tobytes().decode(errors="replace")
 
 
 def _read_arrays(path: Path, config: str, openspiel: str) -> dict[str, Array]:
-    with _open(path) as archive:
+    with _open_shard(path) as archive:
         if archive["format"].tolist() not in (FORMAT, OPENSPIEL_FORMAT):
             raise WorkloadError(f"The data file {path} has a format version that this release does not support.")
-        for stored, expected in ((_text(archive["config"]), config), (_text(archive.get("openspiel")), openspiel)):
+        for stored, expected in (
+            (_decode_text_array(archive["config"]), config),
+            (_decode_text_array(archive.get("openspiel")), openspiel),
+        ):
             if stored != expected:
                 raise WorkloadError(
                     f"The data file {path} contains games of {stored or 'a built-in game'}, "
@@ -194,7 +198,7 @@ def _read_arrays(path: Path, config: str, openspiel: str) -> dict[str, Array]:
         }
 
 
-def _validate(
+def _validate_shard_arrays(
     path: Path, arrays: Mapping[str, Array], dtypes: Mapping[str, type], row_shapes: Mapping[str, tuple[int, ...]]
 ) -> None:
     rows = arrays["game"].shape[:1]

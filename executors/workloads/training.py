@@ -132,10 +132,10 @@ def losses(
 ) -> tuple[Tensor, Tensor]:
     """Return the batch's mean cross-entropy losses for the policy and the scores, in nats."""
     logits, log_scores = network(observation)
-    return -(policy * _log_policy(logits, choices)).sum(1).mean(), -(score * log_scores).sum(1).mean()
+    return -(policy * _compute_log_policy(logits, choices)).sum(1).mean(), -(score * log_scores).sum(1).mean()
 
 
-def _log_policy(logits: Tensor, choices: Tensor | None = None) -> Tensor:
+def _compute_log_policy(logits: Tensor, choices: Tensor | None = None) -> Tensor:
     """Return the log probabilities of all actions, or of the legal actions ``choices`` if they are known."""
     if choices is not None:
         logits = logits.gather(1, choices.long().clamp(min=0)).masked_fill(choices == NO_ACTION, float(IMPOSSIBLE))
@@ -169,7 +169,9 @@ def condition(network: ResidualNet, window: Window) -> dict[str, str]:
     network.eval()
     with torch.inference_mode():
         logits, _ = network(observation)
-        log_policy = _log_policy(logits, *(choices[:EXAMINED].to(window.device) for choices in window.training[3:]))
+        log_policy = _compute_log_policy(
+            logits, *(choices[:EXAMINED].to(window.device) for choices in window.training[3:])
+        )
         entropy = float(-(log_policy.exp() * log_policy).sum(1).mean())
         dead = int(net.dead_units(network, observation).sum())
     return {"dead_units": f"{dead} of {SCORE_HIDDEN}", "policy_entropy": f"{entropy:.3f}"}
@@ -234,7 +236,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     job = group.open_job(args.job_dir)
     job.total = {"steps": steps, "samples": steps * min(args.batch_size, len(window))}
     checkpoint_path = job.checkpoint / CHECKPOINT
-    fingerprint = _training_fingerprint(args, net.encode(network, previous_steps, graph=False), len(window))
+    fingerprint = _compute_training_fingerprint(args, net.encode(network, previous_steps, graph=False), len(window))
     if checkpoint_path.exists():
         state = _load_checkpoint(checkpoint_path)
         # Resuming a checkpoint made with different arguments or data would produce the wrong model.
@@ -277,7 +279,7 @@ def _load_checkpoint(path: Path) -> dict[str, Any]:
     return content if isinstance(content, dict) else {}
 
 
-def _training_fingerprint(args: argparse.Namespace, initial_model: bytes, rows: int) -> str:
+def _compute_training_fingerprint(args: argparse.Namespace, initial_model: bytes, rows: int) -> str:
     ignored_arguments = {"job_dir", "threads", "device", "checkpoint_steps", "data", "data_list", "init", "openspiel"}
     settings = {name: str(value) for name, value in sorted(vars(args).items()) if name not in ignored_arguments}
     return hashlib.sha256(json.dumps([OPTIMIZER, settings, rows]).encode() + initial_model).hexdigest()

@@ -83,7 +83,7 @@ class NodeConfig(Settings):
     exposure: str
     warnings: tuple[str, ...]
     #: Configuration problems that the operator should fix on this machine. Shown in `/status`.
-    complaints: tuple[str, ...]
+    problems: tuple[str, ...]
     #: Whether this process chose the data directory and deletes it after a complete handover.
     is_data_dir_temporary: bool = False
     #: A CA certificate that was given as text. The node writes it to `tls.ca` when it starts.
@@ -236,11 +236,11 @@ def resolve_node_config(
     encrypted = tls is not None and tls.cert is not None and not settings.tls_transition
     _reject_insecure_bind(settings, role, encrypted, requires_token)
     exposure = _describe_insecure_exposure(settings, encrypted, requires_token)
-    complaints = [
+    problems = [
         f"the secret file {path} is readable by other users; run chmod 600 {path}" for path in exposed_secret_files
     ]
     if settings.tls_transition:
-        complaints.append(
+        problems.append(
             "tls_transition is enabled, so unencrypted connections are accepted; disable it once every node has a"
             " certificate"
         )
@@ -260,11 +260,11 @@ def resolve_node_config(
         "shell_variable": shell.root_token_variable,
         "warnings": (
             *filter(None, (count_warning, exposure)),
-            *complaints,
+            *problems,
             *shell.warnings,
             *ignored_variable_warnings(environ or {}),
         ),
-        "complaints": tuple(complaints),
+        "problems": tuple(problems),
     }
     return NodeConfig.model_construct(**{**dict(settings), **resolved})
 

@@ -5,7 +5,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from executors.engines.openspiel_rules import GameFacts
-from ringrift_cluster.config.settings_profiles import Sizes, builtin_job_templates, game_config
+from ringrift_cluster.config.settings_profiles import (
+    PipelineHyperparameters,
+    build_builtin_game_config,
+    builtin_job_templates,
+)
 from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
@@ -19,7 +23,7 @@ WINDOW_BYTES = 3 * GIB
 SAMPLES_PER_POSITION = 4
 
 
-def job_templates() -> dict[str, Template]:
+def build_openspiel_job_templates() -> dict[str, Template]:
     """Return the templates by name. They differ from those of the built-in games only in `--openspiel`."""
     return {
         f"{OPENSPIEL}-{name}": replace(template, argv=(*template.argv, f"--{OPENSPIEL}", f"{{{OPENSPIEL}}}"))
@@ -27,10 +31,10 @@ def job_templates() -> dict[str, Template]:
     }
 
 
-def pipeline(facts: GameFacts, sizes: Sizes, *, gpu: bool = False) -> GameConfig:
+def build_openspiel_game_config(facts: GameFacts, sizes: PipelineHyperparameters, *, gpu: bool = False) -> GameConfig:
     """Return the game config that trains an OpenSpiel game."""
     needs = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=8 * GIB) if gpu else Needs(cpu_slots=1)
-    config = game_config(sizes, needs, replace(needs, ram_bytes=16 * GIB) if gpu else needs)
+    config = build_builtin_game_config(sizes, needs, replace(needs, ram_bytes=16 * GIB) if gpu else needs)
 
     def bind_stage_to_game(stage: Stage) -> Stage:
         return replace(stage, template=f"{OPENSPIEL}-{stage.template}", params={**stage.params, OPENSPIEL: facts.rules})
@@ -47,7 +51,7 @@ def pipeline(facts: GameFacts, sizes: Sizes, *, gpu: bool = False) -> GameConfig
     )
 
 
-def hyperparameters(facts: GameFacts, *, gpu: bool = False) -> Sizes:
+def choose_default_hyperparameters(facts: GameFacts, *, gpu: bool = False) -> PipelineHyperparameters:
     """Return the default hyperparameters. Amounts are chosen in positions and converted with the game's length."""
 
     def convert_positions_to_games(positions: int, max_games: int = 10**7) -> int:
@@ -56,7 +60,7 @@ def hyperparameters(facts: GameFacts, *, gpu: bool = False) -> Sizes:
     group = 2 if facts.players == 2 else 2 * facts.players
     games_per_job = convert_positions_to_games(4_000, max_games=256)
     groups_per_job = max(convert_positions_to_games(3_000, max_games=200) // group, 4)
-    sizes = Sizes(
+    sizes = PipelineHyperparameters(
         players=facts.players,
         weight=10,
         channels=32,

@@ -31,7 +31,7 @@ PLAYERS = (2, 3, 4)
 TRAINING_VRAM_GIB = {"square8": 2, "hex8": 2, "square19": 6, "hexagonal": 9}
 
 
-def _workload_argv(module: str, *arguments: str) -> tuple[str, ...]:
+def _build_workload_argv(module: str, *arguments: str) -> tuple[str, ...]:
     return ("{python}", "-m", f"{WORKLOADS}.{module}", "--config", "{config}", "--seed", "{seed}", *arguments)
 
 
@@ -39,13 +39,13 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
     """Return job templates for the built-in workloads at a feature level. External programs use the same format."""
     by_name = {
         "initial": Template(
-            argv=_workload_argv("init", "--channels", "{channels}", "--blocks", "{blocks}"),
+            argv=_build_workload_argv("init", "--channels", "{channels}", "--blocks", "{blocks}"),
             defaults={"channels": "32", "blocks": "1"},
             require_outputs=("model",),
             nice=nice,
         ),
         "selfplay": Template(
-            argv=_workload_argv(
+            argv=_build_workload_argv(
                 *("selfplay", "--games", "{games}", "--engine", "{engine}", "--model={each:model}"),
                 *("--simulations", "{simulations}", "--batch", "{batch}", "--opening-plies", "{opening_plies}"),
                 *("--foresight", "{foresight}", "--score-scale", "{score_scale}"),
@@ -64,7 +64,7 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
             nice=nice,
         ),
         "training": Template(
-            argv=_workload_argv(
+            argv=_build_workload_argv(
                 *("training", "--data-list", "{inputs:games}", "--init={each:init}", "--steps", "{steps}"),
                 *("--batch-size", "{batch_size}", "--learning-rate", "{learning_rate}"),
             ),
@@ -74,7 +74,7 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
             nice=nice,
         ),
         "evaluation": Template(
-            argv=_workload_argv(
+            argv=_build_workload_argv(
                 *("evaluation", "--a", "{a}", "--b", "{b}", "--groups", "{groups}", "--engine", "{engine}"),
                 *("--simulations", "{simulations}", "--temperature", "{temperature}"),
                 *("--opening-plies", "{opening_plies}"),
@@ -91,18 +91,18 @@ def builtin_job_templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> di
         ),
     }
     if level >= LINE_FEATURES:
-        by_name["initial"] = _template_with_parameters(by_name["initial"], lines="off")
-        by_name["training"] = _template_with_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
+        by_name["initial"] = _add_template_parameters(by_name["initial"], lines="off")
+        by_name["training"] = _add_template_parameters(by_name["training"], policy_temperature="1", value_weight="0.5")
     return by_name
 
 
-def _template_with_parameters(template: Template, **defaults: str) -> Template:
+def _add_template_parameters(template: Template, **defaults: str) -> Template:
     """Return a copy of the template with additional parameters, each passed as a command-line option."""
     options = (word for name in defaults for word in (f"--{name.replace('_', '-')}", f"{{{name}}}"))
     return replace(template, argv=(*template.argv, *options), defaults={**template.defaults, **defaults})
 
 
-class Sizes(Struct, frozen=True):
+class PipelineHyperparameters(Struct, frozen=True):
     """The hyperparameters that differ between game configs."""
 
     players: int
@@ -146,7 +146,7 @@ class Sizes(Struct, frozen=True):
     value_weight: str = "0.5"
 
 
-def game_config(sizes: Sizes, needs: Needs, training_needs: Needs) -> GameConfig:
+def build_builtin_game_config(sizes: PipelineHyperparameters, needs: Needs, training_needs: Needs) -> GameConfig:
     """Build a game config from `sizes`. Training has the highest priority, then gating matches, then self-play."""
     return GameConfig(
         initial=Stage(
@@ -224,7 +224,7 @@ def _demo_hyperparameters(
     groups_per_job: int,
     temperature: str,
     foresight: str = "on",
-) -> Sizes:
+) -> PipelineHyperparameters:
     """Return hyperparameters for two ordinary CPU cores, on which a model generation takes about a minute with startup.
 
     A drop-k game has one action per column, so 16 simulations visit each of the 7 to 9 columns at least once. Gating
@@ -237,7 +237,7 @@ def _demo_hyperparameters(
     older games.
     """
     group = 2 if players == 2 else 2 * players
-    return Sizes(
+    return PipelineHyperparameters(
         players=players,
         weight=weight,
         channels=32,
@@ -263,7 +263,7 @@ def _demo_hyperparameters(
     )
 
 
-DEMO_SIZES: Mapping[str, Sizes] = {
+DEMO_SIZES: Mapping[str, PipelineHyperparameters] = {
     "connect4_2p": _demo_hyperparameters(
         players=2,
         weight=10,
@@ -294,14 +294,14 @@ DEMO_SIZES: Mapping[str, Sizes] = {
 }
 
 
-def fleet_hyperparameters(board: str, players: int) -> Sizes:
+def fleet_hyperparameters(board: str, players: int) -> PipelineHyperparameters:
     """Return hyperparameters for a GPU fleet. Larger boards get larger networks, fewer games per job and longer
     windows.
 
     The learning rate starts at a third of its peak, as in KataGo, and decays late, as in AlphaZero.
     """
     large = board in ("square19", "hexagonal")
-    return Sizes(
+    return PipelineHyperparameters(
         players=players,
         weight=5 if large else 10,
         channels=128 if large else 64,
@@ -347,7 +347,7 @@ def demo_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
             grace_ms=5_000,
         ),
         **{f"template/{name}": template for name, template in builtin_job_templates(10, level).items()},
-        **{f"config/{key}": game_config(sizes, slot, slot) for key, sizes in DEMO_SIZES.items()},
+        **{f"config/{key}": build_builtin_game_config(sizes, slot, slot) for key, sizes in DEMO_SIZES.items()},
     }
 
 
@@ -362,7 +362,9 @@ def fleet_profile(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
         "timing": st.Timing(backoff_jitter_percent=20),
         **{f"template/{name}": template for name, template in builtin_job_templates(5, level).items()},
         **{
-            f"config/{board}_{n}p": game_config(fleet_hyperparameters(board, n), selfplay, training[board])
+            f"config/{board}_{n}p": build_builtin_game_config(
+                fleet_hyperparameters(board, n), selfplay, training[board]
+            )
             for board in BOARDS
             for n in PLAYERS
         },
@@ -374,7 +376,7 @@ class Profile(StrEnum):
     FLEET = "fleet"
 
 
-def settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
+def build_profile_settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Return a profile's settings by name, in the form that a cluster at feature level `level` accepts."""
     profile_settings = demo_profile(level) if profile is Profile.DEMO else fleet_profile(level)
     return {name: as_known_at(value, level) for name, value in profile_settings.items()}
@@ -384,5 +386,5 @@ def commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[byt
     """Return encoded commands that create each of the profile's settings unless it already exists."""
     return [
         encode_command(ChangeSetting(name, settings_codec.encode(value), expected_version=0, by="bootstrap"))
-        for name, value in settings(profile, level).items()
+        for name, value in build_profile_settings(profile, level).items()
     ]

@@ -463,7 +463,7 @@ class Node:
         if self._auth.owner:
             token_problem = f"auth_token is the user token {self._auth.owner!r}; use the cluster's root token instead"
         disk = replica.collect_warnings() if isinstance(replica, RaftReplica) else ()
-        return (*self.config.complaints, *filter(None, (tls, token_problem)), *disk)
+        return (*self.config.problems, *filter(None, (tls, token_problem)), *disk)
 
     def _background_task_statuses(self) -> Mapping[str, LoopStatus]:
         """Return the status of each background task, for `/status`."""

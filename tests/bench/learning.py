@@ -26,7 +26,7 @@ from executors.workloads.nn.compiled import Compiled
 from executors.workloads.nn.dataset import Window
 from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.shards import Positions
-from ringrift_cluster.config.settings_profiles import DEMO_SIZES, Sizes, game_config
+from ringrift_cluster.config.settings_profiles import DEMO_SIZES, PipelineHyperparameters, build_builtin_game_config
 from ringrift_cluster.controllers.training.train import scheduled_training_params
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine.schema.figures import Totals
@@ -44,9 +44,11 @@ class Learner:
 
     def __init__(self, key: str, seed: int, changes: Mapping[str, str]) -> None:
         fields = to_builtins(DEMO_SIZES[key], str_keys=True)
-        self.sizes = convert(fields | {k: v for k, v in changes.items() if k in fields}, Sizes, strict=False)
+        self.sizes = convert(
+            fields | {k: v for k, v in changes.items() if k in fields}, PipelineHyperparameters, strict=False
+        )
         self.params = {name: value for name, value in changes.items() if name not in fields}
-        self.config = game_config(self.sizes, Needs(), Needs())
+        self.config = build_builtin_game_config(self.sizes, Needs(), Needs())
         self.game = games.load(key)
         self.spec = NetSpec(key, self.sizes.channels, self.sizes.blocks, lines=self.sizes.lines == "on")
         self.network = net.untrained(self.game, self.spec, seed)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from executors.tracking.recorder import FOLDER, run_folder
-from executors.tracking.tensorboard import ScalarPoint, encode_points, file_header
+from executors.tracking.tensorboard import ScalarPoint, encode_file_header, encode_points
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
@@ -34,4 +34,4 @@ def add_losses(data_dir: Path, config: str, generation: int, points: Sequence[Sc
     run = run_folder(data_dir / FOLDER, config, work_of(config, generation))
     run.mkdir(parents=True, exist_ok=True)
     with (run / "events.out.tfevents.1.a").open("ab") as file:
-        file.write((b"" if file.tell() else file_header(points[0].at_s)) + encode_points(points))
+        file.write((b"" if file.tell() else encode_file_header(points[0].at_s)) + encode_points(points))

@@ -65,7 +65,7 @@ class DropK:
             self._neighbor_cells[:, cell, : 2 * k - 2] = np.where(neighbors == OFF_BOARD, self._sentinel, neighbors)
         self._k = k
         self._chunk = NEIGHBORS_AT_A_TIME // (8 * len(board.directions) * board.width)
-        self._completes = _line_completion_table(k)
+        self._completes = _build_line_completion_table(k)
         self._empty = np.full(self._sentinel + 1, OFF_BOARD, np.int8)
         self._empty[[cell for column in board.columns for cell in column]] = 0
         self._hash_keys = np.random.default_rng(0).integers(2**64, size=(self._sentinel + 1, players), dtype=np.uint64)
@@ -85,7 +85,7 @@ class DropK:
         return (state.heights < self._capacity) & ~self.done(state)[:, None]
 
     def winning(self, state: Drop) -> Array:
-        landing, mover = self._landing(state), self.mover(state)
+        landing, mover = self._find_landing_cells(state), self.mover(state)
         # Chunks keep the index arrays in the processor's cache.
         wins = [
             self._completes_line(state.cells[rows], mover[rows], landing[rows])
@@ -95,8 +95,8 @@ class DropK:
         return mask
 
     def lines(self, state: Drop) -> tuple[Array, Array]:
-        landing = self._landing(state)
-        neighbors = self._neighbor_cell_contents(state.cells, landing)
+        landing = self._find_landing_cells(state)
+        neighbors = self._gather_neighbor_cell_contents(state.cells, landing)
         free = _pack_bits(neighbors == 0)
         seats = [(self.mover(state) + turn) % self.players + 1 for turn in range(self.players)]
         progress = [
@@ -128,7 +128,7 @@ class DropK:
         cells, mover = state.cells, self.mover(state).astype(np.int8)[:, None]
         wraps = (cells <= mover).view(np.int8) * np.int8(self.players)
         codes: Array = cells + (wraps + (1 - mover)) * (cells > 0).view(np.int8)
-        codes.reshape(-1)[self._landing(state) + (np.arange(len(codes)) * codes.shape[1])[:, None]] = 1
+        codes.reshape(-1)[self._find_landing_cells(state) + (np.arange(len(codes)) * codes.shape[1])[:, None]] = 1
         return codes[:, :-1].reshape(-1, self.height, self.width)
 
     def restore(self, observation: Array) -> Drop:
@@ -162,18 +162,18 @@ class DropK:
         wins = state.winner[:, None] == np.arange(self.players)
         return np.where((state.winner == NOBODY)[:, None], np.float32(1 / self.players), wins.astype(np.float32))
 
-    def _landing(self, state: Drop) -> Array:
+    def _find_landing_cells(self, state: Drop) -> Array:
         """Return the cell in which each column's next disc lands, int64 [batch, columns]."""
         cells: Array = self._landing_cells.take(state.heights + self._columns * self._landing_cells.shape[1])
         return cells
 
     def _completes_line(self, cells: Array, mover: Array, landing: Array) -> Array:
         """Return whether the current player would complete a line at each ``landing`` cell, bool [batch, n]."""
-        own_discs = self._neighbor_cell_contents(cells, landing) == (mover + 1).astype(np.int8)[:, None, None]
+        own_discs = self._gather_neighbor_cell_contents(cells, landing) == (mover + 1).astype(np.int8)[:, None, None]
         completes_line: Array = np.logical_or.reduce(self._completes.take(_pack_bits(own_discs)))
         return completes_line
 
-    def _neighbor_cell_contents(self, cells: Array, landing: Array) -> Array:
+    def _gather_neighbor_cell_contents(self, cells: Array, landing: Array) -> Array:
         """Return the contents of the cells on either side of each ``landing`` cell, int8 [directions, batch, n, 8]."""
         indices = self._neighbor_cells.take(landing, 1)
         by_position = indices.reshape(len(indices), len(landing), 8 * landing.shape[1])
@@ -188,7 +188,7 @@ class DropK:
         The indices are bitmasks of the neighboring cells: the player's own discs and the empty cells. A line that
         contains any other cell contributes 0.
         """
-        own_discs, free = (_line_windows_by_mask(self._k, centre) for centre in (False, True))
+        own_discs, free = (_expand_neighbor_masks_to_lines(self._k, centre) for centre in (False, True))
         possible = np.logical_and.reduce(own_discs[:, None] | free, 3)
         table: Array = (possible * (own_discs.sum(2) ** 2)[:, None]).sum(2, dtype=np.float64)
         return table
@@ -199,13 +199,13 @@ def _pack_bits(bits: Array) -> Array:
     return np.packbits(bits).reshape(bits.shape[:-1])
 
 
-def _line_completion_table(k: int) -> Array:
+def _build_line_completion_table(k: int) -> Array:
     """Build a lookup table, bool [256], of the neighbor bitmasks for which a disc in the center makes k in a row."""
-    table: Array = np.logical_or.reduce(np.logical_and.reduce(_line_windows_by_mask(k, centre=True), 2), 1)
+    table: Array = np.logical_or.reduce(np.logical_and.reduce(_expand_neighbor_masks_to_lines(k, centre=True), 2), 1)
     return table
 
 
-def _line_windows_by_mask(k: int, centre: bool) -> Array:
+def _expand_neighbor_masks_to_lines(k: int, centre: bool) -> Array:
     """Return the k lines of length k through a cell for each bitmask of its neighbors, bool [256, k, k]."""
     neighbors = np.unpackbits(np.arange(256, dtype=np.uint8)[:, None], 1)[:, : 2 * k - 2]
     line = np.insert(neighbors, k - 1, centre, 1).astype(np.bool_)

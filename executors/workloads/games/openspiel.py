@@ -76,7 +76,7 @@ class OpenSpielGame:
         return discover_symmetries(self)
 
     def start(self, count: int) -> OpenSpielState:
-        return self._batch([self._game.new_initial_state()] * count, np.zeros(count, np.bool_))
+        return self._build_state_batch([self._game.new_initial_state()] * count, np.zeros(count, np.bool_))
 
     def legal(self, state: OpenSpielState) -> Array:
         counts = np.fromiter(map(len, state.choices), np.int64, len(state.choices))
@@ -90,13 +90,13 @@ class OpenSpielGame:
             for action in choices:
                 child = position.child(action)
                 if child.is_terminal():
-                    mask[row, action] = _outcome(child.returns())[mover] == 1
+                    mask[row, action] = _convert_returns_to_scores(child.returns())[mover] == 1
         return mask
 
     def step(self, state: OpenSpielState, action: Array) -> OpenSpielState:
         moves = zip(state.states, state.done.tolist(), action.tolist(), strict=True)
         children = [position if done else position.child(move) for position, done, move in moves]
-        return self._batch(children, action >= self.cells)
+        return self._build_state_batch(children, action >= self.cells)
 
     def observe(self, state: OpenSpielState) -> Array:
         count = len(state.states)
@@ -133,10 +133,10 @@ class OpenSpielGame:
         scores = np.full((len(state.states), self.players), 1 / self.players, np.float32)
         for row in np.flatnonzero(state.done):
             if state.states[row].is_terminal():
-                scores[row] = _outcome(state.states[row].returns())
+                scores[row] = _convert_returns_to_scores(state.states[row].returns())
         return scores
 
-    def _batch(self, states: Sequence[Any], passed: Array) -> OpenSpielState:
+    def _build_state_batch(self, states: Sequence[Any], passed: Array) -> OpenSpielState:
         count = len(states)
         choices = [position.legal_actions() if position.move_number() < self.longest else [] for position in states]
         done = np.fromiter((not actions for actions in choices), np.bool_, count)
@@ -146,7 +146,7 @@ class OpenSpielGame:
         )
 
 
-def _outcome(returns: Sequence[float]) -> Array:
+def _convert_returns_to_scores(returns: Sequence[float]) -> Array:
     is_best = np.array(returns) == max(returns)
     shares: Array = is_best / is_best.sum()
     return shares

@@ -42,14 +42,18 @@ class OpenSpielView:
             text = position.debug_string() if hasattr(position, "debug_string") else str(position)
             lines = [line.expandtabs().rstrip()[:MAX_TEXT_SIZE] for line in text.strip("\n").splitlines()]
             return Position(tuple(lines[:MAX_TEXT_SIZE]) or ("",), "text", player=player)
-        owners = (self._planes(position) * self._owners[:, None]).max(0).reshape(self._game.height, self._game.width)
+        owners = (
+            (self._read_observation_planes(position) * self._owners[:, None])
+            .max(0)
+            .reshape(self._game.height, self._game.width)
+        )
         return Position(
             tuple("".join(str(owner) if owner else EMPTY for owner in row) for row in owners), self._grid, player=player
         )
 
     def move_names(self, state: OpenSpielState) -> dict[int, str]:
         """Return a distinct name without spaces for each legal action."""
-        names = {action: self._move_name(state.states[0], action) for action in state.choices[0]}
+        names = {action: self._format_move_name(state.states[0], action) for action in state.choices[0]}
         uses = Counter(names.values())
         return {action: name if name and uses[name] == 1 else f"{name}#{action}" for action, name in names.items()}
 
@@ -71,13 +75,13 @@ class OpenSpielView:
             ),
         )
 
-    def _move_name(self, position: Any, action: int) -> str:
+    def _format_move_name(self, position: Any, action: int) -> str:
         for row, column in self.cells(action):
             return f"{ascii_lowercase[column]}{row + 1}"
         words: list[str] = position.action_to_string(action).split()
         return words[-1].lower() if self._grid else "_".join(words)[:MAX_NAME_LENGTH]
 
-    def _planes(self, position: Any) -> Array:
+    def _read_observation_planes(self, position: Any) -> Array:
         """Return the observation tensor of the first seat, bool [planes, cells]."""
         return np.array(position.observation_tensor(0)).reshape(-1, self._game.cells) > 0
 
@@ -92,7 +96,7 @@ class OpenSpielView:
                 child = position.child(action)
                 if action < game.cells:
                     # A plane that changes everywhere shows whose turn it is.
-                    before, after = self._planes(position), self._planes(child)
+                    before, after = self._read_observation_planes(position), self._read_observation_planes(child)
                     owners[after[:, action] & ~before[:, action] & ~after.all(1)] = mover + 1
                 position = child
         return owners

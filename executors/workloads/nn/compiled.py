@@ -36,7 +36,7 @@ class Compiled:
     """
 
     def __init__(self, game: LineGame, weights: Mapping[str, Array], spec: NetSpec, threads: int) -> None:
-        for name, shape in _weight_shapes(game, spec).items():
+        for name, shape in _list_expected_weight_shapes(game, spec).items():
             if weights[name].shape != shape:
                 raise ValueError(f"{name} has shape {weights[name].shape}, expected {shape}")
         options = onnxruntime.SessionOptions()
@@ -66,7 +66,7 @@ class Compiled:
         return logits, scores
 
 
-def _weight_shapes(game: LineGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
+def _list_expected_weight_shapes(game: LineGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
     """Return the expected shape of each weight tensor, by name."""
     channels = spec.channels
     shapes: dict[str, tuple[int, ...]] = {
@@ -83,8 +83,9 @@ def _weight_shapes(game: LineGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
     }
     if spec.rows:
         shapes["rows"] = (game.players, channels, game.height, 1)
-    for n in range(spec.blocks if spec.lines else 0):
-        shapes |= {f"blocks.{n}.overview.{part}.weight": (channels, channels) for part in ("column", "board")}
+    if spec.lines:
+        for n in range(spec.blocks):
+            shapes |= {f"blocks.{n}.overview.{part}.weight": (channels, channels) for part in ("column", "board")}
     block_layers = [f"blocks.{n}.{layer}" for n in range(spec.blocks) for layer in ("first", "second")]
     for name, inputs, size in (("stem", *stem_shape(game, spec)), *((name, channels, 3) for name in block_layers)):
         shapes[f"{name}.convolution.weight"] = (channels, inputs, size, size)
@@ -99,7 +100,7 @@ def _build_graph(game: LineGame, weights: Mapping[str, Array], spec: NetSpec) ->
     matrix.
     """
     graph = Graph()
-    rows, columns = (_WinogradTiles.over(size, spec.channels) for size in (game.height, game.width))
+    rows, columns = (_WinogradTiles.build_for_axis(size, spec.channels) for size in (game.height, game.width))
     shaped = graph.shaped
 
     def fold_batch_norm(name: str) -> tuple[Array, Array]:
@@ -184,7 +185,7 @@ class _WinogradTiles:
     back: Array
 
     @classmethod
-    def over(cls, size: int, channels: int) -> _WinogradTiles:
+    def build_for_axis(cls, size: int, channels: int) -> _WinogradTiles:
         """Build the transforms for an axis of ``size`` cells."""
         count = -(-size // (TILE if channels <= WIDE else WIDE_TILE))
         cells = -(-size // count)

@@ -15,7 +15,7 @@ DENSE = 100  # On boards with at most this many cells, the first convolution is 
 
 def first_layer(graph: Graph, game: LineGame, kernel: Array, seats: Array) -> str:
     """Add the first convolution to the graph. Its output is [cells, channels, batch], possibly with axes merged."""
-    input_indices, weight = _stem_indices_and_weights(game, kernel[:, : game.codes], seats)
+    input_indices, weight = _compute_first_layer_indices_and_weights(game, kernel[:, : game.codes], seats)
     if kernel.shape[1] > game.codes:
         lines, cell_inputs = LineTables.of(game), graph.add("Gather", "inputs", input_indices)
         line_weights = np.tile(kernel[:, game.codes :, 0, 0] * lines.weights, (len(input_indices), 1, 1))
@@ -33,7 +33,7 @@ def first_layer(graph: Graph, game: LineGame, kernel: Array, seats: Array) -> st
 def _add_line_count_planes(graph: Graph, game: LineGame, lines: LineTables, cell_inputs: str) -> str:
     """Add the unweighted counts of the lines through each empty cell, [cells, seats * kinds, batch], to the graph.
 
-    ``own`` holds the inputs of each cell: its one-hot code (omitting the empty code) and the seat to move.
+    ``cell_inputs`` holds the inputs of each cell: its one-hot code (omitting the empty code) and the seat to move.
     """
 
     def weighted_sum(code_values: Array) -> str:
@@ -54,7 +54,7 @@ def existing_cells(game: LineGame) -> Array:
     return np.flatnonzero(game.observe(game.start(1)) != OFF_BOARD)
 
 
-def _stem_indices_and_weights(game: LineGame, kernel: Array, seats: Array) -> tuple[Array, Array]:
+def _compute_first_layer_indices_and_weights(game: LineGame, kernel: Array, seats: Array) -> tuple[Array, Array]:
     """Return the first convolution's input indices, int64 [cells, n], and weights, [cells, channels, n].
 
     ``seats`` [players, channels, height, 1] is a bias selected by the seat to move. The inputs of `Compiled` have no

@@ -93,10 +93,10 @@ class Window:
         size = min(size, rows)
         batches = rows // size
         epoch, batch_index = divmod(step, batches)
-        index = _shuffled_epoch_rows(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
+        index = _shuffle_rows_for_epoch(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
         observation, policy, score, *sparse = (tensor[index] for tensor in self.training)
         symmetry_count = len(self.symmetries) + 1
-        symmetry_ids = torch.randint(symmetry_count, (size,), generator=_seeded_random_generator(seed, 2 * step + 1))
+        symmetry_ids = torch.randint(symmetry_count, (size,), generator=_create_seeded_generator(seed, 2 * step + 1))
         for symmetry_id, (cells, actions) in enumerate(self.symmetries, start=1):
             selected = symmetry_ids == symmetry_id
             observation[selected] = observation[selected].flatten(-2)[..., cells].view_as(observation[selected])
@@ -110,7 +110,7 @@ class Window:
     def sample(self, seed: int, step: int, size: int) -> Tensor:
         """Return up to ``size`` random training observations. The same (seed, step) gives the same sample."""
         index = torch.randint(
-            len(self), (min(size, len(self)),), generator=_seeded_random_generator(seed, 2 * step + 1)
+            len(self), (min(size, len(self)),), generator=_create_seeded_generator(seed, 2 * step + 1)
         )
         return self.training[0][index].to(self.device)
 
@@ -119,12 +119,12 @@ class Window:
 
 
 @lru_cache(maxsize=1)
-def _shuffled_epoch_rows(rows: int, seed: int, epoch: int) -> Tensor:
+def _shuffle_rows_for_epoch(rows: int, seed: int, epoch: int) -> Tensor:
     """Return an epoch's shuffled row order, cached because shuffling can take longer than a training step."""
-    return torch.randperm(rows, generator=_seeded_random_generator(seed, 2 * epoch))
+    return torch.randperm(rows, generator=_create_seeded_generator(seed, 2 * epoch))
 
 
-def _seeded_random_generator(seed: int, stream: int) -> torch.Generator:
+def _create_seeded_generator(seed: int, stream: int) -> torch.Generator:
     seed_hash = mix(mix(np.array([seed], np.uint64)) + np.array([stream], np.uint64))
     return torch.Generator().manual_seed(int(seed_hash[0] >> np.uint64(1)))
 

@@ -52,8 +52,9 @@ class GeneralNet(ResidualNet):
         self.stem = Convolution(game.planes + (game.players - 1) * game.tensor_planes, channels, size)
         self.cell_bias = nn.Parameter(torch.zeros(1, channels, game.height, game.width))
         blocks = [Block(channels, overview=False, size=size) for _ in range(spec.blocks)]
-        for block in blocks[1::2] if has_board else ():
-            block.overview = BoardMean(channels)
+        if has_board:
+            for block in blocks[1::2]:
+                block.overview = BoardMean(channels)
         self.blocks = nn.Sequential(*blocks)
         self.policy_maps = nn.Conv2d(channels, maps, 1)
         self.policy_hidden = nn.Linear(maps * game.cells, DENSE_HIDDEN)

@@ -104,7 +104,7 @@ class Net(ResidualNet):
         return logits, self.log_scores(features)
 
 
-def _score_head_inputs(net: ResidualNet, observation: Tensor) -> Tensor:
+def _capture_score_head_inputs(net: ResidualNet, observation: Tensor) -> Tensor:
     """Return the input features of the score head for the given observations."""
     captured: list[Tensor] = []
     handle = net.score_maps.register_forward_hook(lambda layer, inputs, output: captured.append(inputs[0]))
@@ -113,14 +113,16 @@ def _score_head_inputs(net: ResidualNet, observation: Tensor) -> Tensor:
     return captured[0]
 
 
-def _dead_unit_mask(active: Tensor) -> Tensor:
+def _find_rarely_active_units(active: Tensor) -> Tensor:
     """Return a mask, bool [units], of the units that are almost never active. The input is bool [positions, units]."""
     return active.float().mean(0) < ALIVE
 
 
 def dead_units(net: ResidualNet, observation: Tensor) -> Tensor:
     """Return a mask, bool [SCORE_HIDDEN], of the score head's hidden units that are dead on these observations."""
-    return _dead_unit_mask(net.score_hidden(mean_max_pool(net.score_maps(_score_head_inputs(net, observation)))) > 0)
+    return _find_rarely_active_units(
+        net.score_hidden(mean_max_pool(net.score_maps(_capture_score_head_inputs(net, observation)))) > 0
+    )
 
 
 @torch.no_grad()
@@ -132,13 +134,13 @@ def revive(net: ResidualNet, observation: Tensor, seed: int) -> None:
     change.
     """
     generator = torch.Generator().manual_seed(seed)
-    features = _score_head_inputs(net, observation)
-    dead = _dead_unit_mask((net.score_maps(features) > 0).flatten(2).any(2))
+    features = _capture_score_head_inputs(net, observation)
+    dead = _find_rarely_active_units((net.score_maps(features) > 0).flatten(2).any(2))
     if bool(dead.any()):
         _reinitialize_units(net.score_maps, features.movedim(1, -1).flatten(0, -2), dead, generator)
         net.score_hidden.weight[:, dead.repeat(2)] = 0
     pooled = mean_max_pool(net.score_maps(features))
-    dead = _dead_unit_mask(net.score_hidden(pooled) > 0)
+    dead = _find_rarely_active_units(net.score_hidden(pooled) > 0)
     if bool(dead.any()):
         _reinitialize_units(net.score_hidden, pooled, dead, generator)
         net.score.weight[:, dead] = 0

@@ -59,7 +59,7 @@ def create_openspiel_game_config(
     """
     _validate_config_name(name)
     try:
-        facts = openspiel_rules.inspect(openspiel)
+        facts = openspiel_rules.measure_game_properties(openspiel)
     except openspiel_rules.UnsupportedGameError as error:
         raise fail(str(error), EXIT_USAGE) from None
     if (level := wait_for_initial_feature_level(call.client)) < OPENSPIEL_GAMES:
@@ -70,15 +70,15 @@ def create_openspiel_game_config(
         )
     overrides = {"channels": channels, "blocks": blocks, "simulations": simulations}
     sizes = replace(
-        openspiel_settings.hyperparameters(facts, gpu=gpu),
+        openspiel_settings.choose_default_hyperparameters(facts, gpu=gpu),
         **{field: value for field, value in overrides.items() if value is not None},
     )
-    config = openspiel_settings.pipeline(facts, sizes, gpu=gpu)
+    config = openspiel_settings.build_openspiel_game_config(facts, sizes, gpu=gpu)
     existing = {row.name: bytes(row.value).decode() for row in call.client.settings().settings}
     setting = f"config/{name}"
     is_new = setting not in existing
     if is_new:
-        for template_name, template in openspiel_settings.job_templates().items():
+        for template_name, template in openspiel_settings.build_openspiel_job_templates().items():
             _create_setting(call.client, f"template/{template_name}", template, by)
     if not (
         _create_setting(call.client, setting, config, by)

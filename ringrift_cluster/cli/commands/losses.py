@@ -84,7 +84,7 @@ def _fetch_training_losses(client: Client, job: Job, folder: Path | None) -> Tra
         points = _convert_loss_curves_to_points(report)
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            write_atomically(path, event_files.file_header(points[0].at_s) + event_files.encode_points(points))
+            write_atomically(path, event_files.encode_file_header(points[0].at_s) + event_files.encode_points(points))
         except OSError as error:
             raise fail(f"{path} cannot be written: {error.strerror}; choose another directory.", EXIT_USAGE) from error
         file = str(path)

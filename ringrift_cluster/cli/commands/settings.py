@@ -187,7 +187,7 @@ def create_initial_settings(
     created_names: list[str] = []
     existing_names: list[str] = []
     level = wait_for_initial_feature_level(call.client)
-    for name, value in settings_profiles.settings(profile, level).items():
+    for name, value in settings_profiles.build_profile_settings(profile, level).items():
         encoded = msgspec.Raw(settings_codec.encode(value).encode())
         try:
             call.client.change_setting(name, encoded, expected_version=0, by="bootstrap")

@@ -87,7 +87,7 @@ def _preset_values() -> PresetValues:
                     known.append(plain)
 
     for profile in settings_profiles.Profile:
-        collect(profile.value, tuple(settings_profiles.settings(profile).values()))
+        collect(profile.value, tuple(settings_profiles.build_profile_settings(profile).values()))
     speeds = dict.fromkeys(("selfplay", "training", "evaluation"), EXAMPLE_SPEED)
     for section, sizes in choose_pipeline_sizes(speeds, EXAMPLE_JOBS).items():
         for name, size in sizes.items():

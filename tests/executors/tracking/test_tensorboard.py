@@ -48,7 +48,7 @@ def records(data: bytes) -> Iterator[bytes]:
 
 
 def written(points: list[ScalarPoint]) -> bytes:
-    return tensorboard.file_header(points[0].at_s) + tensorboard.encode_points(points)
+    return tensorboard.encode_file_header(points[0].at_s) + tensorboard.encode_points(points)
 
 
 def test_the_checksum_is_that_of_the_standard() -> None:

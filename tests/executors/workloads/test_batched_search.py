@@ -57,7 +57,9 @@ class ReferenceSearchNode:
         self.children: dict[int, ReferenceSearchNode] = {}
 
     def sigma(self) -> Array:
-        completed = search._completed_q_values(self.logits, self.scores[self.mover, None], self.visits, self.totals)
+        completed = search._compute_completed_q_values(
+            self.logits, self.scores[self.mover, None], self.visits, self.totals
+        )
         return (search.VISIT_OFFSET + self.visits.max()) * completed
 
     def simulate(self, action: int | None = None) -> Array:

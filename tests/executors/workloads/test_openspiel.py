@@ -119,7 +119,7 @@ def test_one_generation_is_played_trained_gated_replayed_and_played_against(tmp_
 )
 def test_an_unsupported_game_is_refused_with_the_reason(rules: str, reason: str, capfd: pytest.CaptureFixture) -> None:
     with pytest.raises(openspiel_rules.UnsupportedGameError, match=reason):
-        openspiel_rules.inspect(rules)
+        openspiel_rules.measure_game_properties(rules)
     assert not capfd.readouterr().err
 
 
@@ -172,7 +172,7 @@ def test_the_memory_estimate_that_sizes_the_training_window_is_close(rules: str)
     game = load(rules)
     window = Window(game, random_games(game, 6), 0, torch.device("cpu"))
     position_bytes = sum(tensor.nbytes for tensor in window.training) / len(window)
-    assert openspiel_rules.inspect(rules).position_bytes == pytest.approx(position_bytes, rel=0.25)
+    assert openspiel_rules.measure_game_properties(rules).position_bytes == pytest.approx(position_bytes, rel=0.25)
 
 
 def test_score_targets_follow_a_player_who_moves_twice() -> None:

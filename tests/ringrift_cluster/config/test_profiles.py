@@ -37,7 +37,7 @@ def stages(profile: settings_profiles.Profile, level: int = 3) -> list[tuple[str
     # Decode the settings as a cluster does, because those of an earlier level have types without the later fields.
     made = {
         name: codec.decode(name, codec.encode(value), level)
-        for name, value in settings_profiles.settings(profile, level).items()
+        for name, value in settings_profiles.build_profile_settings(profile, level).items()
     }
     found = []
     for name, config in made.items():
@@ -120,10 +120,10 @@ def test_programs_get_no_option_that_nodes_of_the_cluster_may_not_know(
 
 
 def test_demo_trains_three_games_and_evaluates_with_at_least_100_games() -> None:
-    demo = settings_profiles.settings(settings_profiles.Profile.DEMO)
+    demo = settings_profiles.build_profile_settings(settings_profiles.Profile.DEMO)
     configs = {name.removeprefix("config/"): c for name, c in demo.items() if isinstance(c, GameConfig)}
     assert set(configs) == {"connect4_2p", "square8_2p", "hex8_3p"}
     assert all(c.gate.floor_games >= 100 for c in configs.values())
-    assert set(settings_profiles.settings(settings_profiles.Profile.FLEET)) >= {
+    assert set(settings_profiles.build_profile_settings(settings_profiles.Profile.FLEET)) >= {
         f"config/{b}_{n}p" for b in settings_profiles.BOARDS for n in (2, 3, 4)
     }

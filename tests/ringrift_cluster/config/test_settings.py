@@ -149,11 +149,11 @@ def test_a_secret_that_others_on_the_machine_can_read_is_complained_of(tmp_path:
     token.write_text("t" * 16)
     token.chmod(0o640)
     flags = {"cluster": THREE, "node_id": "n1", "data_dir": tmp_path / "data", "auth_token_file": token}
-    (said,) = load_node_config(flags).complaints
+    (said,) = load_node_config(flags).problems
     assert f"chmod 600 {token}" in said
     assert said in load_node_config(flags).warnings
     token.chmod(0o600)
-    assert load_node_config(flags).complaints == ()
+    assert load_node_config(flags).problems == ()
 
 
 #: flags, and the values and options that the error must name

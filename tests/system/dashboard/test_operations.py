@@ -21,7 +21,7 @@ from selenium.webdriver.support.select import Select
 from executors.engines.positions import Position
 from executors.jobs.job_dir import JobDir
 from executors.tracking.recorder import FOLDER, run_folder
-from executors.tracking.tensorboard import ScalarPoint, encode_points, file_header
+from executors.tracking.tensorboard import ScalarPoint, encode_file_header, encode_points
 from ringrift_cluster.api.app import create_app
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
@@ -132,7 +132,7 @@ def add_curves(fleet: Fleet, data_dir: Path) -> None:
         ]
         folder = run_folder(data_dir / FOLDER, job.config, job.work)
         folder.mkdir(parents=True)
-        (folder / "events.out.tfevents.1.a").write_bytes(file_header(1e9) + encode_points(points))
+        (folder / "events.out.tfevents.1.a").write_bytes(encode_file_header(1e9) + encode_points(points))
 
 
 def choose(page: Page, name: str, value: str) -> None:

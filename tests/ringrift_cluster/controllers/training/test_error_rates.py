@@ -31,7 +31,7 @@ ADVANTAGE = 0.25
 
 
 def config_of(profile: str, key: str) -> GameConfig:
-    config = settings_profiles.settings(settings_profiles.Profile(profile))[f"config/{key}"]
+    config = settings_profiles.build_profile_settings(settings_profiles.Profile(profile))[f"config/{key}"]
     assert isinstance(config, GameConfig)
     return config
 
