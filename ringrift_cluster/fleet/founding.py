@@ -8,7 +8,9 @@ from typing import Any
 from ringrift_cluster.config.members import DEFAULT_PORT, SettingsError, format_host_port, is_loopback, parse_voter_list
 
 
-def founding_voters(hosts: Mapping[str, str], listed: tuple[str, ...], settings: Mapping[str, Any]) -> tuple[str, ...]:
+def build_initial_voter_list(
+    hosts: Mapping[str, str], listed: tuple[str, ...], settings: Mapping[str, Any]
+) -> tuple[str, ...]:
     """Return the sorted voter list in the format of `--cluster`. Raises SettingsError.
 
     `hosts` maps each voter to its host. `listed` gives the addresses that the voters use to reach each other, if those

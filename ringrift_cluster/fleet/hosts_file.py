@@ -120,7 +120,7 @@ _UNKNOWN_VALUE_HINTS = {
     "status": "no node is expected on such a machine; use the status `ready` if it should run one",
 }
 #: Typographic quotation marks, which YAML does not treat as quotes.
-_QUOTES = "".join(chr(one) for one, key in text_files.ASCII_REPLACEMENTS.items() if key in ('"', "'"))
+_QUOTES = "".join(chr(code) for code, text in text_files.ASCII_REPLACEMENTS.items() if text in ('"', "'"))
 _YES = frozenset({"true", "yes", "on", "1", "y"})
 _NO = frozenset({"false", "no", "off", "0", "n"})
 #: Values that are treated as empty.
@@ -215,8 +215,8 @@ def _are_equal_scalars(first: Any, second: Any) -> bool:
     return isinstance(first, yaml.ScalarNode) and isinstance(second, yaml.ScalarNode) and first.value == second.value
 
 
-def read(data: bytes, source: str) -> ParsedHostsFile:
-    """Parse a hosts file whose name is `source`. Raises BadHosts or text_files.BadText."""
+def parse_hosts_file(data: bytes, source: str) -> ParsedHostsFile:
+    """Parse a hosts file whose name is `source`. Raises InvalidHostsFile or text_files.InvalidTextError."""
     if len(data) > MAX_BYTES:
         raise InvalidHostsFile(f"the file has {len(data)} bytes, but the limit for a hosts file is {MAX_BYTES}")
     text = _normalize_whitespace(text_files.decode_text(data))
@@ -231,18 +231,18 @@ def read(data: bytes, source: str) -> ParsedHostsFile:
         )
     reader = _HostReader(source)
     for name, fields in hosts.items():
-        reader.take(name, fields, hosts.lines[name])
+        reader.add_host(name, fields, hosts.lines[name])
     if reader.problems:
         raise InvalidHostsFile("\n".join(reader.problems))
     sections = Counter(str(name) for name in document if name != "hosts")
     ignored = {name: (count, IGNORED.get(name, "unknown field")) for name, count in (reader.ignored + sections).items()}
-    remarks = [*reader.remarks, *reader.unknown_value_warnings()]
+    remarks = [*reader.remarks, *reader.list_unknown_value_warnings()]
     return ParsedHostsFile(reader.machines, dict(reader.understood), ignored, remarks, reader.unreadable)
 
 
 def _parse_yaml(text: str) -> Any:
     try:
-        return yaml.load(text, _StrictYamlLoader)  # noqa: S506 - _Loader derives from SafeLoader
+        return yaml.load(text, _StrictYamlLoader)  # noqa: S506 - the loader derives from SafeLoader
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         if mark and text.split("\n")[mark.line].startswith("```"):
@@ -256,7 +256,7 @@ def _parse_yaml(text: str) -> Any:
 
 
 def _normalize_whitespace(text: str) -> str:
-    """Replace tabs and no-break spaces with spaces. Raises BadHosts if the indentation mixes tabs and spaces."""
+    """Replace tabs and no-break spaces with spaces. Raises InvalidHostsFile if indentation mixes tabs and spaces."""
     lines = text.replace("\N{NO-BREAK SPACE}", " ").split("\n")
     indents = [line[: len(line) - len(line.lstrip(" \t"))] for line in lines if line.strip() and line.strip()[0] != "#"]
     if any("\t" in indent for indent in indents) and any(" " in indent for indent in indents):
@@ -272,7 +272,7 @@ def _normalize_whitespace(text: str) -> str:
 
 
 def _normalize_keys(mapping: _MappingWithLines) -> _MappingWithLines:
-    """Return a mapping with normalized keys, so that `SSH-Host` becomes `ssh_host`. Raises BadHosts."""
+    """Return a mapping with normalized keys, so that `SSH-Host` becomes `ssh_host`. Raises InvalidHostsFile."""
     normalized = _MappingWithLines(mapping.line)
     for key, value in mapping.items():
         name, line = inventory.normalize_keyword(key), mapping.lines[key]
@@ -299,7 +299,7 @@ class _HostReader:
         self._unknown: dict[tuple[str, str], list[int]] = {}
         self._line = 0
 
-    def take(self, name: str, fields: Any, line: int) -> None:
+    def add_host(self, name: str, fields: Any, line: int) -> None:
         raw_name = name.strip()
         node_id = re.sub(r"\s+", "-", raw_name)
         if isinstance(fields, str) and fields.strip().lower() in _EMPTY:
@@ -323,18 +323,20 @@ class _HostReader:
             except ValueError as error:
                 self.problems.append(f"line {self._line}: host {node_id}: {error}")
 
-    def unknown_value_warnings(self) -> list[str]:
+    def list_unknown_value_warnings(self) -> list[str]:
         """Return a warning for each unrecognized role or status."""
-        return [
-            f"line {lines[0]}{f' and {len(lines) - 1} more' if lines[1:] else ''}: unknown {key} {word!r}; "
-            f"{_UNKNOWN_VALUE_HINTS[key]}"
-            for (key, word), lines in self._unknown.items()
-        ]
+        warnings = []
+        for (key, word), lines in self._unknown.items():
+            location = f"line {lines[0]}"
+            if len(lines) > 1:
+                location += f" and {len(lines) - 1} more"
+            warnings.append(f"{location}: unknown {key} {word!r}; {_UNKNOWN_VALUE_HINTS[key]}")
+        return warnings
 
     def _build_machine(self, name: str, fields: _MappingWithLines | _TaggedValue) -> Machine:
         """Convert a host's fields to a machine. Raises ValueError, with `_line` set to the offending line."""
         if isinstance(fields, _TaggedValue):
-            raise _UnsupportedTagError(_tagged_value_message("the entry", fields))
+            raise _UnsupportedTagError(_describe_unsupported_tag("the entry", fields))
         fields = _normalize_keys(fields)
         attributes: dict[str, Any] = {"source": self.source}
         for key, value in fields.items():
@@ -345,7 +347,7 @@ class _HostReader:
                 self.ignored[key] += 1
                 continue
             if isinstance(value, _TaggedValue):
-                raise _UnsupportedTagError(_tagged_value_message(key, value))
+                raise _UnsupportedTagError(_describe_unsupported_tag(key, value))
             if not isinstance(value, str):
                 raise ValueError(f"{key} must be a single value, not a list or a mapping; put the value in quotes")
             text = _parse_text(value)
@@ -354,7 +356,7 @@ class _HostReader:
             self.understood[key] += 1
             if key in TEXT_FIELDS:
                 attributes[TEXT_FIELDS[key]] = text
-                self._check_keyword(key, text)
+                self._record_if_unknown_role_or_status(key, text)
             elif key in NUMBER_FIELDS:
                 attributes[NUMBER_FIELDS[key]] = _parse_integer(key, text)
             elif key in PROVIDERS:
@@ -369,7 +371,7 @@ class _HostReader:
         attributes |= self._parse_ssh_login(name, fields, attributes)
         return Machine(**attributes)
 
-    def _check_keyword(self, key: str, text: str) -> None:
+    def _record_if_unknown_role_or_status(self, key: str, text: str) -> None:
         valid_words = {"role": ROLES, "status": inventory.READY_STATUSES | INACTIVE_STATUSES}.get(key)
         if valid_words is not None and inventory.normalize_keyword(text) not in valid_words:
             self._unknown.setdefault((key, text), []).append(self._line)
@@ -401,7 +403,7 @@ class _HostReader:
         return {"address": login.address, "port": login.port, **({"jump": login.jump} if login.jump else {})}
 
 
-def _tagged_value_message(subject: str, value: _TaggedValue) -> str:
+def _describe_unsupported_tag(subject: str, value: _TaggedValue) -> str:
     return f"{subject} has the tag {value.tag}, which only another tool can read; write the plain value or remove it"
 
 

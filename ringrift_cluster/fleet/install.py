@@ -15,8 +15,8 @@ from ringrift_cluster.fleet.ssh import (
     MachineConnection,
     MachineFailed,
     PythonNotFound,
-    Shell,
     SshAccessOptions,
+    SshMachineConnection,
 )
 from ringrift_cluster.fleet.wheel import Wheel
 from statemachine.settings import Machine
@@ -41,7 +41,7 @@ class InstallSpec:
     #: Contents of the files that the settings refer to, by setting name.
     files: Mapping[str, bytes] = field(default_factory=dict)
     #: True when creating a new cluster, in which case a node of another cluster is never overwritten.
-    founds: bool = False
+    creates_cluster: bool = False
     ready_s: float = READY_TIMEOUT_S
     #: If true, `wheel` is installed only on a machine that has no release yet.
     keeps_release: bool = False
@@ -63,68 +63,70 @@ class InstallResult:
     host_key: str = ""
 
 
-async def install(
-    shell: Shell,
+async def install_node(
+    shell: SshMachineConnection,
     name: str,
     machine: Machine,
-    order: InstallSpec,
+    spec: InstallSpec,
     access: SshAccessOptions,
     join_token: Callable[[str], Awaitable[str]],
-    tell: Callable[[str], None] = lambda sentence: None,
+    report_progress: Callable[[str], None] = lambda message: None,
     *,
     start: bool = True,
 ) -> InstallResult:
     """Install a node and wait until it is ready. A repeated call does only the missing steps. Raises MachineFailed.
 
     `join_token` is called with a follower's own token, if it has one, and returns a join token if the follower needs
-    one, or else an empty string. `tell` receives progress messages. If `start` is false, the node is
-    prepared but not started or restarted.
+    one, or else an empty string. If `start` is false, the node is prepared but not started or restarted.
     """
     started_at = time.monotonic()
-    member = next((voter for voter in map(parse_member, order.cluster) if voter.id == name), None)
+    member = next((voter for voter in map(parse_member, spec.cluster) if voter.id == name), None)
     host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
     try:
-        host_info = await shell.ask("look", host=host, ports=ports)
+        host_info = await shell.send_request("look", host=host, ports=ports)
     except PythonNotFound:
         if access.python:
             raise
         await shell.install_private_python()
-        host_info = await shell.ask("look", host=host, ports=ports)
-    files = dict(order.files)
-    if conflict := install_obstacle(host_info, order):
+        host_info = await shell.send_request("look", host=host, ports=ports)
+    if conflict := explain_why_install_is_impossible(host_info, spec):
         raise MachineFailed(conflict)
+
+    files = dict(spec.files)
     listen_settings = {"bind": host_info["bind"], "port": member.port} if member else {}
-    settings = {"node_id": name, "cluster": list(order.cluster), **listen_settings, **order.settings}
-    if "auth_token_file" in files or (host_info["has_root_token"] and settings.get("auth_token_file", True)):
+    settings = {"node_id": name, "cluster": list(spec.cluster), **listen_settings, **spec.settings}
+    keeps_root_token = host_info["has_root_token"] and settings.get("auth_token_file", True)
+    if "auth_token_file" in files or keeps_root_token:
         settings["join_token_file"] = None  # A node that is listed as a voter does not start with a join token.
     elif not member and (token := await join_token(host_info["node_token"])):
         files["join_token_file"] = token.encode()
-    kept_release = host_info["next_release"] if order.keeps_release else ""
-    release, filename = (kept_release, "") if kept_release else (order.wheel.release, order.wheel.filename)
+    kept_release = host_info["next_release"] if spec.keeps_release else ""
+    release, filename = (kept_release, "") if kept_release else (spec.wheel.release, spec.wheel.filename)
     if filename:
-        files[filename] = order.wheel.data
-    prepared = await shell.ask(
-        "prepare", files, wheel=filename, release=release, extras=order.extras, settings=settings
+        files[filename] = spec.wheel.data
+    prepared = await shell.send_request(
+        "prepare", files, wheel=filename, release=release, extras=spec.extras, settings=settings
     )
-    is_other_release = not kept_release and host_info["release"] != release
-    if start and (prepared["changed"] or is_other_release or not host_info["pid"]):
-        await shell.ask("switch", release=release, restart=True)
-    elif start:
-        release = host_info["release"]
+
     if start:
-        await wait_ready(shell, order.ready_s, tell)
+        is_other_release = not kept_release and host_info["release"] != release
+        if prepared["changed"] or is_other_release or not host_info["pid"]:
+            await shell.send_request("switch", release=release, restart=True)
+        else:
+            release = host_info["release"]
+        await wait_until_node_ready(shell, spec.ready_s, report_progress)
     seconds = time.monotonic() - started_at
     return InstallResult(
         name, release, host_info["service"], host_info["folder"], round(seconds, 1), shell.user, machine.host_key
     )
 
 
-def install_obstacle(host_info: Mapping[str, Any], order: InstallSpec) -> str:
+def explain_why_install_is_impossible(host_info: Mapping[str, Any], spec: InstallSpec) -> str:
     """Return the reason why a node cannot be installed on the inspected machine, or an empty string."""
     if not host_info["platform"].startswith("linux"):
         return f"nodes require Linux, but this machine runs {host_info['platform']}"
-    ca_digest = hashlib.sha256(order.files.get("tls_ca", b"")).hexdigest()
-    if order.founds and host_info["release"] and host_info["authority"] != ca_digest:
+    ca_digest = hashlib.sha256(spec.files.get("tls_ca", b"")).hexdigest()
+    if spec.creates_cluster and host_info["release"] and host_info["authority"] != ca_digest:
         return (
             f"{host_info['folder']} contains a node of another cluster; choose another machine or, if that node's data"
             " is not needed, stop the node and delete the directory"
@@ -137,21 +139,23 @@ def install_obstacle(host_info: Mapping[str, Any], order: InstallSpec) -> str:
     return ""
 
 
-def explanatory_log_line(lines: Sequence[str]) -> str:
+def find_log_line_explaining_failure(lines: Sequence[str]) -> str:
     """Return the log line that best explains a failure: the last error, or else the last line."""
     errors = [line for line in lines if line.startswith("ringrift-node: ") or " level=error " in line.lower()]
     return (errors or lines or [""])[-1]
 
 
-async def wait_ready(
-    shell: MachineConnection, within_s: float, tell: Callable[[str], None] = lambda sentence: None
+async def wait_until_node_ready(
+    shell: MachineConnection, within_s: float, report_progress: Callable[[str], None] = lambda message: None
 ) -> None:
     """Wait until the node is ready. Raises MachineFailed with the node's reason and the cause in its log."""
     started_at = reported_at = time.monotonic()
     deadline = started_at + within_s
     empty_polls, pids = 0, set()
     while True:
-        status = await shell.ask("ready", within_s=max(0.0, min(deadline - time.monotonic(), PROGRESS_INTERVAL_S)))
+        status = await shell.send_request(
+            "ready", within_s=max(0.0, min(deadline - time.monotonic(), PROGRESS_INTERVAL_S))
+        )
         if status["ready"]:
             return
         # The service manager restarts a failed node, so a single poll without a process does not indicate failure. Many
@@ -159,10 +163,10 @@ async def wait_ready(
         empty_polls = 0 if status["pid"] else empty_polls + 1
         pids |= {status["pid"]} - {0}
         if empty_polls > MAX_EMPTY_POLLS or len(pids) > MAX_STARTS or time.monotonic() > deadline:
-            line = explanatory_log_line((await shell.ask("log"))["lines"])
+            line = find_log_line_explaining_failure((await shell.send_request("log"))["lines"])
             log_suffix = f"; from its log: {line}" if line else ""
             raise MachineFailed(f"the node is not ready: {status['reason']}{log_suffix}")
         if time.monotonic() > reported_at + PROGRESS_INTERVAL_S:
             reported_at = time.monotonic()
-            tell(f"not ready yet: {status['reason']} ({reported_at - started_at:.0f} s)")
+            report_progress(f"not ready yet: {status['reason']} ({reported_at - started_at:.0f} s)")
         await asyncio.sleep(POLL_INTERVAL_S)

@@ -31,7 +31,7 @@ def normalize_keyword(text: str) -> str:
     return re.sub(r"[\W_]+", "_", unicodedata.normalize("NFKC", text).casefold()).strip("_")
 
 
-def is_ready(machine: Machine) -> bool:
+def has_ready_status(machine: Machine) -> bool:
     return normalize_keyword(machine.status) in READY_STATUSES
 
 
@@ -60,7 +60,7 @@ def restrict_to_feature_level(machine: Machine, level: int) -> Machine:
     return convert_struct(as_known_at(machine, level), Machine)
 
 
-def inventory_changes(
+def compute_import_changes(
     inventory: Mapping[str, MachineView], imported: Mapping[str, Machine], source: str
 ) -> list[ChangedMachine]:
     """Return the changes that make the inventory match the machines of a hosts file.
@@ -80,14 +80,16 @@ def inventory_changes(
         new = replace(machine, host_key=host_key, rented=old.rented, folder=old.folder)
         new = replace(new, cents=priced.cents, price_per_hour=priced.price_per_hour)
         if new != old:
-            changes.append(ChangedMachine(MachineChange(name, new, view.version), "changed", _changed_fields(old, new)))
+            changes.append(
+                ChangedMachine(MachineChange(name, new, view.version), "changed", _diff_machine_fields(old, new))
+            )
     for name, view in inventory.items():
         if view.machine.source == source and name not in imported and view.machine.rented is None:
             changes.append(ChangedMachine(MachineChange(name, None, view.version), "removed"))
     return changes
 
 
-def _changed_fields(old: Machine, new: Machine) -> dict[str, tuple[str, str]]:
+def _diff_machine_fields(old: Machine, new: Machine) -> dict[str, tuple[str, str]]:
     before, after = (msgspec.to_builtins(value) for value in (old, new))
     value_pairs = {name: (before.get(name, ""), after.get(name, "")) for name in before | after}
     return {
@@ -99,13 +101,13 @@ def _changed_fields(old: Machine, new: Machine) -> dict[str, tuple[str, str]]:
 
 def should_run_node(machine: Machine) -> bool:
     """Check whether a machine is expected to run a node."""
-    return machine.takes_part and is_ready(machine)
+    return machine.takes_part and has_ready_status(machine)
 
 
 def fleet(state: State) -> Fleet:
     """Return all machines with their nodes, and the nodes that match no machine."""
     machines = state.machines()
-    nodes_by_machine = dict(_match_nodes(machines, state.peers))
+    nodes_by_machine = dict(_match_machines_to_nodes(machines, state.peers))
     voters = {voter.node for voter in state.voters.voters}
     views = []
     for name, machine in machines.items():
@@ -117,7 +119,7 @@ def fleet(state: State) -> Fleet:
                 machine=machine,
                 version=setting.version,
                 node_id=peer.peer if peer else "",
-                state=_machine_state(machine, peer),
+                state=_describe_machine_state(machine, peer),
                 release=peer.facts.release if peer else "",
                 votes=(peer.peer if peer else name) in voters,
             )
@@ -126,7 +128,7 @@ def fleet(state: State) -> Fleet:
     return Fleet(views, sorted(set(state.peers) - matched_nodes), rentals.untracked_machines(state.rentals, machines))
 
 
-def _match_nodes(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:
+def _match_machines_to_nodes(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:
     """Yield each machine's node: the node with the same name, or else the only unmatched node at its address."""
     matched_by_name = {name: peers[name] for name in machines if name in peers}
     yield from matched_by_name.items()
@@ -143,7 +145,7 @@ def _match_nodes(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> 
                 yield name, next(iter(candidates.values()))
 
 
-def _machine_state(machine: Machine, peer: Peer | None) -> str:
+def _describe_machine_state(machine: Machine, peer: Peer | None) -> str:
     if peer is None and machine.rented is not None:
         return "being given back" if machine.rented.ending else "being rented"
     if peer is None:

@@ -23,7 +23,7 @@ PYTHONS = ("python3.11", "python3.12", "python3.13", "python3.14")
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 
 
-class ProgressLines(io.TextIOBase):
+class ProgressToStderrWriter(io.TextIOBase):
     """Converts the progress messages that are meant for `fleet install` into plain lines on stderr."""
 
     def write(self, text: str) -> int:
@@ -33,14 +33,14 @@ class ProgressLines(io.TextIOBase):
         return len(text)
 
 
-def _is_suitable(python: str) -> bool:
+def _can_python_run_node(python: str) -> bool:
     return subprocess.run([python, "-I", "-c", _CHECK], capture_output=True, check=False).returncode == 0
 
 
 def _find_python(files: dict[str, bytes], root: str) -> str:
     """Return an interpreter that can run a node, and install one if the machine has none."""
     for python in filter(None, (sys.executable, *map(shutil.which, PYTHONS))):
-        if _is_suitable(python):
+        if _can_python_run_node(python):
             return python
     if sys.version_info < (3, 10):  # noqa: UP036 - this module also runs on older versions
         sys.exit(f"ringrift-node: the installer needs Python 3.10 or newer, but found {sys.version.split()[0]}")
@@ -48,27 +48,27 @@ def _find_python(files: dict[str, bytes], root: str) -> str:
 
     pip = {Path(name).name: data for name, data in files.items() if name.startswith("pip-wheel/")}
     private_python.ensure_python_installed(pip, root, NAME)
-    return str(node_service.node_folder(root, NAME) / private_python.DIRECTORY / "bin" / "python3")
+    return str(node_service.resolve_node_directory(root, NAME) / private_python.DIRECTORY / "bin" / "python3")
 
 
-def _install(files: dict[str, bytes], root: str, extras: str) -> str:
+def _install_bundled_release(files: dict[str, bytes], root: str, extras: str) -> str:
     """Install the release unless it is installed, and return its interpreter."""
     from ringrift_cluster.fleet import node_service, on_machine
 
     path = next(name for name in files if name.startswith("release/"))
     _, release, wheel = path.split("/")
 
-    class SharedInstallation(on_machine.Installation):
+    class SharedInstallation(on_machine.NodeInstallation):
         """An installation without a configuration file or a service."""
 
-        def _offered_gpus(self) -> str | None:
+        def _get_cuda_visible_devices(self) -> str | None:
             return os.environ.get("CUDA_VISIBLE_DEVICES")
 
         def add_release(self) -> str:
-            with node_service.installation_lock(self.folder):
+            with node_service.lock_installation(self.folder):
                 self._write_release(files[path], wheel, release, extras)
                 self._delete_old_releases(release)
-            return str(self._releases_directory() / release / "bin" / "python")
+            return str(self._resolve_releases_directory() / release / "bin" / "python")
 
     return SharedInstallation(root, NAME).add_release()
 
@@ -83,12 +83,12 @@ def main(installer: Path, arguments: list[str]) -> None:
     environment = dict(os.environ)
     os.environ.pop("RINGRIFT_JOIN", None)  # pip and the build scripts of packages have no use for the secret.
     try:
-        with zipfile.ZipFile(installer) as archive, contextlib.redirect_stdout(ProgressLines()):
+        with zipfile.ZipFile(installer) as archive, contextlib.redirect_stdout(ProgressToStderrWriter()):
             files = {name: archive.read(name) for name in archive.namelist() if name.endswith(".whl")}
             python = _find_python(files, options.dir)
             if python != sys.executable:
                 os.execve(python, [python, "-I", str(installer), *arguments], environment)  # noqa: S606
-            python = _install(files, options.dir, options.extra)
+            python = _install_bundled_release(files, options.dir, options.extra)
     except Exception as error:  # noqa: BLE001 - ServiceFailed cannot be imported on every interpreter
         sys.exit(f"ringrift-node: the installation failed: {error}")
     finally:

@@ -12,7 +12,7 @@ import zipfile
 from collections.abc import Mapping, Sequence
 from functools import cache
 
-from ringrift_cluster.fleet.wheel import build_from_running_code, bundled_pip_wheel
+from ringrift_cluster.fleet.wheel import build_from_running_code, read_bundled_pip_wheel
 
 #: The modules that the installer imports before the release is installed.
 _MODULES = (
@@ -67,6 +67,6 @@ def build_installer() -> bytes:
         for module in _MODULES:
             installer.writestr(module, release.read(module))
         installer.writestr(f"release/{wheel.release}/{wheel.filename}", wheel.data)
-        for name, data in bundled_pip_wheel().items():
+        for name, data in read_bundled_pip_wheel().items():
             installer.writestr(f"pip-wheel/{name}", data)
     return buffer.getvalue()

@@ -29,7 +29,13 @@ from executors.machine.torch_builds import (
     choose_build,
     query_driver,
 )
-from ringrift_cluster.fleet.node_service import ServiceFailed, report_progress, require_space, run, run_streaming_output
+from ringrift_cluster.fleet.node_service import (
+    ServiceFailed,
+    report_progress,
+    require_free_disk_space,
+    run_command,
+    run_streaming_output,
+)
 
 #: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
 PINS_FILE = "ringrift_cluster/constraints.txt"
@@ -74,11 +80,11 @@ class VirtualEnvironment:
         version = pinned_torch[1] if pinned_torch else TORCH_VERSION
         needs_torch = bool(TORCH_EXTRAS & {extra.strip().lower() for extra in extras.split(",")})
         build = self.select_torch_build() if needs_torch else None
-        lacks_torch = needs_torch and not self._has_torch(version, build)
+        lacks_torch = needs_torch and not self._has_suitable_torch(version, build)
         if lacks_torch or record != requirements:
             torch_bytes = CPU_TORCH_BYTES if build is CPU_BUILD else CUDA_TORCH_BYTES
-            require_space(self._path.parent, BASE_BYTES + (torch_bytes if lacks_torch else 0))
-            self._create()
+            require_free_disk_space(self._path.parent, BASE_BYTES + (torch_bytes if lacks_torch else 0))
+            self._create_if_missing()
             # An interrupted installation must not look complete.
             record_path.write_text(json.dumps({"extras": record.get("extras", "")}))
             if lacks_torch and build is not None:
@@ -103,10 +109,10 @@ class VirtualEnvironment:
 
     def install_torch(self, build: TorchBuild, version: str = TORCH_VERSION) -> None:
         """Install a build of torch without its dependencies, unless it is installed."""
-        if self._has_torch(version, build):
+        if self._has_suitable_torch(version, build):
             return
         self._report(f"installing torch {version} ({build.name})")
-        old_torch = self._installed_torch()
+        old_torch = self._find_installed_torch()
         # Builds for different CUDA versions depend on packages with different names that install the same files.
         old_requirements = "\n".join(old_torch.requires or ()) if old_torch else ""
         old_cuda_packages = re.findall(r"(?m)^nvidia-[\w-]+-cu\d+", old_requirements)
@@ -126,10 +132,10 @@ class VirtualEnvironment:
                         f"{build.index_url} reachable, or add a mirror of it to pip's configuration: {error}"
                     ) from error
                 self._report(f"{build.index_url} is not reachable; installing PyPI's torch, which is larger")
-                require_space(self._path.parent, BASE_BYTES + CUDA_TORCH_BYTES)
+                require_free_disk_space(self._path.parent, BASE_BYTES + CUDA_TORCH_BYTES)
                 return
         if old_cuda_packages:
-            run(self._python, "-m", "pip", "uninstall", "--yes", *old_cuda_packages)
+            run_command(self._python, "-m", "pip", "uninstall", "--yes", *old_cuda_packages)
 
     def check_torch(self, build: TorchBuild) -> None:
         """Verify that torch can use the GPUs, if the machine has any."""
@@ -138,29 +144,29 @@ class VirtualEnvironment:
         self._report("checking that torch can use the GPUs")
         variables = {} if self._visible_gpus is None else {"CUDA_VISIBLE_DEVICES": self._visible_gpus}
         try:
-            run(self._python, "-I", "-c", _CHECK_CUDA, env={**os.environ, **variables})
+            run_command(self._python, "-I", "-c", _CHECK_CUDA, env={**os.environ, **variables})
         except ServiceFailed as error:
             raise ServiceFailed(
                 f"torch cannot use the GPUs of this machine; check that this user may open /dev/nvidia*, and that "
                 f"{self._path} has the build {build.name}: {error}"
             ) from error
 
-    def _has_torch(self, version: str, build: TorchBuild | None) -> bool:
+    def _has_suitable_torch(self, version: str, build: TorchBuild | None) -> bool:
         """Return whether a suitable torch is installed. Without a GPU every build is suitable."""
-        torch = self._installed_torch()
+        torch = self._find_installed_torch()
         installed, _, label = torch.version.partition("+") if torch else ("", "", "")
         if build is None or build is CPU_BUILD:
             return installed == version
         return installed == version and (label == build.name or (not label and build.is_on_pypi))
 
-    def _installed_torch(self) -> Distribution | None:
+    def _find_installed_torch(self) -> Distribution | None:
         return next(map(Distribution.at, self._path.glob("lib/python3*/site-packages/torch-*.dist-info")), None)
 
-    def _create(self) -> None:
+    def _create_if_missing(self) -> None:
         if (self._path / "bin" / "pip").exists():
             return
         self._report("creating a virtual environment")
-        run(sys.executable, "-m", "venv", str(self._path))
+        run_command(sys.executable, "-m", "venv", str(self._path))
 
     def _pip_install(self, *arguments: str) -> None:
         pip = (self._python, "-m", "pip", "--disable-pip-version-check", "--no-input")

@@ -12,19 +12,25 @@ import shutil
 import socket
 import ssl
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 from urllib.parse import urlsplit
 
-from ringrift_cluster.fleet.node_service import ServiceFailed, handle_request, installation_lock, require_space, run
+from ringrift_cluster.fleet.node_service import (
+    ServiceFailed,
+    handle_request,
+    lock_installation,
+    require_free_disk_space,
+    run_command,
+)
 from ringrift_cluster.fleet.on_machine import (
     POLL_INTERVAL_S,
     REVOCATION_LIST,
-    Installation,
-    process_command_lines,
+    NodeInstallation,
+    list_process_command_lines,
     read_optional_text,
     write_private_file,
 )
@@ -45,7 +51,7 @@ PROGRAM_ENTRIES = (
 DATA_ENTRIES = ("data", "node.log", "node.log.1")
 
 
-def _unverified_context() -> ssl.SSLContext:
+def _make_unverified_tls_context() -> ssl.SSLContext:
     """Return a TLS context for probes, which send no secret and must also notice a node with an expired certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -62,7 +68,7 @@ def may_be_voter(host: str, port: int) -> bool:
     except OSError:
         return False
     for connection in (
-        http.client.HTTPSConnection(host, port, timeout=PROBE_TIMEOUT_S, context=_unverified_context()),
+        http.client.HTTPSConnection(host, port, timeout=PROBE_TIMEOUT_S, context=_make_unverified_tls_context()),
         http.client.HTTPConnection(host, port, timeout=PROBE_TIMEOUT_S),
     ):
         with closing(connection), suppress(OSError, http.client.HTTPException, ValueError, LookupError, TypeError):
@@ -71,14 +77,14 @@ def may_be_voter(host: str, port: int) -> bool:
     return True
 
 
-def responding_voters(addresses: Sequence[Sequence[Any]]) -> list[tuple[str, int]]:
+def find_responding_voters(addresses: Sequence[Sequence[Any]]) -> list[tuple[str, int]]:
     """Return the (host, port) pairs at which a voter may be running."""
     with ThreadPoolExecutor(16) as pool:
         results = pool.map(lambda address: may_be_voter(*address), addresses)
         return [(host, port) for (host, port), responds in zip(addresses, results, strict=True) if responds]
 
 
-def _delete(path: Path) -> None:
+def _delete_file_or_directory(path: Path) -> None:
     """Delete a file or directory. A symbolic link is deleted without its target."""
     if path.is_dir() and not path.is_symlink():
         shutil.rmtree(path)
@@ -86,7 +92,7 @@ def _delete(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-class Maintenance(Installation):
+class NodeMaintenanceHandler(NodeInstallation):
     """The installation directory of one node, with the requests that maintain it."""
 
     def _is_installed(self) -> bool:
@@ -100,116 +106,118 @@ class Maintenance(Installation):
                 "node's directory with --dir"
             )
 
-    def _setting_path(self, name: str) -> Path | None:
-        value = self._settings_if_installed().get(name)
+    def _get_path_from_setting(self, name: str) -> Path | None:
+        value = self._read_settings_if_installed().get(name)
         return self.folder / Path(value).expanduser() if value else None
 
-    def do_inspect(self, files: Mapping[str, bytes]) -> dict[str, Any]:
+    def describe_installation(self, files: Mapping[str, bytes]) -> dict[str, Any]:
         """Describe the installation. The response contains no secret."""
-        settings, raft = self._settings_if_installed(), self._data_dir() / "raft"
+        settings, raft = self._read_settings_if_installed(), self._get_data_dir() / "raft"
         cluster = settings.get("cluster", [])
         return {
             "folder": str(self.folder),
             "installed": self._is_installed(),
             "has_leftovers": (self.folder / UNINSTALLED).exists(),
             "node_id": settings.get("node_id", self.name),
-            "running": self._is_installed() and self.service.pid() > 0,
+            "running": self._is_installed() and self.service.get_node_pid() > 0,
             "release": self.current.resolve().name if self.current.is_symlink() else "",
             "has_raft_log": raft.is_dir() and any(raft.iterdir()),
             "has_certificate": "tls_cert" in settings,
             "has_root_token": "auth_token_file" in settings,
-            "authority": read_optional_text(ca) if (ca := self._setting_path("tls_ca")) else "",
+            "authority": read_optional_text(ca) if (ca := self._get_path_from_setting("tls_ca")) else "",
             "cluster": cluster.replace(",", " ").split() if isinstance(cluster, str) else cluster,
             "port": settings.get("port", 0),
             "raft_port": settings.get("raft_port", 0),
         }
 
-    def do_probe(self, files: Mapping[str, bytes], addresses: Sequence[Sequence[Any]]) -> dict[str, Any]:
+    def probe_voter_addresses(self, files: Mapping[str, bytes], addresses: Sequence[Sequence[Any]]) -> dict[str, Any]:
         """Return the addresses at which this machine can reach a voter."""
-        return {"responding": responding_voters(addresses)}
+        return {"responding": find_responding_voters(addresses)}
 
-    def do_root_token(self, files: Mapping[str, bytes]) -> dict[str, Any]:
+    def read_root_token(self, files: Mapping[str, bytes]) -> dict[str, Any]:
         """Return the node's root token, or an empty string."""
-        return {"token": read_optional_text(path) if (path := self._setting_path("auth_token_file")) else ""}
+        return {"token": read_optional_text(path) if (path := self._get_path_from_setting("auth_token_file")) else ""}
 
-    def do_start(self, files: Mapping[str, bytes]) -> dict[str, Any]:
+    def start_node(self, files: Mapping[str, bytes]) -> dict[str, Any]:
         """Start the node with its installed release and settings, unless it is running."""
         self._require_installed()
         if not self.current.is_symlink():
             raise ServiceFailed(f"the installation is incomplete; run `ringrift-node fleet install {self.name}`")
-        with installation_lock(self.folder):
-            if is_stopped := not self.service.pid():
+        with lock_installation(self.folder):
+            if is_stopped := not self.service.get_node_pid():
                 self.service.install()
                 self.service.restart()
                 self.unapplied.unlink(missing_ok=True)
-        return {"started": is_stopped, "release": self.release()}
+        return {"started": is_stopped, "release": self.get_current_release_id()}
 
-    def do_stop(self, files: Mapping[str, bytes], archive_log: bool = False) -> dict[str, Any]:
+    def stop_node(self, files: Mapping[str, bytes], archive_log: bool = False) -> dict[str, Any]:
         """Stop the node. With `archive_log`, rename its Raft directory so that it starts as a follower."""
         self.service.stop()
-        raft = self._data_dir() / "raft"
+        raft = self._get_data_dir() / "raft"
         if not (archive_log and raft.is_dir()):
             return {"archive": ""}
         archive = raft.with_name(f"raft.removed-{time.strftime('%Y%m%d-%H%M%S')}-{os.urandom(2).hex()}")
         raft.rename(archive)
         return {"archive": str(archive)}
 
-    def do_set_voters(self, files: Mapping[str, bytes], voters: Sequence[str]) -> dict[str, Any]:
+    def write_voter_list(self, files: Mapping[str, bytes], voters: Sequence[str]) -> dict[str, Any]:
         """Write the voter list. The node needs no restart, because it reads the list only to find the cluster."""
         if self._is_installed():
-            with installation_lock(self.folder):
+            with lock_installation(self.folder):
                 self._write_settings({}, {"cluster": list(voters)})
         return {}
 
-    def do_certificates(self, files: Mapping[str, bytes]) -> dict[str, Any]:
+    def replace_certificates(self, files: Mapping[str, bytes]) -> dict[str, Any]:
         """Replace the files `tls_key`, `tls_cert` and the revocation list, if given. The node keeps running.
 
         Raises ServiceFailed if a running node does not load the new certificate.
         """
         self._require_installed()
-        with installation_lock(self.folder):
+        with lock_installation(self.folder):
             for name in ("tls_key", "tls_cert"):
-                if name in files and (path := self._setting_path(name)):
+                if name in files and (path := self._get_path_from_setting(name)):
                     write_private_file(path, files[name])
-            if REVOCATION_LIST in files and (ca := self._setting_path("tls_ca")):
+            if REVOCATION_LIST in files and (ca := self._get_path_from_setting("tls_ca")):
                 write_private_file(ca.with_suffix(".crl"), files[REVOCATION_LIST])
         deadline = time.monotonic() + RELOAD_TIMEOUT_S
-        while "tls_cert" in files and self.service.pid() and not self._presents(files["tls_cert"]):
+        while (
+            "tls_cert" in files and self.service.get_node_pid() and not self._is_serving_certificate(files["tls_cert"])
+        ):
             if time.monotonic() > deadline:
                 raise ServiceFailed(
                     "the node has the new certificate but does not use it; `ringrift-node status` shows the reason"
                 )
             time.sleep(POLL_INTERVAL_S)  # The node checks its certificate files only periodically.
-        return {"running": self.service.pid() > 0}
+        return {"running": self.service.get_node_pid() > 0}
 
-    def _presents(self, certificate: bytes) -> bool:
-        url = urlsplit(self._node_url())
+    def _is_serving_certificate(self, certificate: bytes) -> bool:
+        url = urlsplit(self._build_local_node_url())
         try:
             presented = ssl.get_server_certificate((url.hostname or "", url.port or 0), timeout=PROBE_TIMEOUT_S)
         except OSError:
             return False
         return presented.split() == certificate.decode().split()
 
-    def do_upload(self, files: Mapping[str, bytes], offset: int, size: int) -> dict[str, Any]:
+    def store_backup_part(self, files: Mapping[str, bytes], offset: int, size: int) -> dict[str, Any]:
         """Store one part of a backup that has `size` bytes."""
         path = self.folder / UPLOADED_BACKUP
         if not offset:
             path.unlink(missing_ok=True)
-            require_space(self.folder, 2 * size)  # The backup and its extracted files.
+            require_free_disk_space(self.folder, 2 * size)  # The backup and its extracted files.
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
             file.seek(offset)
             file.write(files["part"])
         return {}
 
-    def do_restore(self, files: Mapping[str, bytes], release: str, voter: str) -> dict[str, Any]:
+    def restore_uploaded_backup(self, files: Mapping[str, bytes], release: str, voter: str) -> dict[str, Any]:
         """Restore the uploaded backup as the cluster of `voter`. If that fails, the old Raft log stays in place."""
-        backup, data_dir = self.folder / UPLOADED_BACKUP, self._data_dir()
+        backup, data_dir = self.folder / UPLOADED_BACKUP, self._get_data_dir()
         python = self.folder / "releases" / release / "bin" / "python"
-        with installation_lock(self.folder):
-            archive = self.do_stop({}, archive_log=True)["archive"]
+        with lock_installation(self.folder):
+            archive = self.stop_node({}, archive_log=True)["archive"]
             try:
                 options = ("--data-dir", str(data_dir), "--cluster", voter, "--tls")
-                run(str(python), "-P", "-X", "utf8", "-m", "ringrift_cluster", "restore", str(backup), *options)
+                run_command(str(python), "-P", "-X", "utf8", "-m", "ringrift_cluster", "restore", str(backup), *options)
             except (ServiceFailed, OSError):
                 if archive and not (data_dir / "raft").exists():
                     Path(archive).rename(data_dir / "raft")
@@ -218,39 +226,39 @@ class Maintenance(Installation):
                 backup.unlink(missing_ok=True)
         return {"archive": archive}
 
-    def do_uninstall(self, files: Mapping[str, bytes], setting_names: Sequence[str], purge: bool) -> dict[str, Any]:
+    def uninstall_node(self, files: Mapping[str, bytes], setting_names: Sequence[str], purge: bool) -> dict[str, Any]:
         """Delete a stopped node's service, programs and secrets, and with `purge` its data. Other files are kept.
 
         An uploaded file has the name of its setting. The response lists the paths that remain.
         """
         if not (self._is_installed() or (self.folder / UNINSTALLED).exists()):
             self._require_installed()
-        with installation_lock(self.folder):
+        with lock_installation(self.folder):
             self._require_no_processes()
-            outside = self._paths_outside_installation()
+            outside = self._list_paths_outside_installation()
             (self.folder / UNINSTALLED).touch()
             self.service.uninstall()
             for name in ("node-token", "node-token.draft"):
-                if self._data_dir().is_dir():
-                    _delete(self._data_dir() / name)
+                if self._get_data_dir().is_dir():
+                    _delete_file_or_directory(self._get_data_dir() / name)
             for name in (*setting_names, *(f"{name}.new" for name in setting_names)):
                 if not (self.folder / name).is_dir():
-                    _delete(self.folder / name)
+                    _delete_file_or_directory(self.folder / name)
             # The configuration is deleted last, so that an interrupted request can be repeated.
             for name in (*PROGRAM_ENTRIES, *(DATA_ENTRIES if purge else ()), "node.toml", "lock"):
-                _delete(self.folder / name)
+                _delete_file_or_directory(self.folder / name)
         kept = sorted(path for path in self.folder.iterdir() if path.name != UNINSTALLED)
         if not kept:
-            _delete(self.folder / UNINSTALLED)
+            _delete_file_or_directory(self.folder / UNINSTALLED)
             with suppress(OSError):  # The directory may be a mount point or a symbolic link.
                 self.folder.rmdir()
         return {"kept": list(dict.fromkeys(map(str, (*kept, *outside))))}
 
     def _require_no_processes(self) -> None:
         """Raise ServiceFailed if the node or one of its jobs is running."""
-        releases = os.fsencode(f"{self._releases_directory()}/")
+        releases = os.fsencode(f"{self._resolve_releases_directory()}/")
         deadline = time.monotonic() + EXIT_TIMEOUT_S
-        while any(releases in line for line in process_command_lines()):
+        while any(releases in line for line in list_process_command_lines()):
             if time.monotonic() > deadline:
                 raise ServiceFailed(
                     f"processes of the node in {self.folder} are still running, so nothing was deleted; a job stops "
@@ -258,17 +266,38 @@ class Maintenance(Installation):
                 )
             time.sleep(POLL_INTERVAL_S)  # Poll, because these processes are not our children.
 
-    def _paths_outside_installation(self) -> list[Path]:
+    def _list_paths_outside_installation(self) -> list[Path]:
         """Return the data directory and the files of the settings that are not in the installation directory."""
-        names = [name for name in self._settings_if_installed() if name.endswith("_file") or name == "tls_key"]
-        paths = [path.resolve() for path in (self._data_dir(), *map(self._setting_path, names)) if path]
+        names = [name for name in self._read_settings_if_installed() if name.endswith("_file") or name == "tls_key"]
+        paths = [path.resolve() for path in (self._get_data_dir(), *map(self._get_path_from_setting, names)) if path]
         return [path for path in paths if path.exists() and not path.is_relative_to(self.folder.resolve())]
+
+
+#: The handler of each request. It receives the uploaded files and the fields of the request.
+REQUEST_HANDLERS: dict[str, Callable[..., dict[str, Any]]] = {
+    "look": NodeMaintenanceHandler.describe_machine,
+    "prepare": NodeMaintenanceHandler.install_release,
+    "switch": NodeMaintenanceHandler.switch_release,
+    "ready": NodeMaintenanceHandler.poll_readiness,
+    "log": NodeMaintenanceHandler.read_recent_log,
+    "inspect": NodeMaintenanceHandler.describe_installation,
+    "probe": NodeMaintenanceHandler.probe_voter_addresses,
+    "root_token": NodeMaintenanceHandler.read_root_token,
+    "start": NodeMaintenanceHandler.start_node,
+    "stop": NodeMaintenanceHandler.stop_node,
+    "set_voters": NodeMaintenanceHandler.write_voter_list,
+    "certificates": NodeMaintenanceHandler.replace_certificates,
+    "upload": NodeMaintenanceHandler.store_backup_part,
+    "restore": NodeMaintenanceHandler.restore_uploaded_backup,
+    "uninstall": NodeMaintenanceHandler.uninstall_node,
+}
+
+
+def dispatch_request(files: Mapping[str, bytes], op: str, root: str, name: str, **fields: Any) -> dict[str, Any]:
+    """Handle one request for the node `name` in the directory `root`."""
+    return REQUEST_HANDLERS[op](NodeMaintenanceHandler(root, name), files, **fields)
 
 
 def main(stream: BinaryIO) -> None:
     """Handle the request in a stream and print the response."""
-
-    def handle(files: Mapping[str, bytes], op: str, root: str, name: str, **fields: Any) -> dict[str, Any]:
-        return dict(getattr(Maintenance(root, name), f"do_{op}")(files, **fields))
-
-    handle_request(stream, handle)
+    handle_request(stream, dispatch_request)

@@ -79,18 +79,18 @@ class ServiceFailed(Exception):  # noqa: N818 - named after the outcome
     """An operation on this machine failed. The message tells the operator what to do."""
 
 
-def run(*command: str, env: Mapping[str, str] | None = None) -> str:
+def run_command(*command: str, env: Mapping[str, str] | None = None) -> str:
     """Run a command and return its output. Raises ServiceFailed with the last lines of output if it fails."""
     result = subprocess.run(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, env=env
     )
     text = result.stdout.decode("utf-8", "replace").strip()
     if result.returncode:
-        raise _command_error(command, result.returncode, text.splitlines()[-3:])
+        raise _build_command_error(command, result.returncode, text.splitlines()[-3:])
     return text
 
 
-def _command_error(command: Sequence[str], code: int, last_lines: Iterable[str]) -> ServiceFailed:
+def _build_command_error(command: Sequence[str], code: int, last_lines: Iterable[str]) -> ServiceFailed:
     return ServiceFailed(f"`{' '.join(command)[:200]}` exited with code {code}: {' | '.join(last_lines)}")
 
 
@@ -116,10 +116,10 @@ def run_streaming_output(*command: str, report: Callable[[str], None] = report_p
             process.kill()
             raise
     if process.returncode:
-        raise _command_error(command, process.returncode, last_lines)
+        raise _build_command_error(command, process.returncode, last_lines)
 
 
-def node_folder(root: str, name: str) -> Path:
+def resolve_node_directory(root: str, name: str) -> Path:
     """Return the directory of a node. Raises ServiceFailed if Python cannot be installed there."""
     try:
         folder = Path(root).expanduser().absolute() / name
@@ -134,7 +134,7 @@ def node_folder(root: str, name: str) -> Path:
 
 
 @contextmanager
-def installation_lock(folder: Path) -> Iterator[None]:
+def lock_installation(folder: Path) -> Iterator[None]:
     """Create a node's directory and lock it, waiting for any other installation into it to finish."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:
@@ -146,7 +146,7 @@ def installation_lock(folder: Path) -> Iterator[None]:
         yield
 
 
-def require_space(folder: Path, required_bytes: int) -> None:
+def require_free_disk_space(folder: Path, required_bytes: int) -> None:
     """Raise ServiceFailed if a directory has less than `required_bytes` of free space."""
     if (free := shutil.disk_usage(folder).free) < required_bytes:
         raise ServiceFailed(
@@ -171,7 +171,7 @@ def handle_request(stream: BinaryIO, handler: Callable[..., dict[str, Any]]) -> 
 def _query_loginctl(*arguments: str) -> str:
     """Return the value of a `loginctl` property, or an empty string if the query fails."""
     try:
-        return run("loginctl", *arguments).partition("=")[2]
+        return run_command("loginctl", *arguments).partition("=")[2]
     except (ServiceFailed, OSError):
         return ""
 
@@ -184,18 +184,18 @@ class NodeService:
         self.name = name
         escaped = name.replace("/", "-").replace("+", "\\x2b")
         self.unit = f"ringrift-node-{escaped}.service"
-        self.kind = self._kind()
+        self.kind = self._detect_service_manager()
         self._systemctl = ["systemctl", *(["--user"] if self.kind == "user" else [])]
 
     @staticmethod
-    def _kind() -> str:
+    def _detect_service_manager() -> str:
         if not SYSTEMD_RUNTIME_DIR.is_dir() or shutil.which("systemctl") is None:
             return "process"
         if os.geteuid() == 0:
             return "system"
         os.environ.setdefault("XDG_RUNTIME_DIR", f"/run/user/{os.geteuid()}")
         try:
-            run("systemctl", "--user", "show-environment")
+            run_command("systemctl", "--user", "show-environment")
         except ServiceFailed:
             return "process"
         return "user"
@@ -230,49 +230,51 @@ class NodeService:
             path.chmod(0o755)
         if self.kind == "process":
             return
-        unit_file = self._unit_file()
+        unit_file = self._get_systemd_unit_path()
         unit_file.parent.mkdir(parents=True, exist_ok=True)
         target = "multi-user.target" if self.kind == "system" else "default.target"
-        unit_file.write_text(UNIT.format(name=self.name, start=self._start_path(), target=target), encoding="utf-8")
-        run(*self._systemctl, "daemon-reload")
-        run(*self._systemctl, "enable", self.unit)
+        unit_file.write_text(
+            UNIT.format(name=self.name, start=self._escape_start_script_path(), target=target), encoding="utf-8"
+        )
+        run_command(*self._systemctl, "daemon-reload")
+        run_command(*self._systemctl, "enable", self.unit)
 
-    def _unit_file(self) -> Path:
+    def _get_systemd_unit_path(self) -> Path:
         unit_dir = Path("/etc/systemd/system" if self.kind == "system" else "~/.config/systemd/user")
         return unit_dir.expanduser() / self.unit
 
-    def _start_path(self) -> str:
+    def _escape_start_script_path(self) -> str:
         """Return the path of the start script, with the quotes, specifiers and variables of systemd escaped."""
         return re.sub(r'(["\\])', r"\\\1", str(self.folder / "start")).replace("%", "%%").replace("$", "$$")
 
     def _has_own_unit(self) -> bool:
         """Check whether the unit starts this installation, and not a node of the same name in another directory."""
-        if self.kind == "process" or not self._unit_file().exists():
+        if self.kind == "process" or not self._get_systemd_unit_path().exists():
             return False
-        command = rf'(?m)^ExecStart=(/bin/sh )?"?{re.escape(self._start_path())}"?$'
-        return re.search(command, self._unit_file().read_text(encoding="utf-8")) is not None
+        command = rf'(?m)^ExecStart=(/bin/sh )?"?{re.escape(self._escape_start_script_path())}"?$'
+        return re.search(command, self._get_systemd_unit_path().read_text(encoding="utf-8")) is not None
 
     def stop(self) -> None:
         """Stop the node if it is running. Its jobs keep running."""
-        self._stop_script_node()
+        self._stop_node_started_by_script()
         if self._has_own_unit():
-            run(*self._systemctl, "stop", self.unit)
+            run_command(*self._systemctl, "stop", self.unit)
 
     def uninstall(self) -> None:
         """Disable and delete the systemd unit of a stopped node, if it has one."""
         if self._has_own_unit():
-            run(*self._systemctl, "disable", self.unit)
-            self._unit_file().unlink()
-            run(*self._systemctl, "daemon-reload")
+            run_command(*self._systemctl, "disable", self.unit)
+            self._get_systemd_unit_path().unlink()
+            run_command(*self._systemctl, "daemon-reload")
 
     def restart(self) -> None:
         """Stop the node if it is running, then start it. Jobs keep running, and the new process reattaches to them."""
         # The `keep` script may have started the node even if systemd manages it from now on.
-        self._stop_script_node()
+        self._stop_node_started_by_script()
         if self.kind != "process":
             # Reset the failure counter, because systemd refuses to start a unit after many consecutive failures.
             subprocess.run([*self._systemctl, "reset-failed", self.unit], check=False, capture_output=True)
-            run(*self._systemctl, "restart", self.unit)
+            run_command(*self._systemctl, "restart", self.unit)
             return
         log = self.folder / "node.log"
         if log.exists() and log.stat().st_size > 64 * 1024 * 1024:
@@ -286,7 +288,7 @@ class NodeService:
                 start_new_session=True,
             )
 
-    def _stop_script_node(self) -> None:
+    def _stop_node_started_by_script(self) -> None:
         """Stop the node that the `keep` script started."""
         # Kill the script first, because it would restart the node.
         if keeper := self._read_live_pid("keep.pid"):
@@ -307,15 +309,15 @@ class NodeService:
         """Check whether the `keep` script started the node, but systemd will manage it after the next restart."""
         return self.kind != "process" and self._read_live_pid("node.pid") > 0
 
-    def pid(self) -> int:
+    def get_node_pid(self) -> int:
         """Return the node's process ID, or 0 if the node is not running."""
-        if self.kind != "process" and (
-            pid := int(run(*self._systemctl, "show", "--property=MainPID", "--value", self.unit) or 0)
-        ):
-            return pid
+        if self.kind != "process":
+            main_pid = int(run_command(*self._systemctl, "show", "--property=MainPID", "--value", self.unit) or 0)
+            if main_pid:
+                return main_pid
         return self._read_live_pid("node.pid")
 
-    def journal(self) -> list[str]:
+    def read_last_log_lines(self) -> list[str]:
         """Return the last lines of the node log, or an empty list if the log is missing or unreadable."""
         scope = ["--user"] if self.kind == "user" else []
         # Select only the node's output, without systemd's own messages about the unit.
@@ -332,7 +334,7 @@ class NodeService:
 
     def capture_start_output(self) -> list[str]:
         """Run the node directly for a short time to capture its error output, then start it through systemd again."""
-        run(*self._systemctl, "stop", self.unit)
+        run_command(*self._systemctl, "stop", self.unit)
         command = ["timeout", "-k", "5", str(CAPTURE_OUTPUT_S), str(self.folder / "start")]
         result = subprocess.run(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False

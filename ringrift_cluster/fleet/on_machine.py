@@ -38,7 +38,13 @@ from pathlib import Path
 from typing import Any
 
 from ringrift_cluster.fleet.libraries import VirtualEnvironment
-from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed, installation_lock, node_folder, run
+from ringrift_cluster.fleet.node_service import (
+    NodeService,
+    ServiceFailed,
+    lock_installation,
+    resolve_node_directory,
+    run_command,
+)
 
 #: Number of most recent releases to keep, in addition to the releases that are in use.
 RETAINED_RELEASES = 3
@@ -75,12 +81,12 @@ def choose_bind_address(host: str, ports: Sequence[int]) -> tuple[str, list[int]
     except OSError:
         address = ""
     is_usable = host in ("localhost", address) or (address and not ipaddress.ip_address(address).is_loopback)
-    if not is_usable or _bind_errno(address, 0):
+    if not is_usable or _try_to_listen(address, 0):
         host = address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - protected by TLS and tokens
-    return host, [port for port in ports if _bind_errno(address, port) == errno.EADDRINUSE]
+    return host, [port for port in ports if _try_to_listen(address, port) == errno.EADDRINUSE]
 
 
-def _bind_errno(address: str, port: int) -> int:
+def _try_to_listen(address: str, port: int) -> int:
     """Try to listen on an address and port. Return the error number, or 0 on success."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -92,31 +98,33 @@ def _bind_errno(address: str, port: int) -> int:
     return 0
 
 
-class Installation:
+class NodeInstallation:
     """The installation directory of one node."""
 
     def __init__(self, root: str, name: str) -> None:
         self.name = name
-        self.folder = node_folder(root, name)
+        self.folder = resolve_node_directory(root, name)
         self.current = self.folder / "current"
         self.proven = self.folder / "proven"
         #: This marker file exists while the node must be restarted to apply new settings.
         self.unapplied = self.folder / "unapplied"
         self.service = NodeService(self.folder, name)
 
-    def release(self) -> str:
+    def get_current_release_id(self) -> str:
         """Return the ID of the running release, or else of the release that starts next, or an empty string."""
         if not self.current.is_symlink():
             return ""
         try:
-            python = Path(os.fsdecode(Path(f"/proc/{self.service.pid()}/cmdline").read_bytes().split(b"\0")[0]))
+            python = Path(
+                os.fsdecode(Path(f"/proc/{self.service.get_node_pid()}/cmdline").read_bytes().split(b"\0")[0])
+            )
         except OSError:
             python = Path()
         # The executable is releases/ID/bin/python, except while the start script is still running.
         release = python.parent.parent
-        return release.name if release.parent == self._releases_directory() else self.current.resolve().name
+        return release.name if release.parent == self._resolve_releases_directory() else self.current.resolve().name
 
-    def _releases_directory(self) -> Path:
+    def _resolve_releases_directory(self) -> Path:
         """Return the releases directory with symbolic links resolved, as it appears in a node's command line."""
         return (self.folder / "releases").resolve()
 
@@ -128,33 +136,33 @@ class Installation:
 
     # --- Request handlers ---------------------------------------------------------------------------
 
-    def do_look(self, files: Mapping[str, bytes], host: str = "", ports: Sequence[int] = ()) -> dict[str, Any]:
+    def describe_machine(self, files: Mapping[str, bytes], host: str = "", ports: Sequence[int] = ()) -> dict[str, Any]:
         """Describe the machine and any existing installation, and choose the bind address for a voter at `host`."""
         bind, ports_in_use = choose_bind_address(host, ports) if host else ("", [])
-        settings = self._settings_if_installed()
+        settings = self._read_settings_if_installed()
         return {
             "python": platform.python_version(),
             "platform": f"{sys.platform}-{platform.machine()}",
             "service": self.service.kind,
             "folder": str(self.folder),
-            "release": self.release(),
+            "release": self.get_current_release_id(),
             "next_release": self.current.resolve().name if self.current.is_symlink() else "",
-            "node_token": read_optional_text(self._data_dir() / "node-token"),
+            "node_token": read_optional_text(self._get_data_dir() / "node-token"),
             "has_root_token": "auth_token_file" in settings or "auth_token" in settings,
-            "pid": self.service.pid() if self.current.is_symlink() else 0,
-            "authority": self._ca_digest(),
+            "pid": self.service.get_node_pid() if self.current.is_symlink() else 0,
+            "authority": self._hash_ca_certificate(),
             "bind": bind,
             "taken": ports_in_use,
         }
 
-    def _ca_digest(self) -> str:
+    def _hash_ca_certificate(self) -> str:
         """Return the SHA-256 digest of the node's CA certificate, which identifies its cluster, or an empty string."""
         try:
-            return hashlib.sha256(Path(self._settings_if_installed()["tls_ca"]).read_bytes()).hexdigest()
+            return hashlib.sha256(Path(self._read_settings_if_installed()["tls_ca"]).read_bytes()).hexdigest()
         except (KeyError, OSError):
             return ""
 
-    def do_prepare(
+    def install_release(
         self, files: Mapping[str, bytes], wheel: str, release: str, extras: str = "", settings: Any = None
     ) -> dict[str, Any]:
         """Install a release next to the current one, which keeps running. A repeated call does only the missing steps.
@@ -168,11 +176,11 @@ class Installation:
                 f"otherwise run `ringrift-node fleet install {self.name}`"
             )
         self.service.ensure_survives_logout()
-        with installation_lock(self.folder):
+        with lock_installation(self.folder):
             if settings is not None and self._write_settings(files, settings):
                 self.unapplied.touch()
             if "join_token_file" in files:
-                (self._data_dir() / "node-token").unlink(missing_ok=True)
+                (self._get_data_dir() / "node-token").unlink(missing_ok=True)
             wheel, data = (wheel, files[wheel]) if wheel else self._repack_release(release)
             self._write_release(data, wheel, release, extras)
             self.service.install()
@@ -181,7 +189,7 @@ class Installation:
                 self.unapplied.touch()
         return {"changed": self.unapplied.exists()}
 
-    def do_switch(self, files: Mapping[str, bytes], release: str, restart: bool) -> dict[str, Any]:
+    def switch_release(self, files: Mapping[str, bytes], release: str, restart: bool) -> dict[str, Any]:
         """Make a release the current one, and restart the node if `restart` is set.
 
         In the response, `before` is the release to roll back to: the running release or, if the node does not respond,
@@ -189,31 +197,39 @@ class Installation:
         """
         if not (self.folder / "releases" / release / "complete").exists():
             raise ServiceFailed(f"release {release} is not installed in {self.folder}")
-        is_working = not self.current.is_symlink() or self._ask("ready") is not None
-        rollback_release = self.release() if is_working or not self.proven.is_symlink() else self.proven.resolve().name
+        is_working = not self.current.is_symlink() or self._query_local_node("ready") is not None
+        if is_working or not self.proven.is_symlink():
+            rollback_release = self.get_current_release_id()
+        else:
+            rollback_release = self.proven.resolve().name
         self._set_release_symlink(self.current, release)
         if restart:
             self.service.restart()
             self.unapplied.unlink(missing_ok=True)
         return {"before": rollback_release, "service": self.service.kind}
 
-    def do_ready(self, files: Mapping[str, bytes], within_s: float = 0.0) -> dict[str, Any]:
+    def poll_readiness(self, files: Mapping[str, bytes], within_s: float = 0.0) -> dict[str, Any]:
         """Return whether the node reports that it is ready, and which release it runs.
 
         If the node's process is running, wait up to `within_s` seconds for it to become ready. In the response,
         `changed` is true if the node must be restarted to apply its settings.
         """
         deadline = time.monotonic() + within_s
-        status = first_status = self._probe_readiness()
-        while not status["ready"] and status["pid"] == first_status["pid"] > 0 and time.monotonic() < deadline:
+        status = self._probe_readiness()
+        first_pid = status["pid"]
+        while first_pid > 0 and status["pid"] == first_pid and not status["ready"] and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)  # The node does not announce that it is ready.
             status = self._probe_readiness()
         return status
 
     def _probe_readiness(self) -> dict[str, Any]:
-        response, pid, release = self._ask("ready"), self.service.pid(), self.release()
+        response, pid, release = (
+            self._query_local_node("ready"),
+            self.service.get_node_pid(),
+            self.get_current_release_id(),
+        )
         is_responding = response is not None and pid > 0
-        response = response or {"reason": f"no response from {self._node_url()}"}
+        response = response or {"reason": f"no response from {self._build_local_node_url()}"}
         ready = is_responding and bool(response.get("ready"))
         if ready and self.proven.resolve().name != release:
             self._set_release_symlink(self.proven, release)
@@ -226,12 +242,12 @@ class Installation:
             "changed": self.unapplied.exists(),
         }
 
-    def _settings_if_installed(self) -> dict[str, Any]:
+    def _read_settings_if_installed(self) -> dict[str, Any]:
         return self._read_settings() if (self.folder / "node.toml").exists() else {}
 
-    def _data_dir(self) -> Path:
+    def _get_data_dir(self) -> Path:
         # The node's working directory is its installation directory.
-        return self.folder / Path(self._settings_if_installed().get("data_dir", "data")).expanduser()
+        return self.folder / Path(self._read_settings_if_installed().get("data_dir", "data")).expanduser()
 
     def _read_settings(self) -> dict[str, Any]:
         """Read the node configuration file. Raises ServiceFailed if it is invalid."""
@@ -248,7 +264,7 @@ class Installation:
             except ValueError:
                 raise ServiceFailed(f"{path} is not valid TOML ({error}); fix the file") from None
 
-    def _node_url(self) -> str:
+    def _build_local_node_url(self) -> str:
         settings = self._read_settings()
         bind = str(settings.get("bind", "127.0.0.1"))
         host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bind, bind)  # noqa: S104 - only a lookup key
@@ -256,12 +272,12 @@ class Installation:
         scheme = "https" if "tls_cert" in settings else "http"
         return f"{scheme}://{host}:{settings.get('port', DEFAULT_PORT)}"
 
-    def _ask(self, probe: str) -> dict[str, Any] | None:
+    def _query_local_node(self, probe: str) -> dict[str, Any] | None:
         """Return the node's response to a probe, or None if there is no response.
 
         Raises ServiceFailed if a different node responds.
         """
-        url = self._node_url()
+        url = self._build_local_node_url()
         # Skip TLS verification: the node is local, and its certificate may be issued for other host names.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -285,10 +301,10 @@ class Installation:
             )
         return dict(responses[1])
 
-    def do_log(self, files: Mapping[str, bytes]) -> dict[str, Any]:
+    def read_recent_log(self, files: Mapping[str, bytes]) -> dict[str, Any]:
         """Return the last lines of the node log."""
-        lines = self.service.journal()
-        if not lines and self.service.kind != "process" and self._ask("ready") is None:
+        lines = self.service.read_last_log_lines()
+        if not lines and self.service.kind != "process" and self._query_local_node("ready") is None:
             lines = self.service.capture_start_output()
         return {"lines": lines[-8:]}
 
@@ -297,11 +313,11 @@ class Installation:
     def _write_settings(self, files: Mapping[str, bytes], settings: Mapping[str, Any]) -> bool:
         """Merge new settings and their files into the node configuration. Return whether anything changed."""
         path = self.folder / "node.toml"
-        existing = self._settings_if_installed()
+        existing = self._read_settings_if_installed()
         changed = False
         merged = {"data_dir": str(self.folder / "data"), **existing, **settings}
-        old_address = _own_voter_address(existing)
-        if old_address and not _own_voter_address(merged) and merged.get("bind") in ("0.0.0.0", "::"):  # noqa: S104
+        old_address = _find_own_voter_address(existing)
+        if old_address and not _find_own_voter_address(merged) and merged.get("bind") in ("0.0.0.0", "::"):  # noqa: S104
             # A former voter that listens on all interfaces took its address from the voter list.
             merged.setdefault("advertise", old_address)
         for name, data in files.items():
@@ -323,12 +339,12 @@ class Installation:
             return
         shutil.rmtree(release_dir, ignore_errors=True)
         python = str(self.folder / "env" / "bin" / "python")
-        run(python, "-m", "venv", "--without-pip", str(release_dir))
+        run_command(python, "-m", "venv", "--without-pip", str(release_dir))
         (site_packages,) = release_dir.glob("lib/python3*/site-packages")
         # A pure-Python wheel can be installed by extracting it into site-packages.
         with zipfile.ZipFile(io.BytesIO(data)) as archive:
             archive.extractall(site_packages)
-        libraries = run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))")
+        libraries = run_command(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))")
         # `addsitedir` also processes the .pth files in the shared environment.
         (site_packages / "libraries.pth").write_text(f"import site; site.addsitedir({libraries!a})\n")
         (release_dir / "bin" / "ringrift-node").write_text(COMMAND)
@@ -350,27 +366,30 @@ class Installation:
         path = self.folder / wheel
         try:
             path.write_bytes(data)
-            VirtualEnvironment(self.folder / "env", self._offered_gpus()).install(path, extras)
+            VirtualEnvironment(self.folder / "env", self._get_cuda_visible_devices()).install(path, extras)
         finally:
             path.unlink(missing_ok=True)
 
-    def _offered_gpus(self) -> str | None:
+    def _get_cuda_visible_devices(self) -> str | None:
         """Return the setting `gpus` in the format of CUDA_VISIBLE_DEVICES, or None for all GPUs."""
         setting = self._read_settings().get("gpus", "all")
-        text = ",".join(map(str, setting if isinstance(setting, list) else str(setting).replace(",", " ").split()))
+        gpus = setting if isinstance(setting, list) else str(setting).replace(",", " ").split()
+        text = ",".join(map(str, gpus))
         return {"all": None, "none": ""}.get(text.lower(), text)
 
     def _delete_old_releases(self, release: str) -> None:
         """Delete the releases that are neither in use nor among the most recent ones."""
-        used = {release, self.release(), self.proven.resolve().name}
-        commands = list(process_command_lines())
-        newest_first = sorted(self._releases_directory().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
+        used = {release, self.get_current_release_id(), self.proven.resolve().name}
+        commands = list(list_process_command_lines())
+        newest_first = sorted(
+            self._resolve_releases_directory().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True
+        )
         for path in newest_first[RETAINED_RELEASES:]:
             if path.name not in used and not any(os.fsencode(path) in line for line in commands):
                 shutil.rmtree(path, ignore_errors=True)
 
 
-def _own_voter_address(settings: Mapping[str, Any]) -> str:
+def _find_own_voter_address(settings: Mapping[str, Any]) -> str:
     """Return the HOST:PORT of a node's own entry in its voter list, or an empty string."""
     entries = (str(entry).partition("=") for entry in settings.get("cluster", ()))
     return next((address.partition("/")[0] for name, _, address in entries if name == settings.get("node_id")), "")
@@ -395,7 +414,7 @@ def write_private_file(path: Path, data: bytes) -> bool:
     return True
 
 
-def process_command_lines() -> Iterator[bytes]:
+def list_process_command_lines() -> Iterator[bytes]:
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             yield path.read_bytes()

@@ -18,11 +18,11 @@ from typing import Any, BinaryIO
 from ringrift_cluster.fleet.node_service import (
     ServiceFailed,
     handle_request,
-    installation_lock,
-    node_folder,
+    lock_installation,
     report_progress,
-    require_space,
-    run,
+    require_free_disk_space,
+    resolve_node_directory,
+    run_command,
     run_streaming_output,
 )
 
@@ -59,16 +59,16 @@ def ensure_python_installed(files: Mapping[str, bytes], root: str, name: str) ->
     """Install the interpreter unless it is already installed. `files` may contain a pip wheel. Raises ServiceFailed."""
     if sys.platform != "linux":
         raise ServiceFailed(f"nodes require Linux, but this machine runs {sys.platform}")
-    folder = node_folder(root, name)
+    folder = resolve_node_directory(root, name)
     prefix = folder / DIRECTORY
-    with installation_lock(folder):
+    with lock_installation(folder):
         if (prefix / COMPLETE).exists():
             return {}
         if (prefix / UNFINISHED).exists():
             shutil.rmtree(prefix)
         elif prefix.exists() and any(prefix.iterdir()):
             raise ServiceFailed(f"{prefix} was not created by this command; move it away or specify it with --python")
-        require_space(folder, REQUIRED_BYTES)
+        require_free_disk_space(folder, REQUIRED_BYTES)
         prefix.mkdir(exist_ok=True)
         (prefix / UNFINISHED).touch()
         try:
@@ -93,8 +93,8 @@ def _download_python(files: Mapping[str, bytes], prefix: Path) -> None:
         options = ("--disable-pip-version-check", "--no-input", "--progress-bar", "off", "--only-binary", ":all:")
         run_streaming_output(sys.executable, *pip, "install", *options, "--target", scratch, INSTALLER)
         report_progress(f"installing Python {VERSION} from conda-forge into {prefix}")
-        run(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
-    run(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")
+        run_command(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
+    run_command(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")
 
 
 def main(stream: BinaryIO) -> None:

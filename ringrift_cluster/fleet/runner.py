@@ -10,7 +10,13 @@ from typing import Any, Protocol, TypeVar
 
 from ringrift_cluster.fleet.errors import OperationAbortedError
 from ringrift_cluster.fleet.machines import NamedMachine
-from ringrift_cluster.fleet.ssh import MachineConnection, MachineFailed, Shell, SshAccessOptions, new_host_key
+from ringrift_cluster.fleet.ssh import (
+    MachineConnection,
+    MachineFailed,
+    SshAccessOptions,
+    SshMachineConnection,
+    fetch_host_key_if_unknown,
+)
 
 ConnectionT = TypeVar("ConnectionT", bound=MachineConnection)
 ResultT = TypeVar("ResultT")
@@ -90,7 +96,7 @@ class MachineRunner:
 
     async def _fetch_unknown_host_keys(self, targets: Sequence[NamedMachine]) -> dict[str, NamedMachine]:
         """Return the machines that are not trusted yet, each with the host key that it presents."""
-        keys = await asyncio.gather(*(new_host_key(target.machine, self.access) for target in targets))
+        keys = await asyncio.gather(*(fetch_host_key_if_unknown(target.machine, self.access) for target in targets))
         return {target.name: target.with_host_key(key) for target, key in zip(targets, keys, strict=True) if key}
 
     def report_machine_result(self, name: str, text: str, **fields: object) -> None:
@@ -104,13 +110,18 @@ class MachineRunner:
         """Return a function that reports the progress messages of one machine."""
         return partial(self.reporter.report_progress, name)
 
-    def make_connector(self, targets: Sequence[NamedMachine]) -> Callable[[str], Awaitable[Shell]]:
+    def make_connector(self, targets: Sequence[NamedMachine]) -> Callable[[str], Awaitable[SshMachineConnection]]:
         """Return a function that logs in to one of the machines, given its name."""
         machines = {target.name: target.machine for target in targets}
-        return lambda name: Shell.open(name, machines[name], self.access, self.make_progress_callback(name))
+        return lambda name: SshMachineConnection.open(
+            name, machines[name], self.access, self.make_progress_callback(name)
+        )
 
     def run_action(
-        self, targets: Sequence[NamedMachine], action: Callable[[str, Shell], Awaitable[ResultT]], advice: str = ""
+        self,
+        targets: Sequence[NamedMachine],
+        action: Callable[[str, SshMachineConnection], Awaitable[ResultT]],
+        advice: str = "",
     ) -> dict[str, ResultT]:
         """Run an action on machines in parallel. Report each failure with `advice`, and return the other results."""
 
@@ -127,7 +138,7 @@ class MachineRunner:
         self, targets: Sequence[NamedMachine], op: str, advice: str = "", **fields: Any
     ) -> dict[str, Any]:
         """Send the same request to machines, and return the responses of those on which it succeeded."""
-        return self.run_action(targets, lambda name, shell: shell.ask(op, **fields), advice)
+        return self.run_action(targets, lambda name, shell: shell.send_request(op, **fields), advice)
 
     def send_request_or_abort(self, target: NamedMachine, op: str, consequence: str, **fields: Any) -> Any:
         """Send a request to one machine. Raises OperationAbortedError with the message `consequence` if it fails."""

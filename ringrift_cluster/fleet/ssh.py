@@ -27,7 +27,7 @@ from executors.drivers.ssh.login import (
 )
 from executors.machine import torch_builds
 from ringrift_cluster.fleet import libraries, maintenance, node_service, on_machine, private_python
-from ringrift_cluster.fleet.wheel import bundled_pip_wheel
+from ringrift_cluster.fleet.wheel import read_bundled_pip_wheel
 from statemachine.settings import Machine
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class SshAccessOptions:
     config: Path | None = None
 
 
-def ssh_target(machine: Machine, access: SshAccessOptions) -> SshTarget:
+def build_ssh_target(machine: Machine, access: SshAccessOptions) -> SshTarget:
     """Return a machine's SSH target. An unspecified user, port, key or jump host has the same default as in `ssh`."""
     key_file = access.key_file or (Path(machine.key_file) if machine.key_file else None)
     return SshTarget(
@@ -98,18 +98,20 @@ def ssh_target(machine: Machine, access: SshAccessOptions) -> SshTarget:
     )
 
 
-def _ssh_targets(machine: Machine, access: SshAccessOptions) -> list[SshTarget]:
+def _list_primary_and_fallback_targets(machine: Machine, access: SshAccessOptions) -> list[SshTarget]:
     """Return a machine's SSH targets: the primary address, then the fallback address if there is one."""
-    target = ssh_target(machine, access)
-    return [target, *([replace(target, address=machine.other_address)] if machine.other_address else [])]
+    target = build_ssh_target(machine, access)
+    if machine.other_address:
+        return [target, replace(target, address=machine.other_address)]
+    return [target]
 
 
-async def new_host_key(machine: Machine, access: SshAccessOptions) -> str:
+async def fetch_host_key_if_unknown(machine: Machine, access: SshAccessOptions) -> str:
     """Return the host key of a machine that is not trusted yet.
 
     Return an empty string if a key is already known for the machine, or if no login can succeed.
     """
-    targets = _ssh_targets(machine, access) if machine.address else []
+    targets = _list_primary_and_fallback_targets(machine, access) if machine.address else []
     try:
         if all(map(can_verify_host_key, targets)):
             return ""
@@ -123,14 +125,14 @@ async def new_host_key(machine: Machine, access: SshAccessOptions) -> str:
 
 
 class MachineConnection(Protocol):
-    """A connection that sends requests to a machine. See `Shell`."""
+    """A connection that sends requests to a machine. See `SshMachineConnection`."""
 
-    async def ask(self, op: str, files: Mapping[str, bytes] = ..., **fields: Any) -> Any: ...
+    async def send_request(self, op: str, files: Mapping[str, bytes] = ..., **fields: Any) -> Any: ...
 
     async def close(self) -> None: ...
 
 
-class Shell:
+class SshMachineConnection:
     """An SSH connection to a machine."""
 
     def __init__(
@@ -139,9 +141,9 @@ class Shell:
         name: str,
         root: str,
         python: str,
-        tell: Callable[[str], None],
+        report_progress: Callable[[str], None],
     ) -> None:
-        self._report_progress = tell
+        self._report_progress = report_progress
         self._connection = connection
         self._name = name
         self._root = root
@@ -150,19 +152,23 @@ class Shell:
 
     @classmethod
     async def open(
-        cls, name: str, machine: Machine, access: SshAccessOptions, tell: Callable[[str], None] = lambda sentence: None
-    ) -> Shell:
+        cls,
+        name: str,
+        machine: Machine,
+        access: SshAccessOptions,
+        report_progress: Callable[[str], None] = lambda message: None,
+    ) -> SshMachineConnection:
         """Log in, using the fallback address if the primary address is unreachable. Raises MachineFailed.
 
-        `tell` is called periodically with the progress of slow requests.
+        `report_progress` is called periodically with the progress of slow requests.
         """
         if not machine.address:
             raise MachineFailed("the machine has no address; import the hosts file or specify it as USER@ADDRESS")
         root = access.root or machine.folder or ROOT
-        targets = _ssh_targets(machine, access)
+        targets = _list_primary_and_fallback_targets(machine, access)
         for target in targets:
             try:
-                return cls(await log_in(target), name, root, access.python, tell)
+                return cls(await log_in(target), name, root, access.python, report_progress)
             except UntrustedHost as error:
                 is_new = not isinstance(error, RevokedKey) and not can_verify_host_key(target)
                 hint = ", then trust its host key with --accept-new" if is_new else ""
@@ -172,44 +178,44 @@ class Shell:
                     raise MachineFailed(str(error)) from error
         raise AssertionError("a machine always has at least one SSH target")
 
-    async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
+    async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         """Send one request and return the response. Raises MachineFailed."""
         if self._python:
-            command = _remote_python_command([shlex.quote(self._python)], _CHECK)
+            command = _build_remote_python_command([shlex.quote(self._python)], _CHECK)
             advice = (
                 f"--python {self._python} is not Python 3.11 or newer with venv; specify another interpreter "
                 "or omit the option"
             )
         else:
             prefix = f"{_quote_shell_path(self._root)}/{_quote_as_ascii(self._name)}/{private_python.DIRECTORY}"
-            command = _remote_python_command(PYTHONS, _CHECK, prefix)
+            command = _build_remote_python_command(PYTHONS, _CHECK, prefix)
             advice = (
                 "the machine has no Python 3.11 or newer with venv; run `ringrift-node fleet install` to add one, "
                 "or use --python"
             )
-        return await self._send_request(command, _MODULES, advice, op, files, fields)
+        return await self._run_remote_program(command, _MODULES, advice, op, files, fields)
 
     async def install_private_python(self) -> None:
         """Install a private Python in the node's directory for later requests to use. Raises MachineFailed."""
-        command = _remote_python_command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
+        command = _build_remote_python_command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
         advice = (
             "the machine has no Python 3.10 or newer; install Python 3.11 or newer on it (without root: "
             "`uv python install 3.11`) and specify it with --python"
         )
-        await self._send_request(command, _BOOTSTRAP_MODULES, advice, "prepare", bundled_pip_wheel(), {})
+        await self._run_remote_program(command, _BOOTSTRAP_MODULES, advice, "prepare", read_bundled_pip_wheel(), {})
 
-    async def _send_request(
+    async def _run_remote_program(
         self,
         command: str,
         modules: Sequence[ModuleType],
-        without_python: str,
+        no_python_message: str,
         op: str,
         files: Mapping[str, bytes],
         fields: Mapping[str, Any],
     ) -> Any:
         """Load modules on the machine and pass a request to the last module.
 
-        Raises NoPython with the message `without_python` if the machine has no suitable interpreter.
+        Raises PythonNotFound with `no_python_message` if the machine has no suitable interpreter.
         """
         sources = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in modules}
         program = _LOAD.format(texts=sources).encode()
@@ -225,7 +231,7 @@ class Shell:
             raise MachineFailed(f"the connection was lost: {error_message(error)}") from error
         _, marker, response_text = out.rpartition(f"\n{node_service.RESPONSE_PREFIX}")
         if code == NO_PYTHON:
-            raise PythonNotFound(without_python)
+            raise PythonNotFound(no_python_message)
         if not marker and code is None:
             raise MachineFailed("the connection was lost")
         if not marker:
@@ -242,13 +248,13 @@ class Shell:
         #: The most recent progress message.
         latest = ""
 
-        async def send() -> None:
+        async def send_payload() -> None:
             with contextlib.suppress(OSError):  # The command may exit before it has read all input.
                 process.stdin.write(payload)
                 await process.stdin.drain()
                 process.stdin.write_eof()
 
-        async def listen() -> str:
+        async def read_output() -> str:
             nonlocal latest
             lines = []
             async for line in process.stdout:
@@ -259,7 +265,7 @@ class Shell:
                     lines.append(text)
             return "".join(lines)
 
-        async def tell() -> None:
+        async def report_progress_periodically() -> None:
             started_at, pause = time.monotonic(), FIRST_PROGRESS_DELAY_S
             while True:
                 await asyncio.sleep(pause)
@@ -267,9 +273,9 @@ class Shell:
                     self._report_progress(f"{latest[:100]} ({time.monotonic() - started_at:.0f} s)")
                     pause = PROGRESS_INTERVAL_S
 
-        progress_task = asyncio.create_task(tell())
+        progress_task = asyncio.create_task(report_progress_periodically())
         try:
-            out, err, _ = await asyncio.gather(listen(), process.stderr.read(), send())
+            out, err, _ = await asyncio.gather(read_output(), process.stderr.read(), send_payload())
             await process.wait_closed()
         finally:
             progress_task.cancel()
@@ -282,7 +288,7 @@ class Shell:
         await self._connection.wait_closed()
 
 
-def _remote_python_command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
+def _build_remote_python_command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
     """Return a command, valid in any login shell, that runs the remote program with the first Python to pass `check`.
 
     `pythons` and `private_prefix`, the directory of the node's private interpreter, must already be quoted for `sh`.

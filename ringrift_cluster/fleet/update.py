@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Any, Protocol, TypeVar
 
-from ringrift_cluster.fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, wait_ready
+from ringrift_cluster.fleet.install import POLL_INTERVAL_S, READY_TIMEOUT_S, wait_until_node_ready
 from ringrift_cluster.fleet.runner import run_on_machines
 from ringrift_cluster.fleet.ssh import MachineConnection, MachineFailed
-from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE, RolloutOrder, restart_obstacle
+from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE, RolloutOrder, explain_why_restart_is_unsafe
 from ringrift_cluster.fleet.wheel import Wheel
 
 T = TypeVar("T")
@@ -67,11 +67,11 @@ class MachineUpdateResult:
 class ClusterQueries(Protocol):
     """The cluster queries that an update uses. They raise MachineFailed if the cluster stays unreachable."""
 
-    async def voter_states(self) -> Mapping[str, str]:
+    async def fetch_voter_states(self) -> Mapping[str, str]:
         """Return the state of each voter, by node ID."""
         ...
 
-    async def release_of(self, node: str) -> str:
+    async def fetch_node_release(self, node: str) -> str:
         """Return the release with which a node joined, or an empty string if the node is not alive."""
         ...
 
@@ -145,10 +145,10 @@ class RollingUpdater:
         # `prepare` is idempotent, so it also completes an interrupted update.
         files = {wheel.filename: wheel.data, **self.files.get(name, {})}
         settings: dict[str, Any] = {"settings": {}} if len(files) > 1 else {}
-        await shell.ask("prepare", files, wheel=wheel.filename, release=wheel.release, **settings)
-        status = await shell.ask("ready")
+        await shell.send_request("prepare", files, wheel=wheel.filename, release=wheel.release, **settings)
+        status = await shell.send_request("ready")
         if status["release"] != wheel.release and not self.restart:
-            await shell.ask("switch", release=wheel.release, restart=False)
+            await shell.send_request("switch", release=wheel.release, restart=False)
             when = "after its next restart" if status["answers"] else "when the node is started (it is not running)"
             return self._report_result(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}")
         if status["ready"] and self._needs_no_restart(status):
@@ -164,15 +164,15 @@ class RollingUpdater:
             status["answers"] and status["release"] == self.wheel.release and not (self.restart and status["changed"])
         )
 
-    async def _becomes_ready(self, shell: MachineConnection) -> bool:
+    async def _becomes_ready_without_restart(self, shell: MachineConnection) -> bool:
         """Check whether a node that already runs the release becomes ready without a restart.
 
         For example, the node may only have been waiting for the voters.
         """
-        if not self._needs_no_restart(await shell.ask("ready")):
+        if not self._needs_no_restart(await shell.send_request("ready")):
             return False
         try:
-            await wait_ready(shell, self.ready_s)
+            await wait_until_node_ready(shell, self.ready_s)
         except MachineFailed:
             return False
         return True
@@ -182,7 +182,7 @@ class RollingUpdater:
         deadline = time.monotonic() + self.ready_s
         while True:
             try:
-                obstacle = restart_obstacle(self.nodes[voter], await self.cluster.voter_states())
+                obstacle = explain_why_restart_is_unsafe(self.nodes[voter], await self.cluster.fetch_voter_states())
             except MachineFailed as error:
                 obstacle = str(error)
             if not obstacle or time.monotonic() > deadline:
@@ -194,9 +194,9 @@ class RollingUpdater:
         wheel = self.wheel
         previous_release = ""
         try:
-            if await self._becomes_ready(shell):
+            if await self._becomes_ready_without_restart(shell):
                 return self._report_result(name, UpdateOutcome.UNCHANGED, wheel.version)
-            response = await shell.ask("switch", release=wheel.release, restart=True)
+            response = await shell.send_request("switch", release=wheel.release, restart=True)
             previous_release = response["before"]
             await self._verify_new_release(name, shell, wheel.version)
         except MachineFailed as error:
@@ -207,17 +207,19 @@ class RollingUpdater:
 
     async def _verify_new_release(self, name: str, shell: MachineConnection, version: str) -> None:
         """Wait until the node is ready and the cluster sees it alive with the new release. Raises MachineFailed."""
-        await wait_ready(shell, self.ready_s)
+        await wait_until_node_ready(shell, self.ready_s)
         node = self.nodes[name]
         deadline = time.monotonic() + self.ready_s
-        while (reported := await self.cluster.release_of(node)) != version or not await self._is_caught_up(node):
+        while (reported := await self.cluster.fetch_node_release(node)) != version or not await self._is_caught_up(
+            node
+        ):
             if time.monotonic() > deadline:
                 raise MachineFailed(f"the cluster reports release {reported or 'none'} for {node}, expected {version}")
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _is_caught_up(self, node: str) -> bool:
         """Check whether a voter has all committed entries. Return True for a node that is not a voter."""
-        return (await self.cluster.voter_states()).get(node, UP_TO_DATE_STATE) == UP_TO_DATE_STATE
+        return (await self.cluster.fetch_voter_states()).get(node, UP_TO_DATE_STATE) == UP_TO_DATE_STATE
 
     async def _roll_back(
         self, name: str, shell: MachineConnection, previous_release: str, error: MachineFailed
@@ -226,8 +228,8 @@ class RollingUpdater:
             detail = f"{error}; there is no previous release to roll back to"
             return self._report_result(name, UpdateOutcome.DOWN, detail)
         try:
-            await shell.ask("switch", release=previous_release, restart=True)
-            await wait_ready(shell, self.ready_s)
+            await shell.send_request("switch", release=previous_release, restart=True)
+            await wait_until_node_ready(shell, self.ready_s)
         except MachineFailed as rollback_error:
             detail = f"{error}; the rollback to {previous_release} also failed: {rollback_error}"
             return self._report_result(name, UpdateOutcome.DOWN, detail)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
+from ringrift_cluster.fleet.inventory import has_ready_status, is_coordinator
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 
 #: The state of a voter that has all committed entries.
@@ -26,7 +26,7 @@ def plan_rolling_update(
     fleet: Fleet, leader: str | None, only: Collection[str] = (), skip: Collection[str] = ()
 ) -> RolloutOrder:
     """Plan a rolling update. The leader is updated last, so that leadership changes only once."""
-    reasons = {view.name: _skip_reason(view, only, skip) for view in fleet.machines}
+    reasons = {view.name: _find_reason_to_skip_machine(view, only, skip) for view in fleet.machines}
     chosen = [view for view in fleet.machines if not reasons[view.name]]
     voters = sorted((view for view in chosen if view.votes), key=lambda view: (view.node_id == leader, view.name))
     unknown = dict.fromkeys(fleet.unknown, "no inventory entry; import the hosts file or run `fleet install`")
@@ -38,7 +38,7 @@ def plan_rolling_update(
     )
 
 
-def _skip_reason(view: MachineView, only: Collection[str], skip: Collection[str]) -> str:
+def _find_reason_to_skip_machine(view: MachineView, only: Collection[str], skip: Collection[str]) -> str:
     machine = view.machine
     if only and view.name not in only:
         return "not selected by --only"
@@ -46,7 +46,7 @@ def _skip_reason(view: MachineView, only: Collection[str], skip: Collection[str]
         return "excluded by --skip"
     if is_coordinator(machine):
         return "the machine is a coordinator"
-    if not is_ready(machine):
+    if not has_ready_status(machine):
         return f"the machine's status is {machine.status}"
     if not machine.takes_part:
         return "the machine is not expected to run a node"
@@ -57,12 +57,12 @@ def _skip_reason(view: MachineView, only: Collection[str], skip: Collection[str]
     return ""
 
 
-def unknown_names(fleet: Fleet, names: Collection[str]) -> list[str]:
+def find_unknown_machine_names(fleet: Fleet, names: Collection[str]) -> list[str]:
     """Return the names that do not match any machine in the inventory."""
     return sorted(set(names) - {view.name for view in fleet.machines})
 
 
-def restart_obstacle(voter: str, states: Mapping[str, str]) -> str:
+def explain_why_restart_is_unsafe(voter: str, states: Mapping[str, str]) -> str:
     """Return the reason why a voter must not be restarted now, or an empty string if the others keep a majority.
 
     `states` has the state of every voter. With only one or two voters, the majority is always lost. The restart is then

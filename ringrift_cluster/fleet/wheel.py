@@ -52,7 +52,10 @@ class Wheel:
 
 
 def find_or_build_wheel(source: str) -> Wheel:
-    """Return the wheel for a file path or a commit, or for the running code if `source` is empty. Raises NoWheel."""
+    """Return the wheel for a file path or a commit, or for the running code if `source` is empty.
+
+    Raises WheelUnavailable.
+    """
     path = Path(source).expanduser()
     if not source:
         return build_from_running_code()
@@ -103,7 +106,7 @@ def build_from_running_code(version: str = ringrift_cluster.__version__) -> Whee
 
 
 def build_from_commit(ref: str, checkout: Path) -> Wheel:
-    """Build a wheel from a Git commit, with a version such as `0.2.0+g1a2b3c4`. Raises NoWheel."""
+    """Build a wheel from a Git commit, with a version such as `0.2.0+g1a2b3c4`. Raises WheelUnavailable."""
     arguments = ("rev-parse", "--verify", "--short=7", "--end-of-options", f"{ref}^{{commit}}")
     try:
         commit = _run_command("git", "-C", str(checkout), *arguments)
@@ -130,7 +133,7 @@ def build_from_commit(ref: str, checkout: Path) -> Wheel:
         return Wheel(path.name, path.read_bytes())
 
 
-def bundled_pip_wheel() -> dict[str, bytes]:
+def read_bundled_pip_wheel() -> dict[str, bytes]:
     """Return this interpreter's bundled pip wheel as {file name: content}, or an empty dictionary if it has none."""
     bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
     for directory in (bundled, Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)):

@@ -22,7 +22,7 @@ from ringrift_cluster.fleet.machines import select_named_or_all_machines
 from ringrift_cluster.fleet.on_machine import REVOCATION_LIST
 from ringrift_cluster.fleet.runner import FleetReporter, MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
-from ringrift_cluster.fleet.ssh import MachineFailed, Shell
+from ringrift_cluster.fleet.ssh import MachineFailed, SshMachineConnection
 from ringrift_cluster.security.certs import (
     LOOPBACK_HOSTS,
     CertificateError,
@@ -92,8 +92,8 @@ def renew_certificates(
     revoked_serials = read_revoked_serials(cluster_files.certs)
     revocation_files = _read_revocation_list_if_present(cluster_files.ca)
 
-    async def renew_node_certificate(name: str, shell: Shell) -> None:
-        installation = await shell.ask("inspect")
+    async def renew_node_certificate(name: str, shell: SshMachineConnection) -> None:
+        installation = await shell.send_request("inspect")
         if not installation["installed"] and not hosts:
             return
         if installation["installed"] and not trusts_authority(installation["authority"], authority.cert):
@@ -110,7 +110,7 @@ def renew_certificates(
             issue_node_certificate(cluster_files.certs, name, old.voter, node_hosts, days, authority)
             pair = read_key_pair(cluster_files.certs, name)
             files |= {"tls_key": pair.key, "tls_cert": pair.cert}
-        response = await shell.ask("certificates", files)
+        response = await shell.send_request("certificates", files)
         is_renewed = "tls_cert" in files
         text = f"renewed for {days} days" if is_renewed else "has no certificate"
         if revocation_files:

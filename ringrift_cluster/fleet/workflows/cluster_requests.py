@@ -45,11 +45,11 @@ class AsyncClusterRequester:
                     raise MachineFailed(f"the cluster is not responding: {error}") from error
                 await asyncio.sleep(0.25)
 
-    async def voter_states(self) -> Mapping[str, str]:
+    async def fetch_voter_states(self) -> Mapping[str, str]:
         response = await self.send_with_retries(lambda client: client.voters())
         return {row.node_id: row.state for row in response.voters}
 
-    async def release_of(self, node: str) -> str:
+    async def fetch_node_release(self, node: str) -> str:
         response = await self.send_with_retries(lambda client: client.peers())
         for row in response.peers:
             if row.peer == node and row.status == "alive" and not row.left:

@@ -30,12 +30,12 @@ from ringrift_cluster.fleet.certificate_files import (
     write_files,
 )
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.fleet.founding import founding_voters
+from ringrift_cluster.fleet.founding import build_initial_voter_list
 from ringrift_cluster.fleet.install import InstallResult, InstallSpec
 from ringrift_cluster.fleet.machines import NamedMachine
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import save_inventory
-from ringrift_cluster.fleet.ssh import ssh_target
+from ringrift_cluster.fleet.ssh import build_ssh_target
 from ringrift_cluster.fleet.token_files import create_operator_token
 from ringrift_cluster.fleet.workflows.install import install_nodes, record_in_inventory, require_wheel
 from ringrift_cluster.fleet.workflows.voter_lists import split_voter_entries
@@ -79,8 +79,8 @@ def plan_new_cluster(
 ) -> NewClusterPlan:
     """Choose the voter list. `voter_addresses` is the value of `--cluster`. Raises InvalidFleetInputError."""
     try:
-        hosts = {target.name: resolve_host_name(ssh_target(target.machine, runner.access)) for target in targets}
-        voter_entries = founding_voters(hosts, split_voter_entries(voter_addresses), settings)
+        hosts = {target.name: resolve_host_name(build_ssh_target(target.machine, runner.access)) for target in targets}
+        voter_entries = build_initial_voter_list(hosts, split_voter_entries(voter_addresses), settings)
         _reject_different_cluster(cluster_files, voter_entries)
     except (ValueError, SettingsError, OSError) as error:
         raise InvalidFleetInputError.from_error(error) from error
@@ -186,7 +186,9 @@ def _install_voters(
     specs = {}
     for target in targets:
         files = _read_voter_credentials(cluster_files, target.name)
-        specs[target.name] = InstallSpec(wheel, plan.voter_entries, plan.extras, plan.settings, files, founds=True)
+        specs[target.name] = InstallSpec(
+            wheel, plan.voter_entries, plan.extras, plan.settings, files, creates_cluster=True
+        )
     prepared = install_nodes(runner, targets, specs, start=False)
     failed_names = [target.name for target in targets if target.name not in prepared]
     if failed_names and not is_resuming:

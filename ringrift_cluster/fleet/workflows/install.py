@@ -9,11 +9,11 @@ from msgspec import structs
 
 from ringrift_cluster.client import Client
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install
+from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install_node
 from ringrift_cluster.fleet.inventory import restrict_to_feature_level
 from ringrift_cluster.fleet.machines import NamedMachine
 from ringrift_cluster.fleet.runner import MachineRunner
-from ringrift_cluster.fleet.ssh import Shell
+from ringrift_cluster.fleet.ssh import SshMachineConnection
 from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable, find_or_build_wheel
 from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
 from ringrift_cluster.protocol.fleet import MachineChange
@@ -45,12 +45,12 @@ def install_nodes(
     """
     machines = {target.name: target.machine for target in targets}
 
-    async def install_and_report(name: str, shell: Shell) -> InstallResult:
+    async def install_and_report(name: str, shell: SshMachineConnection) -> InstallResult:
         async def issue_join_token(own_token: str) -> str:
             return await join_tokens.issue_if_needed(name, own_token) if join_tokens else ""
 
         report_progress = runner.make_progress_callback(name)
-        result = await install(
+        result = await install_node(
             shell, name, machines[name], specs[name], runner.access, issue_join_token, report_progress, start=start
         )
         if start:

@@ -18,12 +18,12 @@ from ringrift_cluster.config.members import Member, parse_member
 from ringrift_cluster.fleet.certificate_files import make_authority_files, write_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import OperationAbortedError
-from ringrift_cluster.fleet.install import InstallResult, InstallSpec, wait_ready
+from ringrift_cluster.fleet.install import InstallResult, InstallSpec, wait_until_node_ready
 from ringrift_cluster.fleet.machines import NamedMachine
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import save_inventory
-from ringrift_cluster.fleet.ssh import MachineFailed, Shell
+from ringrift_cluster.fleet.ssh import MachineFailed, SshMachineConnection
 from ringrift_cluster.fleet.token_files import create_operator_token
 from ringrift_cluster.fleet.workflows.certificates import (
     read_authority_key_pair,
@@ -186,14 +186,14 @@ def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, backup_pa
     except MachineFailed as error:
         raise OperationAbortedError(f"{first_voter.name}: {error}; the backup was not restored.") from error
 
-    async def upload_and_restore(name: str, shell: Shell) -> Any:
+    async def upload_and_restore(name: str, shell: SshMachineConnection) -> Any:
         size = backup_path.stat().st_size
         with backup_path.open("rb") as file:
             for offset in range(0, size, PART_BYTES):
                 if offset:
                     runner.reporter.report_upload_progress(name, offset, size)
-                await shell.ask("upload", {"part": file.read(PART_BYTES)}, offset=offset, size=size)
-        return await shell.ask("restore", release=result.release, voter=voter_entry)
+                await shell.send_request("upload", {"part": file.read(PART_BYTES)}, offset=offset, size=size)
+        return await shell.send_request("restore", release=result.release, voter=voter_entry)
 
     responses = runner.run_action([first_voter], upload_and_restore)
     if not responses:
@@ -208,9 +208,9 @@ def _restore_first_voter(installer: VoterInstaller, plan: RestorePlan, backup_pa
                 "an old Raft log is still in place; run this command again with --replace-logs."
             )
 
-    async def start_voter(name: str, shell: Shell) -> None:
-        await shell.ask("switch", release=result.release, restart=True)
-        await wait_ready(shell, installer.spec.ready_s, runner.make_progress_callback(name))
+    async def start_voter(name: str, shell: SshMachineConnection) -> None:
+        await shell.send_request("switch", release=result.release, restart=True)
+        await wait_until_node_ready(shell, installer.spec.ready_s, runner.make_progress_callback(name))
 
     if not runner.run_action([first_voter], start_voter):
         raise OperationAbortedError(

@@ -12,13 +12,13 @@ from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.config.members import DEFAULT_PORT, Member, SettingsError, format_host_port, parse_member
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
-from ringrift_cluster.fleet.founding import founding_voters
+from ringrift_cluster.fleet.founding import build_initial_voter_list
 from ringrift_cluster.fleet.machines import NamedMachine, list_managed_machines, resolve_machine_arguments
-from ringrift_cluster.fleet.maintenance import responding_voters
+from ringrift_cluster.fleet.maintenance import find_responding_voters
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import read_saved_inventory
-from ringrift_cluster.fleet.ssh import ssh_target
+from ringrift_cluster.fleet.ssh import build_ssh_target
 from ringrift_cluster.fleet.workflows.certificates import trusts_authority
 from ringrift_cluster.fleet.workflows.voter_lists import (
     format_member_entry,
@@ -161,11 +161,11 @@ def _choose_voter_addresses(
             if old_voter and old_machine and target.has_same_ssh_address(old_machine):
                 host = old_voter.host
             else:
-                host = resolve_host_name(ssh_target(target.machine, runner.access))
+                host = resolve_host_name(build_ssh_target(target.machine, runner.access))
             port, raft_port = choose_voter_ports(settings, old_voter or old_voters[-1])
             default_entries.append(format_member_entry(Member(target.name, host, port, raft_port)))
         entries = split_voter_entries(voter_addresses) or tuple(default_entries)
-        voters = founding_voters({target.name: "" for target in targets}, entries, {})
+        voters = build_initial_voter_list({target.name: "" for target in targets}, entries, {})
     except (SettingsError, ValueError) as error:
         raise InvalidFleetInputError.from_error(error) from error
     return {member.id: member for member in map(parse_member, voters)}
@@ -200,7 +200,7 @@ def _probe_voter_addresses(
     runner: MachineRunner, machines: Sequence[NamedMachine], addresses: list[tuple[str, int]]
 ) -> list[tuple[str, int]]:
     """Return the addresses at which a voter responds to this machine or, if none does, to one of `machines`."""
-    responding = responding_voters(addresses)
+    responding = find_responding_voters(addresses)
     if not responding:
         for response in runner.broadcast_request(machines, "probe", addresses=addresses).values():
             responding += [(host, port) for host, port in response["responding"]]

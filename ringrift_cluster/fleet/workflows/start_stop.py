@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
-from ringrift_cluster.fleet.install import wait_ready
+from ringrift_cluster.fleet.install import wait_until_node_ready
 from ringrift_cluster.fleet.machines import (
     NamedMachine,
     list_managed_machines,
@@ -15,7 +15,7 @@ from ringrift_cluster.fleet.machines import (
 )
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
-from ringrift_cluster.fleet.ssh import MachineFailed, Shell
+from ringrift_cluster.fleet.ssh import MachineFailed, SshMachineConnection
 
 
 def start_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[str], ready_s: float) -> bool:
@@ -43,8 +43,8 @@ def _start_and_wait_until_ready(runner: MachineRunner, targets: Sequence[NamedMa
     targets = runner.trust_host_keys(targets)
     responses = runner.broadcast_request(targets, "start")
 
-    async def wait_and_report(name: str, shell: Shell) -> None:
-        await wait_ready(shell, ready_s, runner.make_progress_callback(name))
+    async def wait_and_report(name: str, shell: SshMachineConnection) -> None:
+        await wait_until_node_ready(shell, ready_s, runner.make_progress_callback(name))
         response = responses[name]
         status = "started" if response["started"] else "already running"
         runner.report_machine_result(name, f"{status} ({response['release']})", **response)
@@ -58,11 +58,11 @@ def stop_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[st
     fleet = fetch_inventory_or_saved_copy(cluster)
     targets = runner.trust_host_keys(select_named_or_all_machines(hosts, fleet))
 
-    async def stop_node(name: str, shell: Shell) -> None:
-        installation = await shell.ask("inspect")
+    async def stop_node(name: str, shell: SshMachineConnection) -> None:
+        installation = await shell.send_request("inspect")
         if not installation["installed"]:
             raise MachineFailed(f"no node is installed in {installation['folder']}")
-        await shell.ask("stop")
+        await shell.send_request("stop")
         runner.report_machine_result(name, "stopped", stopped=True)
 
     # The voters stop last, so that the followers can still report to them.

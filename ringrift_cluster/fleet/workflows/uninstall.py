@@ -15,7 +15,7 @@ from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.drain import watch_drain
 from ringrift_cluster.fleet.errors import OperationAbortedError
 from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine_arguments
-from ringrift_cluster.fleet.maintenance import responding_voters
+from ringrift_cluster.fleet.maintenance import find_responding_voters
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, read_saved_inventory
 from ringrift_cluster.fleet.workflows.certificates import trusts_authority
@@ -79,7 +79,7 @@ def _is_any_voter_running(runner: MachineRunner, target: NamedMachine, installat
     if installation["running"] and installation["has_raft_log"]:
         return True
     addresses = [(voter.host, voter.port) for voter in parse_configured_voters([installation])]
-    if responding_voters(addresses):
+    if find_responding_voters(addresses):
         return True
     response = runner.send_request_or_abort(target, "probe", "nothing was changed.", addresses=addresses)
     return bool(response["responding"])

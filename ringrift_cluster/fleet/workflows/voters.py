@@ -34,7 +34,7 @@ from ringrift_cluster.fleet.machines import (
 from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory
-from ringrift_cluster.fleet.ssh import MachineFailed, ssh_target
+from ringrift_cluster.fleet.ssh import MachineFailed, build_ssh_target
 from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE
 from ringrift_cluster.fleet.workflows.certificates import (
     read_authority_key_pair,
@@ -265,7 +265,7 @@ def _choose_voter_address(
         elif target.name in members and not is_name_of_other_machine(target, fleet):
             host = reference.host
         else:
-            host = resolve_host_name(ssh_target(target.machine, runner.access))
+            host = resolve_host_name(build_ssh_target(target.machine, runner.access))
         member = Member(target.name, host, port, raft_port)
         new_members = {**members, member.id: member}
         parse_voter_list(tuple(map(format_member_entry, new_members.values())))

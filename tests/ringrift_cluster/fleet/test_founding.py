@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.config.members import SettingsError
-from ringrift_cluster.fleet.founding import founding_voters
-from ringrift_cluster.fleet.install import InstallSpec, install_obstacle
+from ringrift_cluster.fleet.founding import build_initial_voter_list
+from ringrift_cluster.fleet.install import InstallSpec, explain_why_install_is_impossible
 from ringrift_cluster.fleet.on_machine import choose_bind_address
 from ringrift_cluster.fleet.wheel import Wheel
 from tests.support.messages import mentions, raises_with
@@ -28,7 +28,7 @@ from tests.support.messages import mentions, raises_with
 def test_the_voters_are_listed_alike_whatever_their_order(
     hosts: dict[str, str], listed: str, settings: dict[str, Any], voters: str
 ) -> None:
-    assert founding_voters(hosts, tuple(listed.split()), settings) == tuple(voters.split())
+    assert build_initial_voter_list(hosts, tuple(listed.split()), settings) == tuple(voters.split())
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_the_voters_are_listed_alike_whatever_their_order(
 )
 def test_a_list_that_makes_no_good_cluster_is_refused(hosts: dict[str, str], listed: str, said: str) -> None:
     with raises_with(SettingsError, said):
-        founding_voters(hosts, tuple(listed.split()), {})
+        build_initial_voter_list(hosts, tuple(listed.split()), {})
 
 
 CA = b"authority"
@@ -69,8 +69,8 @@ OURS = {"release": "1", "authority": hashlib.sha256(CA).hexdigest()}
 def test_a_node_is_not_installed_where_it_would_replace_another_one(
     there: dict[str, Any], founds: bool, said: str
 ) -> None:
-    order = InstallSpec(Wheel("", b""), (), files={"tls_ca": CA}, founds=founds)
-    why = install_obstacle({**FREE, **there}, order)
+    order = InstallSpec(Wheel("", b""), (), files={"tls_ca": CA}, creates_cluster=founds)
+    why = explain_why_install_is_impossible({**FREE, **there}, order)
     assert mentions(why, said)
     assert bool(why) == bool(said)
 

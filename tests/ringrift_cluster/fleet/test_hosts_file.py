@@ -8,7 +8,7 @@ from msgspec import UNSET
 from executors.text.files import InvalidTextError
 from ringrift_cluster.fleet import hosts_file, inventory
 from ringrift_cluster.fleet.hosts_file import InvalidHostsFile
-from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
+from ringrift_cluster.fleet.inventory import has_ready_status, is_coordinator
 from tests.support.messages import mentions, raises_with
 
 FILE = """
@@ -35,7 +35,7 @@ hosts:
 
 
 def read(text: str, encoding: str = "utf-8") -> hosts_file.ParsedHostsFile:
-    return hosts_file.read(text.encode(encoding), "hosts.yaml")
+    return hosts_file.parse_hosts_file(text.encode(encoding), "hosts.yaml")
 
 
 def host(fields: str) -> hosts_file.ParsedHostsFile:
@@ -113,7 +113,13 @@ def test_names_and_fixed_words_are_known_in_any_case():
         "Hosts:\n  a: {SSH-Host: x, Role: “Coordinator”, Status: Ready.}\n  b: {status: Online, role: GPU selfplay}\n"
     )
     a, b = found.machines["a"], found.machines["b"]
-    assert (a.address, is_coordinator(a), is_ready(a), is_coordinator(b), is_ready(b)) == ("x", True, True, False, True)
+    assert (a.address, is_coordinator(a), has_ready_status(a), is_coordinator(b), has_ready_status(b)) == (
+        "x",
+        True,
+        True,
+        False,
+        True,
+    )
     assert not [one for one in found.remarks if re.search("(?i)coordinator|ready|online", one)]
 
 

@@ -24,7 +24,9 @@ def test_a_second_import_changes_what_is_different_and_no_more():
         rented=replace(old, rented=Rented("small")),
     )
     wanted = Machine(address="x", source="f")
-    changes = inventory.inventory_changes(log, {"same": wanted, "other": replace(wanted, port=23), "new": wanted}, "f")
+    changes = inventory.compute_import_changes(
+        log, {"same": wanted, "other": replace(wanted, port=23), "new": wanted}, "f"
+    )
     assert [(one.change.name, one.kind, one.change.expected_version) for one in changes] == [
         ("other", "changed", 3),
         ("new", "added", 0),

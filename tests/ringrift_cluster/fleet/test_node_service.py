@@ -14,7 +14,7 @@ import pytest
 
 from ringrift_cluster.fleet import node_service
 from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
-from ringrift_cluster.fleet.on_machine import Installation
+from ringrift_cluster.fleet.on_machine import NodeInstallation
 from tests.support.systemd import stand_ins
 from tests.support.waiting import wait_until
 
@@ -39,9 +39,9 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Pa
 
 def test_a_node_that_would_end_at_the_logout_is_not_installed(machine, tmp_path):
     folder = machine()
-    node = Installation(str(tmp_path / "nodes"), "n")
+    node = NodeInstallation(str(tmp_path / "nodes"), "n")
     with pytest.raises(ServiceFailed, match=r"sudo loginctl enable-linger john\.doe\b"):
-        node.do_prepare({}, "", "", settings={"port": 1})
+        node.install_release({}, "", "", settings={"port": 1})
     assert not node.folder.exists(), "nothing is changed"
     assert "loginctl enable-linger 1017" in (folder / "calls").read_text()
     (folder / "may-linger").touch()
@@ -78,14 +78,14 @@ def test_systemd_takes_the_unit_of_any_node_in_any_folder(machine, tmp_path, fol
 @pytest.mark.parametrize("journal", [True, False])
 def test_the_reason_of_a_failure_is_known_also_where_the_journal_is_not(machine, tmp_path, journal):
     machine("lingering", *(["journal"] if journal else []))
-    node = Installation(str(tmp_path / ODD.replace("$", "")), "n")
+    node = NodeInstallation(str(tmp_path / ODD.replace("$", "")), "n")
     node.folder.mkdir(parents=True)
     (node.folder / "node.toml").write_text("port = 1\n")
     node.service.install()
     (node.folder / "start").write_text('echo "ringrift-node: $(basename "$(dirname "$0")") has no disk"; exit 2')
     node.service.restart()
-    wait_until(lambda: node.service.pid() == 0, "the node to end")
-    assert node.do_log({})["lines"][-1] == "ringrift-node: n has no disk"
+    wait_until(lambda: node.service.get_node_pid() == 0, "the node to end")
+    assert node.read_recent_log({})["lines"][-1] == "ringrift-node: n has no disk"
 
 
 # The process that starts `keep` exits immediately afterwards.
@@ -97,16 +97,16 @@ def test_script_supervised_node_migrates_to_systemd(machine, tmp_path):
     before.install()
     (before.folder / "start").write_text('#!/bin/sh\ncd "$(dirname "$0")"; exec sleep 60')
     before.restart()
-    kept = wait_until(before.pid, "the node to run")
+    kept = wait_until(before.get_node_pid, "the node to run")
 
     (folder / "no-user").unlink()
     after = NodeService(tmp_path / "n", "n")
-    assert (after.kind, after.pid()) == ("user", kept)
+    assert (after.kind, after.get_node_pid()) == ("user", kept)
     after.install()
     (after.folder / "start").write_text('#!/bin/sh\ncd "$(dirname "$0")"; exec sleep 60')
     after.restart()
     try:
-        assert after.pid() != kept
-        assert before.pid() == 0
+        assert after.get_node_pid() != kept
+        assert before.get_node_pid() == 0
     finally:
         subprocess.run(["systemctl", "--user", "stop", after.unit], check=True)

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.fleet import node_service, on_machine, wheel
-from ringrift_cluster.fleet.on_machine import Installation, NodeService, ServiceFailed
+from ringrift_cluster.fleet.on_machine import NodeInstallation, NodeService, ServiceFailed
 from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable
 from tests.support.libraries import lend_libraries
 from tests.support.messages import mentions, raises_with
@@ -23,19 +23,19 @@ wheel_of = cache(wheel.build_from_running_code)
 
 
 @pytest.fixture
-def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installation:
+def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeInstallation:
     """Return an installation that uses the libraries of the test environment."""
-    monkeypatch.setattr(NodeService, "_kind", staticmethod(lambda: "process"))
+    monkeypatch.setattr(NodeService, "_detect_service_manager", staticmethod(lambda: "process"))
     lend_libraries(tmp_path / "n")
-    return Installation(str(tmp_path), "n")
+    return NodeInstallation(str(tmp_path), "n")
 
 
-def prepare(node: Installation, made: Wheel, settings: Any = None, **files: bytes) -> bool:
+def prepare(node: NodeInstallation, made: Wheel, settings: Any = None, **files: bytes) -> bool:
     given = {made.filename: made.data, **files}
-    return bool(node.do_prepare(given, made.filename, made.release, settings=settings)["changed"])
+    return bool(node.install_release(given, made.filename, made.release, settings=settings)["changed"])
 
 
-def test_releases_are_kept_side_by_side_and_a_link_selects_the_next(node: Installation) -> None:
+def test_releases_are_kept_side_by_side_and_a_link_selects_the_next(node: NodeInstallation) -> None:
     first, second = wheel_of("1.0"), wheel_of("2.0")
     for settings in (None, {}):
         with pytest.raises(ServiceFailed, match="fleet install n"):
@@ -54,7 +54,7 @@ def test_releases_are_kept_side_by_side_and_a_link_selects_the_next(node: Instal
 
     prepare(node, second)
     for made, before in ((first, ""), (second, first.release), (first, second.release)):
-        assert node.do_switch({}, made.release, restart=False)["before"] == before
+        assert node.switch_release({}, made.release, restart=False)["before"] == before
         said = subprocess.run(
             [node.current / "bin" / "python", "-m", "ringrift_cluster", "--version"],
             capture_output=True,
@@ -62,11 +62,11 @@ def test_releases_are_kept_side_by_side_and_a_link_selects_the_next(node: Instal
         )
         assert made.version in said.stdout.decode()
     with raises_with(ServiceFailed, "3.0-0"):
-        node.do_switch({}, "3.0-0", restart=False)
+        node.switch_release({}, "3.0-0", restart=False)
 
 
 def test_one_request_waits_for_a_node_to_become_ready_and_for_no_dead_one(
-    node: Installation, monkeypatch: pytest.MonkeyPatch
+    node: NodeInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     prepare(node, wheel_of("1.0"), {"port": 1})
     monkeypatch.setattr(on_machine, "POLL_INTERVAL_S", 0.0)
@@ -81,9 +81,9 @@ def test_one_request_waits_for_a_node_to_become_ready_and_for_no_dead_one(
             looks += 1
             return {"ready": looks > ready_after, "reason": "it reads its log"}
 
-        monkeypatch.setattr(node, "_ask", ask)
-        monkeypatch.setattr(node.service, "pid", lambda: pids[min(looks, len(pids)) - 1])
-        return node.do_ready({}, within_s=60.0)
+        monkeypatch.setattr(node, "_query_local_node", ask)
+        monkeypatch.setattr(node.service, "get_node_pid", lambda: pids[min(looks, len(pids)) - 1])
+        return node.poll_readiness({}, within_s=60.0)
 
     assert answers(ready_after=5, pids=(7,))["ready"]
     assert not answers(ready_after=5, pids=(7, 7, 0))["ready"], "it has ended"
@@ -95,7 +95,7 @@ def test_one_request_waits_for_a_node_to_become_ready_and_for_no_dead_one(
 
 
 def test_an_installation_waits_for_the_one_that_is_under_way(
-    node: Installation, monkeypatch: pytest.MonkeyPatch
+    node: NodeInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.folder.mkdir(parents=True, exist_ok=True)
     told = []
@@ -113,7 +113,7 @@ def test_an_installation_waits_for_the_one_that_is_under_way(
 
 
 def test_a_disk_without_room_is_named_before_anything_is_installed(
-    node: Installation, monkeypatch: pytest.MonkeyPatch
+    node: NodeInstallation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (node.folder / "env" / "installed.json").unlink()
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=3_000_000))
@@ -126,14 +126,14 @@ def test_a_disk_without_room_is_named_before_anything_is_installed(
     [(None, None), ("all", None), ("None", ""), ([], ""), ([0, 2], "0,2"), ("1, GPU-a", "1,GPU-a")],
 )
 def test_torch_is_chosen_for_the_gpus_that_the_node_offers(tmp_path: Path, setting: Any, visible: str | None) -> None:
-    node = Installation(str(tmp_path), "n")
+    node = NodeInstallation(str(tmp_path), "n")
     node.folder.mkdir()
     node._write_settings({}, {"gpus": setting})
-    assert node._offered_gpus() == visible
+    assert node._get_cuda_visible_devices() == visible
 
 
 def test_old_releases_go_but_not_the_one_that_runs(tmp_path: Path) -> None:
-    node = Installation(str(tmp_path), "n")
+    node = NodeInstallation(str(tmp_path), "n")
     releases = node.folder / "releases"
     for number in range(6):
         (releases / str(number)).mkdir(parents=True)
@@ -145,7 +145,7 @@ def test_old_releases_go_but_not_the_one_that_runs(tmp_path: Path) -> None:
 
 
 def test_settings_are_toml_whatever_they_hold(tmp_path: Path) -> None:
-    node = Installation(str(tmp_path), "n")
+    node = NodeInstallation(str(tmp_path), "n")
     given = {"labels": ['a"b', "\x7f\x01", "ü \U0001f600", "\\"], "port": 1, "starts_per_s": 0.5, "insecure": True}
     node.folder.mkdir(exist_ok=True)
     assert node._write_settings({}, {**given, "node_id": "n"})
@@ -159,7 +159,7 @@ def test_settings_are_toml_whatever_they_hold(tmp_path: Path) -> None:
 
 
 def test_json_settings_from_an_earlier_release_are_repaired(tmp_path: Path) -> None:
-    node = Installation(str(tmp_path), "n")
+    node = NodeInstallation(str(tmp_path), "n")
     node.folder.mkdir()
     path = node.folder / "node.toml"
     path.write_text('labels = null\nport = 3\nnode_id = "\\ud83d\\ude00"\n')
@@ -175,7 +175,7 @@ def test_json_settings_from_an_earlier_release_are_repaired(tmp_path: Path) -> N
 )
 def test_a_folder_that_python_cannot_use_is_refused(tmp_path: Path, root: str, name: str) -> None:
     with pytest.raises(ServiceFailed):
-        Installation(root if root[0] == "~" else str(tmp_path / root), name)
+        NodeInstallation(root if root[0] == "~" else str(tmp_path / root), name)
 
 
 def test_a_wheel_is_found_by_its_name_or_refused(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.fleet import ssh
-from ringrift_cluster.fleet.ssh import MachineFailed, Shell, SshAccessOptions
+from ringrift_cluster.fleet.ssh import MachineFailed, SshAccessOptions, SshMachineConnection
 from statemachine.settings import Machine
 from tests.support.messages import raises_with
 from tests.support.sshd import Sshd, latin_1, missing
@@ -44,17 +44,17 @@ async def test_a_new_host_key_is_taken_on_request_and_a_changed_one_never(server
     root = str(tmp_path / "nodes")
     way = SshAccessOptions(root, known_hosts=known)
     with pytest.raises(MachineFailed, match="--accept-new"):
-        await Shell.open("n", machine, way)
-    assert await ssh.new_host_key(machine, way) == server.host_key
-    shell = await Shell.open("n", msgspec.structs.replace(machine, host_key=server.host_key), way)
-    assert (await shell.ask("look"))["release"] == ""
+        await SshMachineConnection.open("n", machine, way)
+    assert await ssh.fetch_host_key_if_unknown(machine, way) == server.host_key
+    shell = await SshMachineConnection.open("n", msgspec.structs.replace(machine, host_key=server.host_key), way)
+    assert (await shell.send_request("look"))["release"] == ""
     await shell.close()
 
     other = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
     known.write_text(f"[127.0.0.1]:{server.port} {other}")
-    assert await ssh.new_host_key(machine, way) == "", "it is not new"
+    assert await ssh.fetch_host_key_if_unknown(machine, way) == "", "it is not new"
     with raises_with(MachineFailed, "127.0.0.1") as caught:
-        await Shell.open("n", machine, way)
+        await SshMachineConnection.open("n", machine, way)
     assert "--accept-new" not in str(caught.value)
 
 
@@ -72,9 +72,9 @@ async def test_a_directory_is_called_as_it_was_typed_whatever_the_locale_of_the_
             host_key=server.host_key,
             folder=str(tmp_path / "Jörg Ω"),
         )
-        shell = await Shell.open("n", machine, SshAccessOptions())
+        shell = await SshMachineConnection.open("n", machine, SshAccessOptions())
         with pytest.raises(MachineFailed, match="zip"):
-            await shell.ask("prepare", {"x.whl": b""}, wheel="x.whl", release="x", settings={"labels": ["Ω"]})
+            await shell.send_request("prepare", {"x.whl": b""}, wheel="x.whl", release="x", settings={"labels": ["Ω"]})
         await shell.close()
     finally:
         server.kill()
@@ -90,7 +90,7 @@ async def test_a_revoked_host_key_is_refused_always_and_never_advised_to_be_take
         for pinned in ("", server.host_key):
             access = SshAccessOptions(str(tmp_path / "nodes"), known_hosts=known)
             with raises_with(MachineFailed, "revoked", known) as caught:
-                await Shell.open("n", msgspec.structs.replace(machine, host_key=pinned), access)
+                await SshMachineConnection.open("n", msgspec.structs.replace(machine, host_key=pinned), access)
             assert "--accept-new" not in str(caught.value)
 
 
@@ -100,7 +100,7 @@ async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, mon
     )
     monkeypatch.setattr(ssh, "FIRST_PROGRESS_DELAY_S", 0.01)
     told = asyncio.Event()
-    shell = await Shell.open(
+    shell = await SshMachineConnection.open(
         "n", machine, SshAccessOptions(str(tmp_path)), lambda sentence: (told.set(), said.append(sentence))
     )
     said: list[str] = []
@@ -108,7 +108,7 @@ async def test_slow_operation_reports_progress(server: Sshd, tmp_path: Path, mon
     (tmp_path / "n" / "node.toml").touch()
     with (tmp_path / "n" / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        asked = asyncio.create_task(shell.ask("prepare", {"x.whl": b""}, wheel="x.whl", release="x"))
+        asked = asyncio.create_task(shell.send_request("prepare", {"x.whl": b""}, wheel="x.whl", release="x"))
         await told.wait()
     with pytest.raises(MachineFailed, match="zip"):
         await asked
@@ -132,17 +132,17 @@ def configured(server: Sshd, tmp_path: Path, more: str = "", key_file: Path | No
 
 async def test_an_alias_of_the_users_configuration_is_reached_as_with_ssh(openssh: Sshd, tmp_path: Path) -> None:
     way = configured(openssh, tmp_path)
-    shell = await Shell.open("n", Machine(address="gpubox"), way)
+    shell = await SshMachineConnection.open("n", Machine(address="gpubox"), way)
     assert shell.user == openssh.user
-    assert (await shell.ask("look"))["release"] == ""
+    assert (await shell.send_request("look"))["release"] == ""
     await shell.close()
     with pytest.raises(MachineFailed, match="nobody-here@gpubox: Permission denied"):
-        await Shell.open("n", Machine(address="gpubox", user="nobody-here"), way)
+        await SshMachineConnection.open("n", Machine(address="gpubox", user="nobody-here"), way)
 
     (tmp_path / "known_hosts").write_text("")
     with pytest.raises(MachineFailed, match="--accept-new"):
-        await Shell.open("n", Machine(address="gpubox"), way)
-    assert await ssh.new_host_key(Machine(address="gpubox"), way) == openssh.host_key
+        await SshMachineConnection.open("n", Machine(address="gpubox"), way)
+    assert await ssh.fetch_host_key_if_unknown(Machine(address="gpubox"), way) == openssh.host_key
 
 
 @pytest.mark.parametrize(
@@ -155,9 +155,9 @@ async def test_an_alias_of_the_users_configuration_is_reached_as_with_ssh(openss
 async def test_a_configuration_that_cannot_be_read_is_named(config: bytes, said: str, tmp_path: Path) -> None:
     (tmp_path / "ssh_config").write_bytes(config)
     machine, way = Machine(address="gpubox"), SshAccessOptions(config=tmp_path / "ssh_config")
-    assert await ssh.new_host_key(machine, way) == ""
+    assert await ssh.fetch_host_key_if_unknown(machine, way) == ""
     with pytest.raises(MachineFailed, match=said):
-        await Shell.open("n", machine, way)
+        await SshMachineConnection.open("n", machine, way)
 
 
 async def test_jump_hosts_come_from_the_machine_or_the_ssh_configuration(openssh: Sshd, tmp_path: Path) -> None:
@@ -167,21 +167,21 @@ async def test_jump_hosts_come_from_the_machine_or_the_ssh_configuration(openssh
         (msgspec.structs.replace(inner, jump=f"door,{openssh.user}@127.0.0.1:{openssh.port}"), ""),
         (inner, "  ProxyJump door\n"),
     ):
-        shell = await Shell.open("n", machine, configured(openssh, tmp_path, more))
-        assert (await shell.ask("look"))["release"] == ""
+        shell = await SshMachineConnection.open("n", machine, configured(openssh, tmp_path, more))
+        assert (await shell.send_request("look"))["release"] == ""
         await shell.close()
         closed = configured(openssh, tmp_path, more)
         closed.config.write_bytes(closed.config.read_bytes().replace(b"Port %d" % openssh.port, b"Port 1"))
         with pytest.raises(MachineFailed, match=r"@door: .* port 1: Connection refused"):
-            await Shell.open("n", machine, closed)
+            await SshMachineConnection.open("n", machine, closed)
 
 
 async def test_new_jump_host_key_is_not_accepted_with_the_machine_key(openssh: Sshd, tmp_path: Path) -> None:
     way, machine = configured(openssh, tmp_path), Machine(address="127.0.0.1", port=openssh.port, jump="door")
     (tmp_path / "known_hosts").write_text("")
-    assert await ssh.new_host_key(machine, way) == ""
+    assert await ssh.fetch_host_key_if_unknown(machine, way) == ""
     with pytest.raises(MachineFailed, match=r"\bssh door\b") as caught:
-        await Shell.open("n", machine, way)
+        await SshMachineConnection.open("n", machine, way)
     assert "--accept-new" not in str(caught.value)
 
 
@@ -196,7 +196,7 @@ async def test_a_locked_key_is_named_and_the_agent_unlocks_it(
     monkeypatch.setenv("SSH_AUTH_SOCK", str(tmp_path / "agent"))
     for machine, key_file in ways:
         with pytest.raises(MachineFailed, match=f"ssh-add {locked}"):
-            await Shell.open("n", machine, configured(openssh, tmp_path, key_file=key_file))
+            await SshMachineConnection.open("n", machine, configured(openssh, tmp_path, key_file=key_file))
 
     agent = subprocess.Popen(["ssh-agent", "-D", "-a", tmp_path / "agent"], stdout=subprocess.PIPE)
     try:
@@ -204,7 +204,9 @@ async def test_a_locked_key_is_named_and_the_agent_unlocks_it(
         agent.stdout.readline()
         subprocess.run(["ssh-add", openssh.key_file], check=True, capture_output=True)
         for machine, key_file in ways:
-            await (await Shell.open("n", machine, configured(openssh, tmp_path, key_file=key_file))).close()
+            await (
+                await SshMachineConnection.open("n", machine, configured(openssh, tmp_path, key_file=key_file))
+            ).close()
     finally:
         agent.kill()
         agent.communicate()

@@ -45,7 +45,7 @@ def test_followers_go_first_the_leader_last_and_each_that_is_left_out_has_a_reas
         assert value in found.skipped[name]
     only = update_order.plan_rolling_update(FLEET, leader="v1", only=["f1", "old"])
     assert (only.followers, only.voters, set(only.skipped)) == (("f1",), (), {"old"})
-    assert update_order.unknown_names(FLEET, ["f1", "f9"]) == ["f9"]
+    assert update_order.find_unknown_machine_names(FLEET, ["f1", "f9"]) == ["f9"]
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_followers_go_first_the_leader_last_and_each_that_is_left_out_has_a_reas
     ],
 )
 def test_a_voter_is_restarted_only_while_the_others_have_a_majority(states, may):
-    assert (update_order.restart_obstacle("a", states) == "") is may
+    assert (update_order.explain_why_restart_is_unsafe("a", states) == "") is may
 
 
 class Site:
@@ -87,10 +87,10 @@ class Site:
             raise MachineFailed("Connection failed: timeout")
         return Connection(self, name)
 
-    async def voter_states(self) -> Mapping[str, str]:
+    async def fetch_voter_states(self) -> Mapping[str, str]:
         return {name: "silent" if name in self.down else "voter" for name in ("v1", "v2", "v3")}
 
-    async def release_of(self, node: str) -> str:
+    async def fetch_node_release(self, node: str) -> str:
         return self.running[node].partition("-")[0]
 
 
@@ -98,7 +98,7 @@ class Connection:
     def __init__(self, site: Site, name: str) -> None:
         self.site, self.name = site, name
 
-    async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
+    async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         site, name = self.site, self.name
         await asyncio.sleep(0)
         if op == "prepare":

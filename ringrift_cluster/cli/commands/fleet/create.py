@@ -63,7 +63,7 @@ def _resolve_voter_machines(hosts: list[str], hosts_path: Path | None) -> list[N
     fleet = Fleet([], [])
     if hosts_path is not None:
         try:
-            machines = hosts_file.read(hosts_path.expanduser().read_bytes(), hosts_path.name).machines
+            machines = hosts_file.parse_hosts_file(hosts_path.expanduser().read_bytes(), hosts_path.name).machines
         except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
             raise ValueError(f"{hosts_path} cannot be read: {describe_read_error(error)}") from error
         fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])

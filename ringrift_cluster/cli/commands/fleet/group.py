@@ -83,13 +83,13 @@ def import_hosts_file(
     from ringrift_cluster.fleet import hosts_file, inventory
 
     try:
-        parsed = hosts_file.read(file.expanduser().read_bytes(), file.name)
+        parsed = hosts_file.parse_hosts_file(file.expanduser().read_bytes(), file.name)
     except (OSError, text_files.InvalidTextError, hosts_file.InvalidHostsFile) as error:
         raise fail(f"{file} cannot be imported: {describe_read_error(error)}", EXIT_USAGE) from error
     existing = {view.name: view for view in call.client.fleet().machines}
     level = max(call.client.feature_level().level, MACHINE_INVENTORY)
     machines = {name: inventory.restrict_to_feature_level(machine, level) for name, machine in parsed.machines.items()}
-    changes = inventory.inventory_changes(existing, machines, file.name)
+    changes = inventory.compute_import_changes(existing, machines, file.name)
     # If a host's entry cannot be parsed, keep its existing inventory record.
     changes = [entry for entry in changes if entry.change.name not in parsed.unreadable]
     refused = [] if dry_run else apply_inventory_changes(call.client, [entry.change for entry in changes])

@@ -13,7 +13,7 @@ from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliConte
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory
 from ringrift_cluster.fleet.update import SUCCESSFUL_OUTCOMES, MachineUpdateResult, UpdateOutcome, count_outcomes
-from ringrift_cluster.fleet.update_order import RolloutOrder, plan_rolling_update, unknown_names
+from ringrift_cluster.fleet.update_order import RolloutOrder, find_unknown_machine_names, plan_rolling_update
 from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.fleet.workflows.install import require_wheel
 from ringrift_cluster.fleet.workflows.update import update_nodes
@@ -42,7 +42,7 @@ def run_update_command(
     wheel = require_wheel(to)
     fleet = fetch_inventory(call, call.client)
     leader = call.client.leader().leader_id
-    if unknown := unknown_names(fleet, [*only, *skip]):
+    if unknown := find_unknown_machine_names(fleet, [*only, *skip]):
         raise fail(f"unknown machine {unknown[0]!r}; see `ringrift-node fleet list`.", EXIT_USAGE)
     order = plan_rolling_update(fleet, leader, only, skip)
     if dry_run:

@@ -14,7 +14,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.fleet.certificate_files import make_authority_files
-from ringrift_cluster.fleet.ssh import MachineFailed, Shell, SshAccessOptions
+from ringrift_cluster.fleet.ssh import MachineFailed, SshAccessOptions, SshMachineConnection
 from ringrift_cluster.fleet.wheel import Wheel
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.settings import Machine
@@ -33,7 +33,7 @@ class ReadyNodeShell:
 
     user = "me"
 
-    async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
+    async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         if op == "look":
             installation = {"release": "", "next_release": "", "pid": 0, "node_token": "", "has_root_token": False}
             machine = {"platform": "linux", "bind": "127.0.0.1", "taken": [], "service": "process", "folder": "/nodes"}
@@ -81,8 +81,8 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
     fleet = ReinstalledFleet(voter)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path / "operator"))
-    monkeypatch.setattr(Shell, "open", fleet.open_shell)
-    monkeypatch.setattr("ringrift_cluster.fleet.runner.new_host_key", fetch_unknown_key)
+    monkeypatch.setattr(SshMachineConnection, "open", fleet.open_shell)
+    monkeypatch.setattr("ringrift_cluster.fleet.runner.fetch_host_key_if_unknown", fetch_unknown_key)
     monkeypatch.setattr("ringrift_cluster.fleet.workflows.install.find_or_build_wheel", lambda source: WHEEL)
     with served(create_app(services_of(voter, {}, token="root-token-of-this-cluster"))) as url:
         cluster_files = OwnCluster.for_current_user()

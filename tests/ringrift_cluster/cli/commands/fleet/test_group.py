@@ -183,7 +183,7 @@ def test_a_new_host_key_is_shown_and_kept_once_somebody_trusts_it(
         assert answer is not None, "nobody is there to answer"
         return answer
 
-    monkeypatch.setattr("ringrift_cluster.fleet.runner.new_host_key", shown)
+    monkeypatch.setattr("ringrift_cluster.fleet.runner.fetch_host_key_if_unknown", shown)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: in_terminal))
     monkeypatch.setattr("click.confirm", confirm)
     machines = {"a": Machine(address="new"), "b": Machine(address="old", host_key="pinned")}

@@ -28,9 +28,9 @@ from ringrift_cluster.fleet import maintenance, saved_inventory
 from ringrift_cluster.fleet.certificate_files import issue_node_certificate, make_authority_files
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine, resolve_machine_arguments
-from ringrift_cluster.fleet.maintenance import Maintenance
+from ringrift_cluster.fleet.maintenance import NodeMaintenanceHandler
 from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
-from ringrift_cluster.fleet.ssh import MachineFailed, Shell
+from ringrift_cluster.fleet.ssh import MachineFailed, SshMachineConnection
 from ringrift_cluster.fleet.wheel import Wheel
 from ringrift_cluster.fleet.workflows import restore, restore_plan
 from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
@@ -86,14 +86,16 @@ class Site:
             (self.folder / name / "data/raft/journal.db").touch()
 
     def install(self, name: str) -> None:
-        node = Maintenance(str(self.folder), name)
+        node = NodeMaintenanceHandler(str(self.folder), name)
         (node.folder / "data").mkdir(parents=True)
         (node.folder / "lock").touch()
         files = {"tls_ca": self.own.ca.read_bytes()} | ({"tls_cert": b"", "tls_key": b""} if name in "abc" else {})
         node._write_settings(files, {"node_id": name, "cluster": self.cluster})
 
     def make_foreign(self, name: str) -> None:
-        Maintenance(str(self.folder), name)._write_settings({"tls_ca": b"another"}, {"cluster": ["x=127.0.0.1:1"]})
+        NodeMaintenanceHandler(str(self.folder), name)._write_settings(
+            {"tls_ca": b"another"}, {"cluster": ["x=127.0.0.1:1"]}
+        )
 
     def run(self, *words: str, code: int = 0) -> str:
         result = CliRunner().invoke(app, list(words))
@@ -125,14 +127,14 @@ class LocalShell:
     def __init__(self, site: Site, name: str) -> None:
         self.site, self.name = site, name
 
-    async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
+    async def send_request(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         self.site.requests.append((self.name, op))
         if op == "ready":
             return {"ready": True}
         if op == "stop" and self.name in self.site.voter.machine.state.peers:
             self.site.voter.run(LeavePeer(self.name, 1))
         try:
-            response = getattr(Maintenance(str(self.site.folder), self.name), f"do_{op}")(files, **fields)
+            response = maintenance.dispatch_request(files, op, str(self.site.folder), self.name, **fields)
         except ServiceFailed as error:
             raise MachineFailed(str(error)) from error
         return json.loads(json.dumps(response))
@@ -171,7 +173,7 @@ def site(
     voter.adopt(type(voter.machine)())
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path / "operator"))
-    monkeypatch.setattr(NodeService, "_kind", staticmethod(lambda: "process"))
+    monkeypatch.setattr(NodeService, "_detect_service_manager", staticmethod(lambda: "process"))
     site = Site(tmp_path, voter, url, [listener.getsockname()[1] for listener in listeners])
 
     async def open_shell(name: str, *arguments: Any) -> LocalShell:
@@ -179,8 +181,8 @@ def site(
             raise MachineFailed("no route to host")
         return LocalShell(site, name)
 
-    monkeypatch.setattr(Shell, "open", open_shell)
-    monkeypatch.setattr(NodeService, "pid", lambda service: int(service.name in site.running))
+    monkeypatch.setattr(SshMachineConnection, "open", open_shell)
+    monkeypatch.setattr(NodeService, "get_node_pid", lambda service: int(service.name in site.running))
     monkeypatch.setattr(NodeService, "restart", lambda service: site.running.add(service.name))
     monkeypatch.setattr(NodeService, "stop", lambda service: site.running.discard(service.name))
     monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 0.02)
@@ -291,12 +293,12 @@ def test_restore_refuses_while_an_old_voter_responds_or_runs(
     assert "running: b." in site.refuses("restore", backup, "--replace-logs")
     site.running.clear()
     # A voter that was added after the backup, and that only the other machines can reach.
-    monkeypatch.setattr(restore_plan, "responding_voters", lambda addresses: [])
+    monkeypatch.setattr(restore_plan, "find_responding_voters", lambda addresses: [])
     with socket.create_server(("127.0.0.1", 0)) as newer:
         address = f"127.0.0.1:{newer.getsockname()[1]}"
-        Maintenance(str(site.folder), "gpu-1").do_set_voters({}, [f"e={address}"])
+        NodeMaintenanceHandler(str(site.folder), "gpu-1").write_voter_list({}, [f"e={address}"])
         assert address in site.refuses("restore", backup, "--replace-logs")
-    monkeypatch.setattr(restore_plan, "responding_voters", maintenance.responding_voters)
+    monkeypatch.setattr(restore_plan, "find_responding_voters", maintenance.find_responding_voters)
     # A hung voter on machines without SSH access.
     site.unreachable.update(NAMES)
     listeners[2].listen()
@@ -343,7 +345,9 @@ def test_a_restore_leaves_other_clusters_alone_and_names_unchecked_voters(site: 
 def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None:
     file = site.back_up()
     for name in ("b", "gpu-1"):
-        Maintenance(str(site.folder), name)._write_settings({"auth_token_file": f"token-of-{name}".encode()}, {})
+        NodeMaintenanceHandler(str(site.folder), name)._write_settings(
+            {"auth_token_file": f"token-of-{name}".encode()}, {}
+        )
     runner = SshOptions().build_runner(as_json=False)
     with open_backup(file) as backup:
         state = backup.contents.machine.state
