@@ -29,7 +29,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.results import machine as hardware
-from tests.support.grown import HARNESS, Size, aged, names
+from tests.support.large_states import HARNESS, Size, aged, names
 
 PASSES = 5
 

@@ -25,7 +25,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from tests.bench.results import Results
 from tests.bench.wire import Step, closed_loop, post
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 
 DEPTHS = (1, 64)
 BATCH = 100

@@ -27,7 +27,7 @@ from statemachine.commands import decode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.types import Beat, Gpu, PeerFacts
 from tests.bench.feed import cpu_percent
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 from tests.system.dashboard.conftest import new_browser
 

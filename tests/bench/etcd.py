@@ -21,7 +21,7 @@ from pathlib import Path
 import httpx
 
 from tests.bench.results import Results
-from tests.support.cluster import free_ports
+from tests.support.node_processes import free_ports
 from tests.support.waiting import wait_until
 
 DEPTHS = (1, 64, 512)

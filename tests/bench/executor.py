@@ -44,8 +44,8 @@ from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
-from tests.executors.memory import MemoryCluster
-from tests.support.cluster import TestCluster
+from tests.support.memory_cluster import MemoryCluster
+from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until_async
 
 SLEEP = Template(argv=("/bin/sleep", "600"))
@@ -74,8 +74,8 @@ def program_s(*words: str) -> float:
 
 async def measure(starts: int, jobs: int, data: Path) -> None:
     cluster = MemoryCluster()
-    cluster.setting("timing", QUIET)
-    cluster.setting("template/sleep", SLEEP)
+    cluster.change_setting("timing", QUIET)
+    cluster.change_setting("template/sleep", SLEEP)
     begun: dict[str, float] = {}
     real = shim_client.start
 
@@ -139,8 +139,8 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
 
 def measure_plan(count: int) -> None:
     cluster = MemoryCluster()
-    cluster.setting("template/sleep", SLEEP)
-    cluster.must(JoinPeer("n1", 1, boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=count)))
+    cluster.change_setting("template/sleep", SLEEP)
+    cluster.apply_commands(JoinPeer("n1", 1, boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=count)))
     for number in range(count):
         cluster.add_work(f"w{number}", "sleep")
         cluster.place_work(f"w{number}", "n1")

@@ -19,7 +19,7 @@ from tests.bench import etcd
 from tests.bench.cluster import item, voters
 from tests.bench.results import Results
 from tests.bench.wire import first_success, post
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 
 KILLS = 20

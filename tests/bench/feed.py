@@ -25,7 +25,7 @@ from ringrift_cluster.replication import protocol
 from tests.bench.cluster import item, take_stalls, voters
 from tests.bench.results import Results
 from tests.bench.wire import post
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 
 FOLLOWERS = 1_000
 PER_S = 200

@@ -36,7 +36,7 @@ from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.api_requests import NoHeartbeats
 from tests.bench.results import machine
-from tests.support.grown import Size, grown, names
+from tests.support.large_states import Size, grown, names
 from tests.support.memory_replica import MemoryReplica
 
 T = TypeVar("T")

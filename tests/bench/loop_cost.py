@@ -17,7 +17,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.support.cluster import free_block
+from tests.support.node_processes import free_block
 
 PROGRAM = """
 import os, signal, sys, time

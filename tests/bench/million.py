@@ -43,7 +43,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.types import Needs
 from tests.bench.api_requests import one_connection
 from tests.bench.state_machine import processor
-from tests.support.cluster import NodeProcess, free_ports
+from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.state_machine import digest_of
 from tests.support.waiting import wait_until
 

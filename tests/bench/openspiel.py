@@ -31,7 +31,7 @@ from executors.workloads.engines import Decision, Engine, Random
 from executors.workloads.games.openspiel import OpenSpielGame, OpenSpielState
 from executors.workloads.nn.modelfile import NetSpec
 from ringrift_cluster.cli.app import app
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 
 GAMES = ("tic_tac_toe", "breakthrough(rows=6,columns=6)", "hex(board_size=7)", "othello", "go(board_size=7)")
 KEY = "bench"

@@ -34,9 +34,9 @@ from tests.bench.million import metrics
 from tests.bench.results import machine
 from tests.simulation.raft.loop import Clock, VirtualLoop
 from tests.simulation.raft.world import World
-from tests.support.cluster import NodeProcess, TestCluster
-from tests.support.grown import CARDS, GIB, Size, grown
+from tests.support.large_states import CARDS, GIB, Size, grown
 from tests.support.memory_replica import MemoryReplica
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
 T = TypeVar("T")

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from tests.bench.cluster import BATCH, CYCLERS
 from tests.bench.results import Results
-from tests.support.cluster import free_ports
+from tests.support.node_processes import free_ports
 from tests.support.waiting import wait_until
 
 PAYLOAD = b"x" * 160

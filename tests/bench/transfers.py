@@ -39,7 +39,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.queries import ResolvedInput
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats
 from tests.support.memory_replica import MemoryReplica
-from tests.support.stores import looked_after, site
+from tests.support.storage_nodes import looked_after, site
 
 MIB = 1 << 20
 

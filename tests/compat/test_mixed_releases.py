@@ -14,8 +14,8 @@ import pytest
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from tests.support.cluster import NodeProcess, TestCluster
 from tests.support.next_release import LEVEL, Salute
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster

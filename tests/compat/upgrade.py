@@ -27,7 +27,7 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 from tests.system.chaos.checks import lives, miscounted, overlaps
 from tests.system.chaos.run import PROGRAM

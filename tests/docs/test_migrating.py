@@ -10,7 +10,7 @@ import pytest
 from ringrift_cluster.client import AsyncClient, Client
 from ringrift_cluster.compat.loops import OLD_LOOPS
 from ringrift_cluster.compat.names import EVENTS
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 
 ROOT = Path(__file__).resolve().parents[2]
 TEXT = (ROOT / "docs" / "operations" / "migrating.md").read_text()

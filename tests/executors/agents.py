@@ -17,7 +17,7 @@ from executors.process import shim
 from statemachine.schema.jobs import Job
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 NO_FLOOR = FreeSpaceThreshold(percent=0.0, free_bytes=0)
@@ -68,10 +68,10 @@ class AgentNode:
         self.cluster = cluster
         self.data_dir = data_dir
         self._options = {"options": OPTIONS, "peer": "n1", "role": "worker", "address": "http://n1:1"} | agent
-        self.agent = self._make()
+        self.agent = self._create_agent()
         self.task = asyncio.create_task(self.agent.run())
 
-    def _make(self) -> Agent:
+    def _create_agent(self) -> Agent:
         arguments = dict(self._options)
         identity = NodeIdentity(
             arguments.pop("peer"), arguments.pop("address"), arguments.pop("role"), arguments.pop("cluster_id", "")
@@ -80,7 +80,7 @@ class AgentNode:
         resources = open_node_resources(identity, self.cluster, self.data_dir, **arguments)
         return Agent(resources, self.cluster.heartbeat, gpus)
 
-    async def joined(self) -> None:
+    async def wait_until_joined(self) -> None:
         await wait_until_async(lambda: self.agent.status().joined or self.task.done())
 
     async def crash(self) -> None:
@@ -88,28 +88,28 @@ class AgentNode:
         self.task.cancel()
         await asyncio.gather(self.task, return_exceptions=True)
 
-    async def again(self) -> None:
-        self.agent = self._make()
+    async def restart_agent(self) -> None:
+        self.agent = self._create_agent()
         self.task = asyncio.create_task(self.agent.run())
 
     def assign_job(self, template: Template, **item: Any) -> Job:
         """Add the item `w`, assign it to this node, and return its job."""
-        self.cluster.setting("template/t", template)
+        self.cluster.change_setting("template/t", template)
         self.cluster.add_work("w", "t", **item)
         return self.cluster.place_work("w", "n1")
 
     async def runs(self, code: str, **template: Any) -> Job:
         """Start the item `w` and return its job once the program has printed `up`."""
         job = self.assign_job(program(code, **template))
-        await self.says(job.job, "up")
+        await self.wait_for_output(job.job, "up")
         return job
 
-    async def says(self, job: str, text: str) -> None:
-        def said() -> bool:
+    async def wait_for_output(self, job: str, text: str) -> None:
+        def has_printed_text() -> bool:
             folders = list((self.data_dir / "jobs").glob(f"{job}-*/stdout.log"))
             return bool(folders) and text in folders[0].read_text()
 
-        await wait_until_async(said)
+        await wait_until_async(has_printed_text)
 
     def folder(self, job: str) -> Path:
         return next((self.data_dir / "jobs").glob(f"{job}-*"))
@@ -118,9 +118,9 @@ class AgentNode:
 @asynccontextmanager
 async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
     cluster = MemoryCluster()
-    cluster.setting("timing", timing)
+    cluster.change_setting("timing", timing)
     one = AgentNode(cluster, data_dir, **agent)
-    await one.joined()
+    await one.wait_until_joined()
     try:
         yield one
     finally:
@@ -151,6 +151,6 @@ def run(test: Callable[[], Awaitable[None]], within_s: float = 120) -> None:
 
 
 def first_steps(cluster: MemoryCluster) -> None:
-    cluster.setting("template/t", program(WAIT))
+    cluster.change_setting("template/t", program(WAIT))
     cluster.add_work("w", "t")
     cluster.place_work("w", "n1")

@@ -25,7 +25,7 @@ from statemachine.settings import Timing
 from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
 from tests.executors.agents import program
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.sshd import Proxy, Sshd
 from tests.support.waiting import wait_until_async
 
@@ -44,8 +44,8 @@ class Site:
 
     def __init__(self, server: Sshd, proxy: Proxy, data_dir: Path, keys: SshOptions, timing: Timing) -> None:
         self.cluster = MemoryCluster()
-        self.cluster.setting("timing", timing)
-        self.cluster.must(JoinPeer("gate", 1, "boot", "follower", "http://gate:1", PeerFacts()))
+        self.cluster.change_setting("timing", timing)
+        self.cluster.apply_commands(JoinPeer("gate", 1, "boot", "follower", "http://gate:1", PeerFacts()))
         self.server = server
         self.proxy = proxy
         self.root = data_dir / "host"
@@ -87,13 +87,13 @@ class Site:
         await asyncio.gather(self.task, return_exceptions=True)
 
     async def register_host(self) -> None:
-        self.cluster.setting("host/h1", self.host)
+        self.cluster.change_setting("host/h1", self.host)
 
-        def has() -> bool:
+        def has_joined() -> bool:
             post = self.gateway.hosts.get("h1")
             return post is not None and post.agent is not None and post.agent.status().joined
 
-        await wait_until_async(has)
+        await wait_until_async(has_joined)
 
     @property
     def runners(self) -> list[Any]:
@@ -103,7 +103,7 @@ class Site:
     def folder(self, job: str) -> Path:
         return next((self.data_dir / "hosts/h1/jobs").glob(f"{job}-*"))
 
-    async def says(self, job: str, text: str) -> None:
+    async def wait_for_output(self, job: str, text: str) -> None:
         await wait_until_async(lambda: any(text in p.read_text() for p in self.folders(job)))
 
     def folders(self, job: str) -> list[Path]:
@@ -117,7 +117,7 @@ class Site:
         return [pid for folder in self.list_remote_job_dirs() for pid in shim.find_job_pids(str(folder))]
 
     def assign_job(self, work: str, template: Template, **more: Any) -> Any:
-        self.cluster.setting("template/t", template)
+        self.cluster.change_setting("template/t", template)
         self.cluster.add_work(work, "t", **more)
         return self.cluster.place_work(work, "h1")
 

@@ -27,7 +27,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import Host
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, free_ports
+from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.pki import Authority
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until

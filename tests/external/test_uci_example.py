@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.ringrift_cluster.projects.test_checkout_files import git
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long("test-uci")]

@@ -11,7 +11,7 @@ import pytest
 
 from executors.storage.store import BlobStore
 from statemachine.state import State
-from tests.support.killed import DATA, DIGEST, STEPS, KeptMachine, perform, whole
+from tests.support.storage_crashes import DATA, DIGEST, STEPS, KeptMachine, perform, whole
 
 ROOT = Path(__file__).resolve().parents[2]
 #: The minimum number of kill points in a step.
@@ -48,7 +48,7 @@ def killed(
     """Return the folder that the killed processes have left, and the points at which each step was killed."""
     strides = [f"{step}={1 if request.param == 'all' else STRIDES.get(step, 2)}" for step in STEPS]
     root = tmp_path_factory.mktemp("killed")
-    command = [sys.executable, "-m", "tests.support.killed", str(root), *strides]
+    command = [sys.executable, "-m", "tests.support.storage_crashes", str(root), *strides]
     said = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, timeout=600)
     assert said.returncode == 0
     return root, json.loads(said.stdout)

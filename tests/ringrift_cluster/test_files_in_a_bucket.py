@@ -18,7 +18,7 @@ from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHo
 from statemachine.replica import caller_authorization
 from tests.support import s3
 from tests.support.messages import naming
-from tests.support.stores import Behind, Site, StorageNode, looked_after, site
+from tests.support.storage_nodes import Behind, Site, StorageNode, looked_after, site
 from tests.support.waiting import wait_until_async
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": 3600000, "store_audit_ms": 50}'
@@ -49,7 +49,7 @@ def gone(node: StorageNode) -> None:
     """Remove the node's files and record the loss in the cluster state."""
     for digest in node.blobs.digests():
         node.blobs.path_for_digest(digest).unlink()
-        node.site.cluster.must(ReleaseHolder(digest, node.name))
+        node.site.cluster.apply_commands(ReleaseHolder(digest, node.name))
 
 
 def test_file_is_uploaded_to_the_bucket_and_restored_from_it(run: Callable[..., None]) -> None:
@@ -100,7 +100,7 @@ def test_corrupt_object_in_the_bucket_is_detected_and_repaired(run: Callable[...
         wrong = keeper.blobs.root / "wrong"
         wrong.write_bytes(b"the wrong ones")
         await store.put(digest, wrong)
-        made.cluster.must(AddHolder(digest, store.name))
+        made.cluster.apply_commands(AddHolder(digest, store.name))
         with pytest.raises(object_store.BlobError, match=hashlib.sha256(wrong.read_bytes()).hexdigest()[:12]):
             await gate.transfers.fetch_once(digest, 14, (), made.store_nodes(digest))
         async with looked_after(gate):
@@ -122,7 +122,7 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
         forgotten, missing, kept = (gate.make(bytes([n]) * 100) for n in range(3))
         async with looked_after(gate):
             await wait_until_async(lambda: gate.storage.status().stored == 3)
-        made.cluster.must(ForgetArtifact(forgotten))
+        made.cluster.apply_commands(ForgetArtifact(forgotten))
         await store.delete(missing)
         # Leave only the audit active, so that the missing copy is not uploaded again.
         made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 50}')
@@ -160,7 +160,7 @@ def test_failed_bucket_audit_is_reported_and_retried_soon(
         kept, missing = (gate.make(bytes([n]) * 100) for n in range(2))
         await store.put(kept, gate.blobs.path_for_digest(kept))
         made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 86400000}')
-        made.cluster.must(AddHolder(missing, store.name), AddHolder(kept, store.name))
+        made.cluster.apply_commands(AddHolder(missing, store.name), AddHolder(kept, store.name))
         async with looked_after(gate):
             await wait_until_async(lambda: tries >= 3)
             said = gate.storage.status().last_error
@@ -186,7 +186,7 @@ def test_node_with_stale_state_deletes_no_registered_object(
         known, unnamed = gate.make(b"known"), gate.blobs.add(b"unnamed")
         for digest in (known, unnamed):
             await store.put(digest, gate.blobs.path_for_digest(digest))
-        made.cluster.must(AddHolder(known, store.name))
+        made.cluster.apply_commands(AddHolder(known, store.name))
         gate.replica_client._replica = Behind(made.cluster, "gate", RULES)
         async with looked_after(gate):
             while list((await store.contents()).files) != [known]:
@@ -202,7 +202,7 @@ def test_object_missing_from_the_bucket_is_reported(run: Callable[..., None]) ->
         gate = made.node("gate", object_store=store)
         digest = gate.make(b"x", "model")
         made.rules('{"copies": {"default": 0, "model": 0}, "store_audit_ms": 3600000}')
-        made.cluster.must(AddHolder(digest, store.name))
+        made.cluster.apply_commands(AddHolder(digest, store.name))
         gone(gate)
         with pytest.raises(object_store.BlobError, match=naming(store.name)):
             await gate.transfers.fetch_once(digest, 1, (), made.store_nodes(digest))

@@ -25,7 +25,7 @@ from statemachine.commands.artifacts import (
     RequestSync,
 )
 from statemachine.commands.peers import DrainPeer
-from tests.support.stores import EAGER, Behind, Site, looked_after, site
+from tests.support.storage_nodes import EAGER, Behind, Site, looked_after, site
 from tests.support.waiting import wait_until_async
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": %d}'
@@ -95,7 +95,7 @@ def test_a_node_that_cannot_reach_the_other_holders_gets_it_from_the_busy_one(tm
         made.node("hidden", reachable=False)
         digest = source.make(b"a model")
         made.rules('{"copies_per_holder": 1}')
-        made.cluster.must(AddHolder(digest, "hidden"))
+        made.cluster.apply_commands(AddHolder(digest, "hidden"))
         with source.services.files.gate.track_upload(digest) as one:
             one.sent_bytes = 7
         assert (await other.fetch(digest)).read_bytes() == b"a model"
@@ -187,7 +187,7 @@ def test_a_sync_that_is_asked_for_happens_at_once_on_every_node(tmp_path: Path) 
                 lambda: storage.storage.status().listed_at_ms and hidden.storage.status().listed_at_ms
             )
             digest = hidden.make(b"games")
-            made.cluster.must(RequestSync("by hand"))
+            made.cluster.apply_commands(RequestSync("by hand"))
             await wait_until_async(lambda: "s" in made.row(digest).holders)
 
     run(tmp_path, go)
@@ -308,7 +308,7 @@ def test_the_last_copy_stays_also_when_its_row_does_not_name_it(tmp_path: Path) 
                 and "one" in made.row(digest).holders
                 and not asked
             ):
-                made.cluster.must(DropHolder(digest, "one"))
+                made.cluster.apply_commands(DropHolder(digest, "one"))
             asked.extend(type(decode_command(command)) for command in commands)
             return await proposed(commands)
 
@@ -422,7 +422,7 @@ def test_wrongly_suspected_holder_is_cleared_by_verification(tmp_path: Path) -> 
     async def go(made: Site) -> None:
         one = made.node("one")
         digest = one.make(b"fine")
-        made.cluster.must(DoubtHolder(digest, "one", "somebody"))
+        made.cluster.apply_commands(DoubtHolder(digest, "one", "somebody"))
         async with looked_after(one):
             await wait_until_async(lambda: made.row(digest).doubted == ())
         assert made.row(digest).holders == ("one",)
@@ -459,7 +459,7 @@ def test_directory_is_reconciled_with_the_cluster_state(tmp_path: Path) -> None:
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
         missing, unnamed, stray = one.make(b"missing"), one.make(b"unnamed"), made.node("two").make(b"stray")
         one.blobs.path_for_digest(missing).unlink()
-        made.cluster.must(ForgetArtifact(unnamed))
+        made.cluster.apply_commands(ForgetArtifact(unnamed))
         one.blobs.add(b"stray")
         async with looked_after(one):
             await wait_until_async(lambda: made.row(missing).holders == ())
@@ -517,7 +517,7 @@ def test_a_drained_node_behind_nat_sends_its_last_copies_past_a_full_storage_nod
         nodes = made.node("leaving", reachable=False), made.node("full", "storage", quota_bytes=1), made.node("worker")
         digests = [nodes[0].make(kind.encode(), kind) for kind in ("model", "games", "checkpoint")]
         made.rules(RULES % 0)
-        made.cluster.must(DrainPeer("leaving", True))
+        made.cluster.apply_commands(DrainPeer("leaving", True))
         async with looked_after(*nodes):
             await wait_until_async(lambda: all("worker" in made.row(digest).holders for digest in digests))
         assert all(nodes[2].blobs.path(digest) for digest in digests)
@@ -531,7 +531,7 @@ def test_a_last_copy_goes_to_another_node_when_its_target_fails(tmp_path: Path) 
         leaving, worker = made.node("leaving"), made.node("worker")
         digest = leaving.make(b"a model", "model")
         made.rules(RULES % 0)
-        made.cluster.must(DrainPeer("leaving", True))
+        made.cluster.apply_commands(DrainPeer("leaving", True))
         async with looked_after(leaving, worker):
             await wait_until_async(lambda: "worker" in made.row(digest).holders)
 

@@ -31,10 +31,10 @@ from statemachine.replica import ReplicaStatus, Stale
 from statemachine.schema.artifacts import TRAINING_STATE, Artifact
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.types import Evidence
-from tests.executors.memory import MemoryCluster
 from tests.statemachine.test_recovery import FIRST
 from tests.support import s3
-from tests.support.stores import EAGER, Site, StorageNode, looked_after, site
+from tests.support.memory_cluster import MemoryCluster
+from tests.support.storage_nodes import EAGER, Site, StorageNode, looked_after, site
 from tests.support.waiting import wait_until_async
 
 CONFIG = "square8_2p"
@@ -54,7 +54,7 @@ class NamedCluster(MemoryCluster):
 def join(nodes: Site, cluster_id: str, *, bucket: Bucket | None = None, level: int = 4, quota: int = 0) -> StorageNode:
     """Start a new, empty cluster, and the node `s` in it with the files that it already has."""
     nodes.cluster = NamedCluster(cluster_id)
-    nodes.cluster.must(RaiseFeatureLevel(level))
+    nodes.cluster.apply_commands(RaiseFeatureLevel(level))
     nodes.rules(RULES)
     store = S3ObjectStore(bucket, cluster_id) if bucket else None
     return nodes.node("s", options=NO_GRACE, object_store=store, quota_bytes=quota)
@@ -63,7 +63,7 @@ def join(nodes: Site, cluster_id: str, *, bucket: Bucket | None = None, level: i
 def promote(node: StorageNode, data: bytes) -> str:
     digest, cluster = node.make(data, "model"), node.site.cluster
     previous = cluster.state.index.champions.get(CONFIG, "")
-    cluster.must(PromoteModel(CONFIG, digest, previous, Evidence("operator", note="stronger")))
+    cluster.apply_commands(PromoteModel(CONFIG, digest, previous, Evidence("operator", note="stronger")))
     return digest
 
 
@@ -82,7 +82,7 @@ async def first_cluster(nodes: Site, bucket: Bucket | None = None) -> tuple[str,
     """Return two successive champions and a file of games, stored in the cluster `old`."""
     node = join(nodes, "old", bucket=bucket)
     first, games = promote(node, b"first"), node.blobs.add(b"games")
-    nodes.cluster.must(AddGames(games, 5, CONFIG, "s", 30, "games.db"))
+    nodes.cluster.apply_commands(AddGames(games, 5, CONFIG, "s", 30, "games.db"))
     await check(node)
     second = promote(node, b"second")
     await check(node)
@@ -135,7 +135,7 @@ def test_an_empty_cluster_keeps_every_file_and_registers_models_and_games(
         assert (nodes.row(games).name, nodes.row(games).counts) == ("games.db", {"games": 30})
         assert await listed(nodes) == {export}
         # A registered file belongs to the new cluster, which can delete it.
-        nodes.cluster.must(ForgetArtifact(games))
+        nodes.cluster.apply_commands(ForgetArtifact(games))
         await check(node)
         assert (node.blobs.digests(), await listed(nodes)) == ({first, second}, {export})
 
@@ -147,7 +147,7 @@ def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path
     async def go(nodes: Site) -> None:
         old = join(nodes, "old")
         model, training_state = promote(old, b"model"), old.blobs.add(b"state")
-        nodes.cluster.must(RegisterArtifact(training_state, 5, TRAINING_STATE, CONFIG, "s"))
+        nodes.cluster.apply_commands(RegisterArtifact(training_state, 5, TRAINING_STATE, CONFIG, "s"))
         models = nodes.cluster.state.models
         models[model] = msgspec.structs.replace(models[model], state=training_state)
         await check(old)
@@ -225,7 +225,7 @@ def test_a_restored_cluster_keeps_the_newer_champion_even_over_its_quota(tmp_pat
     async def go(nodes: Site) -> None:
         first, second, games = await first_cluster(nodes)
         node = join(nodes, "restored", quota=1)
-        nodes.cluster.must(RegisterArtifact(first, 5, "model", CONFIG, "s"))
+        nodes.cluster.apply_commands(RegisterArtifact(first, 5, "model", CONFIG, "s"))
         garbage = node.blobs.add(b"stored under the new ID")
         await check(node)
         assert (node.blobs.digests(), await listed(nodes)) == ({first}, {second, games})
@@ -265,7 +265,7 @@ def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path
         assert await listed(nodes, "purge", "--dry-run", "--yes") == await listed(nodes) == {first, second, games}
         assert await listed(nodes, "purge", "--kind", "games", "--yes") == {games}
         own = node.blobs.add(b"not an orphan")
-        nodes.cluster.must(RegisterArtifact(second, 6, "model", CONFIG, "elsewhere"))
+        nodes.cluster.apply_commands(RegisterArtifact(second, 6, "model", CONFIG, "elsewhere"))
         assert await node.storage.inventory.purge([first, second, own]) == [first]
         assert node.blobs.digests() == {own}
         await check(node)
@@ -352,7 +352,7 @@ def test_a_restored_cluster_takes_over_its_bucket_without_losing_a_file(
         await S3ObjectStore(bucket, "old").put(without_metadata, blobs.path_for_digest(without_metadata))
         blobs.collect_garbage(blobs.digests(), 0.0)
         node = join(nodes, "restored", bucket=bucket)
-        nodes.cluster.must(RegisterArtifact(first, 5, "model", CONFIG, bucket.name))
+        nodes.cluster.apply_commands(RegisterArtifact(first, 5, "model", CONFIG, bucket.name))
         before = keys(bucket)
         await check(node)
         assert (await node.fetch(first)).read_bytes() == b"first"
@@ -378,7 +378,7 @@ def test_a_restored_cluster_takes_over_its_bucket_without_losing_a_file(
         assert await node.storage.audit.purge([first, second]) == []
         assert await listed(nodes, "purge", "--yes") == {without_metadata}
         await audit(node)
-        nodes.cluster.must(ForgetArtifact(games))
+        nodes.cluster.apply_commands(ForgetArtifact(games))
         await audit(node)
         assert keys(bucket) == {OWNER_OBJECT, first, f"{first}.json", second, f"{second}.json"}
         assert owner(bucket) == "restored"
@@ -412,7 +412,7 @@ def test_objects_of_an_earlier_release_inherit_the_owner_of_the_bucket(bucket: B
         model, garbage = node.make(b"model", "model"), node.blobs.add(b"garbage")
         for digest in (model, garbage):
             await store.put(digest, node.blobs.path_for_digest(digest))
-        nodes.cluster.must(AddHolder(model, bucket.name))
+        nodes.cluster.apply_commands(AddHolder(model, bucket.name))
         await store.put_metadata(ArtifactMetadata("old", Artifact("f" * 64, 1, "failed upload", "", 1, 1)))
         await audit(node)
         assert keys(bucket) == {OWNER_OBJECT, model, f"{model}.json"}
@@ -424,7 +424,7 @@ def test_a_cluster_that_lost_its_bucket_deletes_nothing_there(bucket: Bucket, tm
     async def go(nodes: Site) -> None:
         *_, games = await first_cluster(nodes, bucket)
         await S3ObjectStore(bucket, "restored").take_over()
-        nodes.cluster.must(ForgetArtifact(games))
+        nodes.cluster.apply_commands(ForgetArtifact(games))
         await audit(nodes.nodes["s"])
         assert games in keys(bucket)
 

@@ -25,7 +25,7 @@ from statemachine.replica import CommittedProposal
 from statemachine.snapshot_format import build_header, freeze_state, write
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
-from tests.support.streaming import Pipe, Streaming
+from tests.support.streaming_transport import Pipe, Streaming
 
 
 @dataclass(frozen=True)

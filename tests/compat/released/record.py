@@ -31,7 +31,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Scope
 from tests.compat.released.interface import metrics, offered, types
 from tests.ringrift_cluster.api.conftest import populate
-from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster
+from tests.support.node_processes import WORKLOAD, NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
 #: says where and how it ran, which is nobody's business

@@ -10,7 +10,7 @@ import pytest
 
 from ringrift_cluster import client
 from tests.compat.released.interface import types
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/program.py"))
 

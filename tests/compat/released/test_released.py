@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from tests.compat.released.interface import lost, metrics, offered
-from tests.support.cluster import NodeProcess, free_ports
+from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.preloaded import run_cli
 from tests.support.waiting import wait_until
 

@@ -21,7 +21,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from statemachine.versioned_structs import struct_type_at_level
 from tests.executors.agents import GAMES, STUBBORN, UNTIL_GO, WAIT, AgentNode, first_steps, node, strays_of
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
@@ -32,8 +32,8 @@ async def test_jobs_survive_the_agent_and_are_adopted_by_the_next_one(tmp_path: 
         pids = strays_of(tmp_path)
         await one.crash()
         assert sorted(strays_of(tmp_path)) == sorted(pids)
-        await one.again()
-        await one.joined()
+        await one.restart_agent()
+        await one.wait_until_joined()
         await wait_until_async(lambda: one.agent.status().running == 1)
         assert sorted(strays_of(tmp_path)) == sorted(pids)
         (one.folder(job.job) / "go").touch()
@@ -48,7 +48,7 @@ async def test_unobserved_exit_is_reported_by_the_next_agent(tmp_path: Path) -> 
         await one.crash()
         (one.folder(job.job) / "go").touch()
         await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
-        await one.again()
+        await one.restart_agent()
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
@@ -56,8 +56,8 @@ async def test_a_job_that_is_not_wanted_any_more_is_killed_by_the_next_agent(tmp
     async with node(tmp_path) as one:
         job = await one.runs(STUBBORN)
         await one.crash()
-        one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "lost meanwhile"))
-        await one.again()
+        one.cluster.apply_commands(FailJob(job.job, job.fence, "infrastructure", "lost meanwhile"))
+        await one.restart_agent()
         await wait_until_async(lambda: not strays_of(tmp_path))
         await wait_until_async(lambda: not one.agent.runners)
 
@@ -68,7 +68,7 @@ async def test_a_shim_whose_handle_was_not_saved_in_time_is_found_again(tmp_path
         one.agent.resources.state_db.record_shim_process(job.job, job.fence, process_control.ProcessIdentity("", 0, 0))
         await one.crash()
         pids = strays_of(tmp_path)
-        await one.again()
+        await one.restart_agent()
         await wait_until_async(lambda: one.agent.status().running == 1)
         assert sorted(strays_of(tmp_path)) == sorted(pids)
 
@@ -83,7 +83,7 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
         state_db.record_start_intent(job.job, job.fence, b"words of another time", entry.folder, host.boot_id(), 1.0)
         state_db.record_shim_process(job.job, job.fence, entry.process)
         state_db.close()
-        await one.again()
+        await one.restart_agent()
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         await wait_until_async(lambda: not strays_of(tmp_path))
 
@@ -108,7 +108,7 @@ async def test_after_a_reboot_nothing_is_adopted(tmp_path: Path) -> None:
         (one.folder(job.job) / "go").touch()
         await wait_until_async(lambda: (one.folder(job.job) / "exit.json").exists())
         one._options["boot_id"] = "second"
-        await one.again()
+        await one.restart_agent()
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.LOST)
         await wait_until_async(lambda: not one.agent.runners)
         assert not one.agent.resources.state_db.list_job_records()
@@ -120,8 +120,8 @@ async def test_agent_shutdown_either_leaves_jobs_running_or_stops_them(tmp_path:
         await one.agent.stop()
         await one.task
         assert strays_of(tmp_path)
-        await one.again()
-        await one.joined()
+        await one.restart_agent()
+        await one.wait_until_joined()
         await wait_until_async(lambda: one.agent.status().running == 1)
         await one.agent.stop(stop_jobs=True)
         await one.task
@@ -136,7 +136,7 @@ async def test_stopping_jobs_before_adoption_stops_leftover_processes(tmp_path: 
         await one.runs(WAIT)
         await one.crash()
         assert strays_of(tmp_path)
-        await one.again()
+        await one.restart_agent()
         await asyncio.sleep(0)  # The agent is running but has not reattached to any job yet.
         assert not one.agent.runners
         await one.agent.stop(stop_jobs=True)
@@ -148,16 +148,16 @@ KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
 from tests.executors.agents import AgentNode, WAIT, first_steps
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 async def main():
     cluster = MemoryCluster()
-    cluster.setting("timing", QUICK)
+    cluster.change_setting("timing", QUICK)
     one = AgentNode(cluster, Path(sys.argv[1]))
-    await one.joined()
+    await one.wait_until_joined()
     first_steps(cluster)
-    await one.says("w.1", "up")
+    await one.wait_for_output("w.1", "up")
     await wait_until_async(lambda: one.agent.status().running == 1)
     os.kill(os.getpid(), signal.SIGKILL)
 
@@ -175,11 +175,11 @@ async def test_a_node_process_that_is_killed_leaves_its_job_running_for_the_next
     assert len(pids) == 3, "a shim, its guard and the program"
 
     cluster = MemoryCluster()
-    cluster.setting("timing", QUICK)
-    cluster.must(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
+    cluster.change_setting("timing", QUICK)
+    cluster.apply_commands(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
     first_steps(cluster)  # The same commands produce the same job with the same fencing token.
     one = AgentNode(cluster, tmp_path)
-    await one.joined()
+    await one.wait_until_joined()
     await wait_until_async(lambda: cluster.state.jobs["w.1"].actual is Actual.RUNNING)
     assert sorted(strays_of(tmp_path)) == sorted(pids)
     await one.agent.stop(stop_jobs=True)

@@ -28,7 +28,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, node, program
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
@@ -83,7 +83,7 @@ async def test_full_disk_requeues_work_and_is_reported(tmp_path: Path) -> None:
 async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         row = one.cluster.state.peers["n1"]
-        one.cluster.must(JoinPeer("n1", row.incarnation + 1, row.boot_id, "worker", row.address, row.facts))
+        one.cluster.apply_commands(JoinPeer("n1", row.incarnation + 1, row.boot_id, "worker", row.address, row.facts))
         with pytest.raises(AgentRefused):
             await one.task
 
@@ -144,11 +144,11 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
 async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path: Path) -> None:
     clock = ClockAhead()
     async with node(tmp_path, clock=clock) as one:
-        one.cluster.setting("template/t", program(WAIT))
+        one.cluster.change_setting("template/t", program(WAIT))
         one.cluster.add_work("runs", "t")
         one.cluster.add_work("late", "t")
         job = one.cluster.place_work("runs", "n1")
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
 
         async def past(query: Callable[[State], Any]) -> ReadResult[Any]:
             return ReadResult(query(one.cluster.state), 1)
@@ -173,7 +173,7 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
 async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path: Path) -> None:
     gpus = ScriptedGpus()
     async with node(tmp_path, gpus=gpus) as one:
-        one.cluster.setting("template/t", program(GAMES))
+        one.cluster.change_setting("template/t", program(GAMES))
         for work in ("a", "b"):
             one.cluster.add_work(work, "t", needs=Needs(gpus=1))
         one.cluster.place_work("a", "n1", gpus=("GPU-0",))
@@ -216,7 +216,7 @@ async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
     monkeypatch.setattr(results, "determine_outcome", fails)
 
     async with node(tmp_path) as one:
-        one.cluster.setting("template/t", program(GAMES))
+        one.cluster.change_setting("template/t", program(GAMES))
         for work in ("bad", "good"):
             one.cluster.add_work(work, "t")
         job = one.cluster.place_work("bad", "n1")
@@ -229,7 +229,7 @@ async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
 
 async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        one.cluster.setting("template/t", program(GAMES))
+        one.cluster.change_setting("template/t", program(GAMES))
         for number in range(12):
             one.cluster.add_work(f"w{number}", "t")
         before = 0

@@ -19,7 +19,7 @@ from statemachine.schema.jobs import Actual
 from statemachine.state import State
 from statemachine.types import PeerFacts
 from tests.executors.agents import OPTIONS, QUICK, WAIT, AgentNode, node
-from tests.executors.memory import MemoryCluster
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
 LEVEL_4 = dataclasses.replace(OPTIONS, feature_level=4)
@@ -28,7 +28,7 @@ LEVEL_4 = dataclasses.replace(OPTIONS, feature_level=4)
 @pytest.mark.parametrize("boot_id", ["", "another machine"], ids=["same host", "other host"])
 async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path: Path, boot_id: str) -> None:
     async with node(tmp_path / "original", options=LEVEL_4) as original:
-        original.cluster.must(RaiseFeatureLevel(4))
+        original.cluster.apply_commands(RaiseFeatureLevel(4))
         job = await original.runs(WAIT)
         await wait_until_async(lambda: original.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         incarnation = original.agent.status().incarnation
@@ -64,9 +64,9 @@ async def test_a_rebooted_node_joins_once_its_old_process_is_silent(
 ) -> None:
     monkeypatch.setattr("executors.agent.clones.POLL_S", 0.0)
     cluster = Failover()
-    cluster.setting("timing", replace(QUICK, suspect_after_ms=5_000))
-    cluster.must(RaiseFeatureLevel(4), JoinPeer("n1", 1, "before the reboot", role, address, PeerFacts()))
+    cluster.change_setting("timing", replace(QUICK, suspect_after_ms=5_000))
+    cluster.apply_commands(RaiseFeatureLevel(4), JoinPeer("n1", 1, "before the reboot", role, address, PeerFacts()))
     rebooted = AgentNode(cluster, tmp_path, role=role, options=LEVEL_4)
-    await rebooted.joined()
+    await rebooted.wait_until_joined()
     assert cluster.state.peers["n1"].incarnation == rebooted.agent.status().incarnation > 1
     await rebooted.agent.stop()

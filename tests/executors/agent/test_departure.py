@@ -19,7 +19,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.replica import Consistency, ReadResult
 from tests.executors.agents import GAMES, OPTIONS, AgentNode, program, run
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
@@ -27,11 +27,11 @@ from tests.support.waiting import wait_until_async
 async def ephemeral_node(folder: Path) -> AsyncIterator[AgentNode]:
     """Start an ephemeral agent in a cluster that has no other node."""
     cluster = MemoryCluster()
-    cluster.must(RaiseFeatureLevel(4))
-    cluster.setting("timing", QUICK)
+    cluster.apply_commands(RaiseFeatureLevel(4))
+    cluster.change_setting("timing", QUICK)
     node = AgentNode(cluster, folder, options=replace(OPTIONS, feature_level=4, ephemeral=True))
     try:
-        await node.joined()
+        await node.wait_until_joined()
         yield node
     finally:
         await node.agent.stop()
@@ -88,7 +88,7 @@ def test_a_handover_does_not_trust_a_lagging_replica(
             if has_last_copy:
                 (tmp_path / "model").write_text("weights")
                 digest, size_bytes = node.agent.resources.store.blobs.add_local_file(tmp_path / "model")
-                cluster.must(RegisterArtifact(digest, size_bytes, artifact_kind="file", config="", peer="n1"))
+                cluster.apply_commands(RegisterArtifact(digest, size_bytes, artifact_kind="file", config="", peer="n1"))
             # Without another node, only the deadline ends the handover of a last copy.
             is_complete = await node.agent.stop(stop_jobs=True, within_s=0.5 if has_last_copy else 60.0)
             assert is_complete is not has_last_copy

@@ -14,8 +14,8 @@ from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.types import Needs
 from tests.executors.agents import OPTIONS, node, program, run
-from tests.executors.memory import QUICK
 from tests.executors.nvml import Driver
+from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
 
 SHOWS_GPUS = "import os, time; print('sees', os.environ['CUDA_VISIBLE_DEVICES'], flush=True); time.sleep(600)"
@@ -33,11 +33,11 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
         async with node(tmp_path / "n", options=options) as one:
             cluster = one.cluster
             assert [gpu.uuid for gpu in cluster.state.peers["n1"].facts.gpus] == ["GPU-b"]
-            cluster.must(RaiseFeatureLevel(4))
-            cluster.setting("timing", structs.replace(QUICK, gpu_idle_ms=1))
-            cluster.setting("template/t", program(SHOWS_GPUS))
+            cluster.apply_commands(RaiseFeatureLevel(4))
+            cluster.change_setting("timing", structs.replace(QUICK, gpu_idle_ms=1))
+            cluster.change_setting("template/t", program(SHOWS_GPUS))
             cluster.add_work("w", "t", needs=Needs(gpus=1))
-            await one.says(cluster.place_work("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
+            await one.wait_for_output(cluster.place_work("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
 
             def is_alerted() -> bool:
                 return any(alarm.kind == "idle_gpus" for alarm in collect_active_alarms(cluster.state))

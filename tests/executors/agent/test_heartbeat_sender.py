@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from executors.agent.options import AgentOptions
 from tests.executors.agents import NO_FLOOR, node
-from tests.executors.memory import QUICK
+from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
 
 HOUR_MS = 3_600_000
@@ -26,7 +26,7 @@ async def test_a_shorter_heartbeat_interval_applies_without_waiting_for_the_long
         heartbeat = worker.agent.heartbeat
         heartbeat.update_facts(replace(heartbeat.facts, not_ready="maintenance"))
         await heartbeat.wait_until_acknowledged()
-        worker.cluster.setting("timing", QUICK)
+        worker.cluster.change_setting("timing", QUICK)
         for _ in range(3):
             previous_s = runtime.last_heartbeat_s
             await wait_until_async(lambda previous_s=previous_s: runtime.last_heartbeat_s > previous_s)

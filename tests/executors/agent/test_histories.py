@@ -20,7 +20,7 @@ from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart
 from tests.executors.agents import AgentNode, program, run, strays_of
-from tests.executors.memory import MemoryCluster
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
 TIMING = Timing(
@@ -55,7 +55,7 @@ finish()
 
 
 def place_what_waits(cluster: MemoryCluster) -> None:
-    cluster.must(ChangeSetting("timing", settings_codec.encode(TIMING)))  # moves the clock
+    cluster.apply_commands(ChangeSetting("timing", settings_codec.encode(TIMING)))  # moves the clock
     for work in list(cluster.state.work.values()):
         live = sum(job.actual in LIVE_JOB for job in cluster.state.jobs.values())
         if work.status is WorkStatus.PENDING and work.ready_at_ms <= cluster.state.now_ms and live < 8:
@@ -67,7 +67,7 @@ async def trouble(one: AgentNode, dice: random.Random) -> None:
     running = [job for job in cluster.state.jobs.values() if job.actual is Actual.RUNNING]
     if roll < 0.04:
         await one.crash()
-        await one.again()
+        await one.restart_agent()
     elif roll < 0.10 and running:
         job = dice.choice(running)
         cluster.apply(StopJob(job.job, job.fence, "a test"))
@@ -96,15 +96,15 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
     async def go() -> None:
         dice = random.Random(20)
         cluster = MemoryCluster()
-        cluster.setting("timing", TIMING)
-        cluster.setting("template/t", program(MOODY))
+        cluster.change_setting("timing", TIMING)
+        cluster.change_setting("template/t", program(MOODY))
         again = Restart(attempts=2, on=("infrastructure", "user"), delay_ms=50, cap_ms=100)
-        cluster.setting("template/again", program(MOODY, restart=again))
+        cluster.change_setting("template/again", program(MOODY, restart=again))
         one = AgentNode(cluster, tmp_path)
-        await one.joined()
+        await one.wait_until_joined()
         for number in range(items):
             template = "again" if number % 2 else "t"
-            cluster.must(AddWork(f"w{number}", "selfplay", template=template, max_attempts=50))
+            cluster.apply_commands(AddWork(f"w{number}", "selfplay", template=template, max_attempts=50))
         rolls = 0
         while any(work.status in OPEN_WORK for work in cluster.state.work.values()):
             place_what_waits(cluster)
@@ -114,7 +114,7 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.03):
                     await cluster.wait_for(cluster.machine.index + 1, 1.0)
-        await one.joined()  # by then it has adopted what the last crash left
+        await one.wait_until_joined()  # by then it has adopted what the last crash left
         await wait_until_async(lambda: not one.agent.runners)
         counted = sum(w.counts.get("games", 0) for w in cluster.state.work.values() if w.status is WorkStatus.COMPLETED)
         assert cluster.state.totals[""].games == counted

@@ -30,7 +30,7 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
     tmp_path: Path, template: Template, missing: str
 ) -> None:
     async with node(tmp_path, options=NEWEST) as one:
-        one.cluster.must(RaiseFeatureLevel(3))
+        one.cluster.apply_commands(RaiseFeatureLevel(3))
         one.assign_job(template)
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
@@ -40,14 +40,14 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
         assert missing in one.cluster.state.peers["n1"].lacking["t"]
         assert not one.cluster.state.peers["n1"].failures
         assert "t" in one.agent.runtime.program_failures.list_current_failures(2.0**60), "it is not tried again in vain"
-        one.cluster.setting("template/t", program(GAMES))
+        one.cluster.change_setting("template/t", program(GAMES))
         await wait_until_async(lambda: not one.cluster.state.index.lacking)
 
 
 async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
     tree = tmp_path / "project"
     async with node(tmp_path / "node", options=NEWEST) as one:
-        one.cluster.must(RaiseFeatureLevel(3))
+        one.cluster.apply_commands(RaiseFeatureLevel(3))
         one.assign_job(program(GAMES, tree=str(tree)))
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         tree.mkdir()

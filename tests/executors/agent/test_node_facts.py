@@ -46,7 +46,7 @@ def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> N
     async def go() -> None:
         async with node(tmp_path, options=replace(EAGER, feature_level=2), gpus=ScriptedGpus()) as one:
             assert not one.cluster.state.peers["n1"].load
-            one.cluster.must(RaiseFeatureLevel(2))
+            one.cluster.apply_commands(RaiseFeatureLevel(2))
             await wait_until_async(lambda: one.cluster.state.peers["n1"].load)
 
     run(go)
@@ -68,10 +68,10 @@ def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> 
         async with node(tmp_path, options=EAGER) as one:
             cluster, blobs = one.cluster, one.agent.resources.store.blobs
             kept, forgotten, missing = (blobs.add(text) for text in (b"kept", b"forgotten", b"missing"))
-            cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts()))
+            cluster.apply_commands(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts()))
             for digest in (kept, forgotten, missing):
-                cluster.must(RegisterArtifact(digest, 1, "games", "", "n1"))
-            cluster.must(ForgetArtifact(forgotten))
+                cluster.apply_commands(RegisterArtifact(digest, 1, "games", "", "n1"))
+            cluster.apply_commands(ForgetArtifact(forgotten))
             blobs.path_for_digest(missing).unlink()
             one.agent.storage.check_now()
             await wait_until_async(lambda: blobs.path(forgotten) is None)
@@ -140,7 +140,7 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
             left = drain.until_ms - one.cluster.state.now_ms
             assert 0 < left <= one.cluster.state.timing.gpu_suspect_ms
             assert not row().draining
-            one.cluster.must(DrainGpu("n1", "GPU-1", False))
+            one.cluster.apply_commands(DrainGpu("n1", "GPU-1", False))
             looks = one.agent.node._scanned_s
             await wait_until_async(lambda: one.agent.node._scanned_s > looks)
             assert not row().gpu_drains
@@ -205,7 +205,7 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             gpu = lambda: one.cluster.state.peers["n1"].facts.gpus[0]  # noqa: E731
-            one.cluster.setting("template/t", program(waits + GAMES))
+            one.cluster.change_setting("template/t", program(waits + GAMES))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1))
             one.cluster.place_work("a", "n1", gpus=("GPU-0",))
             await wait_until_async(up.exists)
@@ -253,7 +253,7 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
     async def go() -> None:
         driver.plays("device uuid=GPU-0 total=96 numa=1")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
-            one.cluster.setting("template/t", program(GAMES))
+            one.cluster.change_setting("template/t", program(GAMES))
             driver.plays("device uuid=GPU-0 total=96 used=70 numa=1")
             for work in ("first", "second"):
                 one.cluster.add_work(work, "t", needs=Needs(gpus=1))
@@ -283,7 +283,7 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
 
     async def go() -> None:
         async with node(tmp_path / "n", options=LOOKING, gpus=Silent()) as one:
-            one.cluster.setting("template/t", program(GAMES))
+            one.cluster.change_setting("template/t", program(GAMES))
             for work in ("first", "second"):
                 one.cluster.add_work(work, "t", needs=Needs(gpus=1))
                 one.cluster.place_work(work, "n1", gpus=("MPS-0",))
@@ -301,10 +301,10 @@ def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
-            one.cluster.setting("template/t", program(WAIT))
+            one.cluster.change_setting("template/t", program(WAIT))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1, vram_bytes=GIB))
             job = one.cluster.place_work("a", "n1", gpus=("GPU-0",))
-            await one.says(job.job, "up")
+            await one.wait_for_output(job.job, "up")
             (attempt,) = one.agent.runners.values()
             await wait_until_async(lambda: attempt.process)
             assert attempt.process is not None
@@ -325,13 +325,13 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
         stranger = "process gpu=GPU-0 pid=800000 used=0.1"
         driver.plays("device uuid=GPU-0 total=80 used=0", stranger)
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
-            one.cluster.setting("template/t", program(WAIT))
+            one.cluster.change_setting("template/t", program(WAIT))
             programs = [stranger]
             await wait_until_async(lambda: one.agent.node.telemetry[0].foreign_bytes == GIB // 10)
             for number in range(3):
                 one.cluster.add_work(f"w{number}", "t", needs=Needs(gpus=1, vram_bytes=10 * GIB))
                 job = one.cluster.place_work(f"w{number}", "n1", gpus=("GPU-0",))
-                await one.says(job.job, "up")
+                await one.wait_for_output(job.job, "up")
                 programs.append(f"process gpu=GPU-0 pid={900000 + number} used=9")
                 driver.plays(f"device uuid=GPU-0 total=80 used={9 * (number + 1)}", *programs)
                 looked = one.agent.node._scanned_s
@@ -351,12 +351,12 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
         driver.plays("device uuid=GPU-0")
         async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             row = lambda: one.cluster.state.peers["n1"]  # noqa: E731
-            one.cluster.setting("template/t", program(WAIT))
+            one.cluster.change_setting("template/t", program(WAIT))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1))
             job = one.cluster.place_work("a", "n1", gpus=("GPU-0",))
-            await one.says(job.job, "up")
+            await one.wait_for_output(job.job, "up")
             driver.plays("device uuid=GPU-0 used=41", "process gpu=GPU-0 pid=900000 used=40")
-            one.cluster.must(StopJob(job.job, job.fence, "enough"))
+            one.cluster.apply_commands(StopJob(job.job, job.fence, "enough"))
             await wait_until_async(lambda: one.agent.node.unavailable_gpus)
             assert row().facts.gpus[0].foreign_bytes == 0
             monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)

@@ -56,8 +56,8 @@ class Fleet:
 
     def __init__(self, one: AgentNode, holders: list[Holder], log: Path) -> None:
         self.one, self.cluster, self.holders, self._log = one, one.cluster, holders, log
-        self.cluster.must(RaiseFeatureLevel(3))
-        self.cluster.setting("template/t", RUNS)
+        self.cluster.apply_commands(RaiseFeatureLevel(3))
+        self.cluster.change_setting("template/t", RUNS)
 
     def select(self, *build: str, number: int = 1, play: str = PLAY) -> ProjectVersion:
         """Add a code version with this program and build, and select it for new jobs."""
@@ -69,12 +69,12 @@ class Fleet:
         data = file.getvalue() + bytes(number)  # what follows the compressed part is ignored
         self.holders.append(Holder(data))
         digest = hashlib.sha256(data).hexdigest()
-        self.cluster.must(JoinPeer(f"h{number}", 1, "boot", "worker", self.holders[-1].address, PeerFacts()))
-        self.cluster.must(RegisterArtifact(digest, len(data), "project", "", f"h{number}"))
+        self.cluster.apply_commands(JoinPeer(f"h{number}", 1, "boot", "worker", self.holders[-1].address, PeerFacts()))
+        self.cluster.apply_commands(RegisterArtifact(digest, len(data), "project", "", f"h{number}"))
         version = ProjectVersion(
             digest, build=tuple(one.replace("{log}", str(self._log)) for one in build), python="env/bin/python"
         )
-        self.cluster.setting("project/othello", ProjectVersions((version,), digest))
+        self.cluster.change_setting("project/othello", ProjectVersions((version,), digest))
         return version
 
     def begin(self, work: str) -> None:
@@ -177,15 +177,15 @@ def test_build_stops_with_its_node_and_reruns_after_a_restart(fleet: Any, tmp_pa
         await one.one.crash()
         await wait_until_async(lambda: not building(one.one))
         go_on.touch()
-        await one.one.again()
-        await one.one.joined()
+        await one.one.restart_agent()
+        await one.one.wait_until_joined()
         await wait_until_async(lambda: one.cluster.work("a").status is WorkStatus.PENDING or one.builds)
         if one.cluster.work("a").status is WorkStatus.PENDING:
             one.cluster.place_work("a", "n1")
         await one.completed("a")
         await one.one.crash()
-        await one.one.again()
-        await one.one.joined()
+        await one.one.restart_agent()
+        await one.one.wait_until_joined()
         one.begin("b")
         await one.completed("b")
         assert one.builds == 1
@@ -255,17 +255,19 @@ def test_ssh_host_reports_that_it_cannot_receive_projects(fleet: Any) -> None:
 
 def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]:
     """Play one model against itself under two code versions, and return the players."""
-    one.cluster.setting("project/othello", ProjectVersions((old, new), new.digest))
-    one.cluster.setting("template/answer", Template(("{python}", "{tree}/play.py", "{model}"), project="othello"))
-    one.cluster.setting(f"template/{version_players.TEMPLATE}", version_players.version_match_template())
+    one.cluster.change_setting("project/othello", ProjectVersions((old, new), new.digest))
+    one.cluster.change_setting(
+        "template/answer", Template(("{python}", "{tree}/play.py", "{model}"), project="othello")
+    )
+    one.cluster.change_setting(f"template/{version_players.TEMPLATE}", version_players.version_match_template())
     stage = Stage("answer")
-    one.cluster.setting(
+    one.cluster.change_setting(
         "config/sticks_2p", GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), play=stage)
     )
     data = b"a net"
     one.holders.append(Holder(data))
     model = hashlib.sha256(data).hexdigest()
-    one.cluster.must(
+    one.cluster.apply_commands(
         JoinPeer("holder", 1, "boot", "worker", one.holders[-1].address, PeerFacts()),
         RegisterArtifact(model, len(data), "model", "sticks_2p", "holder"),
     )
@@ -277,7 +279,9 @@ def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]
     params |= {f"participant_{side}": player for side, player in players.items()}
     inputs = tuple(Input(side, model) for side in "ab")
     template = version_players.TEMPLATE
-    one.cluster.must(AddWork("match", "evaluation", "sticks_2p", template=template, params=params, inputs=inputs))
+    one.cluster.apply_commands(
+        AddWork("match", "evaluation", "sticks_2p", template=template, params=params, inputs=inputs)
+    )
     one.cluster.place_work("match", "n1")
     return players
 
@@ -304,7 +308,7 @@ def test_version_forfeits_on_a_build_failure_but_not_a_fetch_failure(fault: str,
         old = one.select("echo no such compiler >&2; exit 3")
         if not comes:
             one.holders.append(Holder(status=500))
-            one.cluster.must(JoinPeer("h1", 2, "boot", "worker", one.holders[-1].address, PeerFacts()))
+            one.cluster.apply_commands(JoinPeer("h1", 2, "boot", "worker", one.holders[-1].address, PeerFacts()))
         meet(one, one.select(*BUILD, number=2), old)
         await wait_until_async(lambda: one.cluster.work("match").reason)
         row = one.cluster.work("match")

@@ -20,8 +20,8 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, AgentNode, node, program, strays_of
-from tests.executors.memory import QUICK, MemoryCluster
-from tests.executors.restarting import LATER, SOON, end_wait, place, restarting, starts
+from tests.executors.flaky_programs import LATER, SOON, end_wait, place, restarting, starts
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
@@ -33,8 +33,8 @@ async def test_restarted_agent_keeps_the_restart_delay_and_count(
         for count in (1, 2):
             await wait_until_async(lambda count=count: restarting(one, count))
             await one.crash()
-            await one.again()
-            await one.joined()
+            await one.restart_agent()
+            await one.wait_until_joined()
             await wait_until_async(lambda count=count: restarting(one, count))
             assert len(starts(tmp_path)) == count
             end_wait(one)
@@ -52,10 +52,10 @@ async def test_original_failure_survives_an_agent_restart(tmp_path: Path) -> Non
         job = place(one, tmp_path, 2, LATER)
         await wait_until_async(lambda: restarting(one))
         await one.crash()
-        await one.again()
-        await one.joined()
+        await one.restart_agent()
+        await one.wait_until_joined()
         await wait_until_async(lambda: restarting(one))
-        one.cluster.must(StopJob(job.job, job.fence, "make room"))
+        one.cluster.apply_commands(StopJob(job.job, job.fence, "make room"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert "start 1 was in vain" in one.cluster.state.jobs[job.job].error
 
@@ -74,7 +74,7 @@ async def test_restart_interrupted_before_the_shim_started_is_repeated(
         (intended,) = state_db.list_job_records()
         assert intended.started_at_s == entry.started_at_s
         state_db.close()
-        await one.again()
+        await one.restart_agent()
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert starts(tmp_path) == [f"w.1-{job.fence}", folder.name]
 
@@ -91,10 +91,10 @@ if not os.listdir("checkpoint"):
 
 async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        one.cluster.setting("template/t", program(FAILS_UNSEEN + GAMES, restart=SOON))
+        one.cluster.change_setting("template/t", program(FAILS_UNSEEN + GAMES, restart=SOON))
         one.cluster.add_work("w", "t")
         job = one.cluster.place_work("w", "n1")
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         await one.crash()
         folder = one.folder(job.job)
@@ -107,7 +107,7 @@ async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Pa
             return await propose(commands)
 
         one.cluster.propose = proposed
-        await one.again()
+        await one.restart_agent()
         # The failure is handled before the cluster receives this agent's first heartbeat, from which its leases count.
         await wait_until_async(lambda: any(isinstance(c, RestartJob | FailJob) for c in tried))
         one.cluster.is_disconnected = False
@@ -120,16 +120,16 @@ async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Pa
 KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 from tests.executors.agents import AgentNode
-from tests.executors.restarting import LATER, place, restarting
+from tests.executors.flaky_programs import LATER, place, restarting
 
 async def main():
     cluster = MemoryCluster()
-    cluster.setting("timing", QUICK)
+    cluster.change_setting("timing", QUICK)
     one = AgentNode(cluster, Path(sys.argv[1]))
-    await one.joined()
+    await one.wait_until_joined()
     place(one, Path(sys.argv[1]), 2, LATER)
     await wait_until_async(lambda: restarting(one))
     os.kill(os.getpid(), signal.SIGKILL)
@@ -157,12 +157,12 @@ async def test_pending_restart_survives_a_killed_node_process(
     state_db.close()
 
     cluster = MemoryCluster()
-    cluster.setting("timing", QUICK)
-    cluster.must(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
+    cluster.change_setting("timing", QUICK)
+    cluster.apply_commands(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
     job = place(cluster, tmp_path, 2, LATER)  # The same commands produce the same job with the same fencing token.
-    cluster.must(RestartJob(job.job, job.fence, 1, "cuda", "CUDA error"))
+    cluster.apply_commands(RestartJob(job.job, job.fence, 1, "cuda", "CUDA error"))
     one = AgentNode(cluster, tmp_path)
-    await one.joined()
+    await one.wait_until_joined()
     await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
     assert len(starts(tmp_path)) == 2
     assert cluster.state.jobs["w.1"].restarts.count == 1

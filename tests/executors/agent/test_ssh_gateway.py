@@ -28,11 +28,11 @@ async def test_a_host_given_to_another_gateway_is_cleared_before_its_jobs_are_gi
 ) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", program(WAIT))
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         await one.crash()
         one.data_dir = tmp_path / "other"
-        one.cluster.must(JoinPeer("other", 1, "boot-2", "follower", "http://other:1", PeerFacts()))
-        one.cluster.setting("host/h1", replace_gateway(one.host, "other"))
+        one.cluster.apply_commands(JoinPeer("other", 1, "boot-2", "follower", "http://other:1", PeerFacts()))
+        one.cluster.change_setting("host/h1", replace_gateway(one.host, "other"))
         one.start_gateway("other")
         await wait_until_async(lambda: one.cluster.state.peers["h1"].address == "http://other:1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -95,7 +95,7 @@ def replace_gateway(host: settings.Host, gateway: str) -> settings.Host:
 async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", program(WAIT))
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         post = one.gateway.hosts["h1"]
         post.agent.resources.state_db._execute_write("update attempt set boot_id = 'before'")
         post.driver._connection.boot_id = "before"
@@ -108,27 +108,27 @@ async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) 
 async def test_disabled_host_stops_its_jobs_and_leaves(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", program(KEEPS_A_PART))
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         fields = {f: getattr(one.host, f) for f in one.host.__struct_fields__}
-        one.cluster.setting("host/h1", settings.Host(**{**fields, "enabled": False}))
+        one.cluster.change_setting("host/h1", settings.Host(**{**fields, "enabled": False}))
         await wait_until_async(lambda: one.cluster.state.peers["h1"].left)
         assert one.cluster.state.peers["h1"].status is PeerStatus.DEAD
         assert one.cluster.state.jobs[job.job].counts == {"games": 2}
         assert not one.list_remote_job_pids()
-        one.cluster.setting("host/h1", one.host)
+        one.cluster.change_setting("host/h1", one.host)
         await wait_until_async(lambda: not one.cluster.state.peers["h1"].left)
 
 
 async def test_host_does_not_leave_if_its_jobs_could_not_be_stopped(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", program(STUBBORN))
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         driver = one.gateway.hosts["h1"].driver
         one.proxy.closed = True
         one.proxy.cut()
         await wait_until_async(lambda: not driver.is_reachable())
         fields = {f: getattr(one.host, f) for f in one.host.__struct_fields__}
-        one.cluster.setting("host/h1", settings.Host(**{**fields, "enabled": False}))
+        one.cluster.change_setting("host/h1", settings.Host(**{**fields, "enabled": False}))
         await wait_until_async(lambda: "h1" not in one.gateway.hosts)
         assert one.list_remote_job_pids()
         assert not one.cluster.state.peers["h1"].left
@@ -160,7 +160,7 @@ async def test_a_host_whose_agent_cannot_be_made_keeps_no_connection(
 async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path, SshOptions(jobs=1)) as one:
         first = one.assign_job("w1", pulse(tmp_path / "go"))
-        await one.says(first.job, "beat")
+        await one.wait_for_output(first.job, "beat")
         second = one.assign_job("w2", program(GAMES))
         beats = len(one.cluster.beats)
         await wait_until_async(lambda: len(one.cluster.beats) >= beats + 5)

@@ -99,13 +99,13 @@ async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_la
         assert "Mon 20:00" in cluster.state.peers["n1"].facts.not_ready, "it joins without taking work"
         now[0] = at("Mon 21:00")
         await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)
-        cluster.setting("template/counts", program(COUNTS))
-        cluster.setting("template/part", program(KEEPS_A_PART))
+        cluster.change_setting("template/counts", program(COUNTS))
+        cluster.change_setting("template/part", program(KEEPS_A_PART))
         cluster.add_work("counts", "counts")
         cluster.add_work("part", "part", work_type="selfplay")
         for work in ("counts", "part"):
             job = cluster.place_work(work, "n1")
-            await one.says(job.job, "up")
+            await one.wait_for_output(job.job, "up")
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         now[0] = at("Tue 07:50")
         await wait_until_async(lambda: "Tue 08:00" in cluster.state.peers["n1"].facts.not_ready)

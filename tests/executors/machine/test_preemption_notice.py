@@ -291,14 +291,14 @@ async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_pat
     options = replace(OPTIONS, notice=PreemptionNoticePoller(file), notice_every_s=0.05)
     async with node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
-        cluster.setting("template/counts", program(COUNTS))
-        cluster.setting("template/part", program(KEEPS_A_PART))
+        cluster.change_setting("template/counts", program(COUNTS))
+        cluster.change_setting("template/part", program(KEEPS_A_PART))
         cluster.add_work("counts", "counts")
         cluster.add_work("part", "part", work_type="selfplay")
         cluster.add_work("late", "counts")
         jobs = [cluster.place_work(work, "n1") for work in ("counts", "part")]
         for job in jobs:
-            await one.says(job.job, "up")
+            await one.wait_for_output(job.job, "up")
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         file.write_text("soon")
         await wait_until_async(lambda: "soon" in cluster.state.peers["n1"].facts.not_ready)
@@ -310,7 +310,7 @@ async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_pat
         file.unlink()
         await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)
         job = cluster.place_work("late", "n1")
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
 
 
 async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and_its_checkpoint_kept(
@@ -329,10 +329,10 @@ async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and
     options = replace(OPTIONS, notice=Short(file), notice_every_s=0.05)
     async with node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
-        cluster.setting("template/stubborn", replace_struct(program(stubborn), grace_ms=600_000))
+        cluster.change_setting("template/stubborn", replace_struct(program(stubborn), grace_ms=600_000))
         cluster.add_work("w", "stubborn")
         job = cluster.place_work("w", "n1")
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         file.write_text("soon")
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         assert [row.job for row in cluster.state.artifacts.values() if row.kind == "checkpoint"] == [job.job]

@@ -44,7 +44,7 @@ class Kept:
         wait_for_shim(lambda: (self.folder / "pids.json").exists())
         return int(json.loads((self.folder / "pids.json").read_text())["pid"])
 
-    def says(self, text: str) -> None:
+    def wait_for_output(self, text: str) -> None:
         log = self.folder / "stdout.log"
         wait_for_shim(lambda: log.exists() and text in log.read_text())
 
@@ -98,7 +98,7 @@ def parent(then: str = "time.sleep(60)", own: bool = False) -> str:
 
 
 def child_of(kept: Kept) -> int:
-    kept.says("\n")
+    kept.wait_for_output("\n")
     return int((kept.folder / "stdout.log").read_text().split()[1])
 
 
@@ -158,7 +158,7 @@ def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_
 
 def test_a_program_that_is_killed_by_somebody_else_is_recorded_with_the_signal(keep: Keep) -> None:
     kept = keep("import time; print('up', flush=True); time.sleep(60)")
-    kept.says("up")
+    kept.wait_for_output("up")
     os.kill(kept.program, signal.SIGKILL)
     record = kept.ended()
     assert (record.code, record.signal, record.cause) == (0, 9, "exited")
@@ -169,7 +169,7 @@ def test_a_stop_is_sigterm_first_and_the_program_may_end_well(keep: Keep) -> Non
         "import signal, time, sys; signal.signal(15, lambda *_: sys.exit(0)); print('up', flush=True); time.sleep(60)"
     )
     kept = keep(code, grace_s=30.0)
-    kept.says("up")
+    kept.wait_for_output("up")
     assert process_control.request_graceful_stop(kept.identity, BOOT)
     record = kept.ended()
     assert (record.code, record.signal, record.cause) == (0, 0, "stop")
@@ -179,7 +179,7 @@ def test_a_program_that_ignores_sigterm_is_killed_after_its_grace(keep: Keep) ->
     kept = keep(
         "import signal, time; signal.signal(15, signal.SIG_IGN); print('up', flush=True); time.sleep(60)", grace_s=0.3
     )
-    kept.says("up")
+    kept.wait_for_output("up")
     began = time.monotonic()
     process_control.request_graceful_stop(kept.identity, BOOT)
     record = kept.ended()
@@ -203,7 +203,7 @@ def test_a_program_keeps_its_grace_period_when_sigterm_kills_its_wrapper(
     argv = [*wrapper, sys.executable, "-S", "-c", program]
     code = f"import os; os.execvp({wrapper[0]!r}, {argv!r})"
     kept = keep(code, grace_s=grace_s)
-    kept.says("up")
+    kept.wait_for_output("up")
     process_control.request_graceful_stop(kept.identity, BOOT)
     assert kept.ended().cause == "stop"
     assert (kept.folder / "saved").exists() == saves
@@ -214,7 +214,7 @@ def test_a_kill_does_not_wait_for_the_grace(keep: Keep) -> None:
     kept = keep(
         "import signal, time; signal.signal(15, signal.SIG_IGN); print('up', flush=True); time.sleep(60)", grace_s=60.0
     )
-    kept.says("up")
+    kept.wait_for_output("up")
     process_control.request_job_kill(kept.identity, BOOT)
     record = kept.ended()
     assert (record.signal, record.cause) == (9, "kill")
@@ -222,7 +222,7 @@ def test_a_kill_does_not_wait_for_the_grace(keep: Keep) -> None:
 
 def test_a_lapsed_lease_ends_the_group_with_nobody_asking(keep: Keep) -> None:
     kept = keep(STUBBORN, grace_s=100.0, margin_s=100.0)
-    kept.says("up")
+    kept.wait_for_output("up")
     ends_at_s = kept.set_lease(100.3)
     record = kept.ended()
     assert (record.signal, record.cause) == (9, "lease")
@@ -231,7 +231,7 @@ def test_a_lapsed_lease_ends_the_group_with_nobody_asking(keep: Keep) -> None:
 
 def test_a_lease_that_is_about_to_lapse_sends_sigterm_first(keep: Keep) -> None:
     kept = keep(WAIT, grace_s=100.0, margin_s=100.0)
-    kept.says("up")
+    kept.wait_for_output("up")
     kept.set_lease(199.0)
     record = kept.ended()
     assert (record.signal, record.cause) == (15, "lease")
@@ -264,7 +264,7 @@ def test_a_lease_that_lapses_during_a_stop_cuts_the_grace_short(keep: Keep) -> N
         grace_s=60.0,
         margin_s=0.1,
     )
-    kept.says("up")
+    kept.wait_for_output("up")
     process_control.request_graceful_stop(kept.identity, BOOT)
     kept.set_lease(0.0)
     assert kept.ended().cause == "lease"
@@ -336,7 +336,7 @@ def test_a_lease_ends_an_attempt_though_its_shim_is_frozen(keep: Keep) -> None:
 
 def test_a_guard_ends_with_its_shim(keep: Keep) -> None:
     kept = keep(UNTIL_GO)
-    kept.says("up")
+    kept.wait_for_output("up")
     guard = guard_of(kept)
     (kept.folder / "go").touch()
     assert kept.ended().code == 0
@@ -434,7 +434,7 @@ print('last', flush=True)
     wait_for_shim(lambda: older.exists() and log.stat().st_size < 50_000)
     assert older.stat().st_size == 25_000
     (kept.folder / "go").touch()
-    kept.says("last")
+    kept.wait_for_output("last")
 
 
 def test_the_lease_file_keeps_its_value_when_it_cannot_be_read(tmp_path: Path) -> None:
@@ -499,7 +499,7 @@ def test_shims_are_signaled_and_monitored_without_pidfd_support(
 ) -> None:
     monkeypatch.setattr(os if call == "pidfd_open" else signal, call, answer)
     kept = keep("import time; print('up', flush=True); time.sleep(60)")
-    kept.says("up")
+    kept.wait_for_output("up")
     assert process_control.request_graceful_stop(kept.identity, BOOT)
     asyncio.run(asyncio.wait_for(shim_client.wait_for_end(kept.identity, BOOT), 10))
     assert kept.ended().cause == "stop"

@@ -84,7 +84,7 @@ def test_a_tree_of_which_git_knows_nothing_has_no_commit(
 
 async def test_the_result_of_a_job_has_the_commit_of_its_tree(tmp_path: Path, tree: Path) -> None:
     async with node(tmp_path / "node", options=replace(OPTIONS, feature_level=3)) as one:
-        one.cluster.must(RaiseFeatureLevel(3))
+        one.cluster.apply_commands(RaiseFeatureLevel(3))
         one.assign_job(program(GAMES, tree=str(tree)))
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics[projects.COMMIT] == git(tree, "rev-parse", "HEAD")

@@ -310,7 +310,7 @@ async def test_script_progress_is_reported_and_a_stop_keeps_partial_results(tmp_
         job = one.assign_job(program(plays(10_000, 0.01), outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         assert one.cluster.state.jobs[job.job].total == {"games": 10_000}
-        one.cluster.must(StopJob(job.job, job.fence, "the test has seen enough"))
+        one.cluster.apply_commands(StopJob(job.job, job.fence, "the test has seen enough"))
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work = one.cluster.work("w")
         assert 0 < work.counts["games"] < 10_000
@@ -331,7 +331,7 @@ async def test_an_adopted_script_goes_on_being_watched(tmp_path: Path) -> None:
         job = one.assign_job(program(script, outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         await one.crash()
-        await one.again()
+        await one.restart_agent()
         gate.touch()
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").counts == {"games": 60}

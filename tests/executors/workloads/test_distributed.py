@@ -10,7 +10,7 @@ import pytest
 from executors.workloads import devices, distributed, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal
 from tests.executors.workloads import programs
-from tests.support.cluster import free_ports
+from tests.support.node_processes import free_ports
 
 
 def test_an_ordinary_job_trains_alone_whatever_variables_it_inherits(

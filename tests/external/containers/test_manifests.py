@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.external.containers.definitions import DEPLOY, guide_commands, kubernetes_object
-from tests.support.cluster import free_ports
+from tests.support.node_processes import free_ports
 from tests.support.waiting import wait_until
 
 PROGRAMS = ("etcd", "kube-apiserver", "kubectl", "docker-compose")

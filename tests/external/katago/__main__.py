@@ -20,7 +20,7 @@ from typing import Any
 
 import psutil
 
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "katago"

@@ -8,7 +8,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from tests.support.cluster import free_ports
+from tests.support.node_processes import free_ports
 from tests.support.waiting import wait_until
 
 CONFIG = """

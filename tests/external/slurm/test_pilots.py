@@ -18,7 +18,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import nvml
 from tests.external.slurm.daemons import Slurm
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
 from tests.support.state_machine import change_setting

@@ -29,8 +29,8 @@ from ringrift_cluster.demo.view import (
     render_screen,
     untrained_and_champion_ratings,
 )
-from tests.support.cluster import free_block
 from tests.support.messages import mentions
+from tests.support.node_processes import free_block
 from tests.support.preloaded import Preloaded
 from tests.support.waiting import wait_until
 

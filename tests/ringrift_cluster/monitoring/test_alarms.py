@@ -10,7 +10,7 @@ from ringrift_cluster.monitoring.alarms import AlertSummaryCache
 from ringrift_cluster.monitoring.ttl_cache import BASE_TTL_MS, MAX_UNCACHED_NODES, TTL_PER_NODE_MS
 from statemachine.query_results import Alarm
 from statemachine.state import State
-from tests.support.grown import Size, grown
+from tests.support.large_states import Size, grown
 
 
 @pytest.mark.parametrize(

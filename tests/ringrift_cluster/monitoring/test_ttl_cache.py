@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.ttl_cache import BASE_TTL_MS, MAX_UNCACHED_NODES, TtlCache
-from tests.support.grown import Size, grown
+from tests.support.large_states import Size, grown
 
 
 def test_results_are_cached_per_key_with_an_optional_longer_ttl():

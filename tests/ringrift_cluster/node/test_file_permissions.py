@@ -9,7 +9,7 @@ import pytest
 from executors.agent.clones import LOCATION_FILE
 from ringrift_cluster.node.file_permissions import PRIVATE_PATTERNS, restrict_data_dir_permissions
 from ringrift_cluster.raft.data_dir import DataDir
-from tests.support.cluster import NodeProcess, free_ports
+from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.waiting import wait_until
 
 

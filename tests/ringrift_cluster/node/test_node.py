@@ -46,9 +46,9 @@ from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.raft.errors import VoterRemoved
 from tests.executors.agents import OPTIONS, WAIT, node, program, strays_of
 from tests.ringrift_cluster.node.patched_node import PatchedNode, hang_in_leadership, hang_on_disk, write_to_terminal
-from tests.support.cluster import NodeProcess, free_ports
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import mentions, naming
+from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.waiting import wait_until
 
 

@@ -16,7 +16,7 @@ from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.replica import NoLeader
 from tests.ringrift_cluster.raft.lockstep import LockstepClock
-from tests.support.cluster import free_ports as free_ports
+from tests.support.node_processes import free_ports as free_ports
 from tests.support.waiting import wait_until_async
 
 A = TypeVar("A")

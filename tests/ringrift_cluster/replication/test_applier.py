@@ -19,7 +19,7 @@ from statemachine.replica import Consistency, Halted, ReadOnly, Stale
 from statemachine.snapshot_format import build_header, freeze_state, read_header, write
 from statemachine.types import Beat
 from tests.support.feeding import Cluster
-from tests.support.following import DEADLINE_S, caught_up, config, following, item, wait_within_deadline
+from tests.support.follower_replica import DEADLINE_S, caught_up, config, following, item, wait_within_deadline
 from tests.support.messages import mentions, naming
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from ringrift_cluster.replication import broadcast as module
 from ringrift_cluster.replication import protocol
-from tests.support.desk import Desk, Words
-from tests.support.following import wait_within_deadline
+from tests.support.follower_replica import wait_within_deadline
+from tests.support.replication_feed import Desk, Words
 
 BEAT_S = 0.02
 #: A heartbeat interval long enough that no heartbeat is sent during a test.

@@ -13,7 +13,7 @@ from statemachine.errors import Done
 from statemachine.replica import Consistency, NoLeader, OutcomeUnknown, ReadOnly, Stale, caller_authorization
 from statemachine.types import Beat
 from tests.support.feeding import Cluster
-from tests.support.following import DEADLINE_S, caught_up, config, following, item, wait_within_deadline
+from tests.support.follower_replica import DEADLINE_S, caught_up, config, following, item, wait_within_deadline
 from tests.support.messages import mentions, naming
 
 

@@ -9,8 +9,8 @@ import pytest
 from ringrift_cluster.replication import protocol
 from statemachine.replica import Halted
 from statemachine.snapshot_format import read
-from tests.support.desk import Desk
-from tests.support.following import wait_within_deadline
+from tests.support.follower_replica import wait_within_deadline
+from tests.support.replication_feed import Desk
 
 
 async def test_entries_after_a_position_come_in_order_with_their_chains(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.types import Scope
 from tests.support.feeding import Voter, services_of
-from tests.support.following import item, wait_within_deadline
+from tests.support.follower_replica import item, wait_within_deadline
 
 ZERO = "00" * 32
 

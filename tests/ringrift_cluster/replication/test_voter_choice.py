@@ -18,7 +18,7 @@ from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.replica import CommittedProposal, NoLeader
 from statemachine.types import Scope, VoterInfo
 from tests.support.feeding import Cluster
-from tests.support.following import caught_up, following, item, wait_within_deadline
+from tests.support.follower_replica import caught_up, following, item, wait_within_deadline
 from tests.support.messages import mentions
 
 

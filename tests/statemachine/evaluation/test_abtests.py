@@ -14,8 +14,8 @@ from statemachine.evaluation.progress import playable_matches, read
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.schema.plans import ForfeitedMatch
 from statemachine.types import Format, MatchResult, Tally
+from tests.support.match_plans import count, plan, result
 from tests.support.messages import mentions
-from tests.support.plans import count, plan, result
 
 SEQUENTIAL = plan(Format.SEQUENTIAL, 2, games=400, elo=100)
 

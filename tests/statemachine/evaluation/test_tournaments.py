@@ -16,7 +16,7 @@ from statemachine.evaluation.rounds import round_robin, swiss_round_count
 from statemachine.schema.plans import ForfeitedMatch
 from statemachine.tallies import ConfigResults
 from statemachine.types import Format
-from tests.support.plans import by_chance, by_strength, count, names, plan, play_out, result
+from tests.support.match_plans import by_chance, by_strength, count, names, plan, play_out, result
 from tests.support.state_machine import CONFIG
 
 TOURNAMENTS = [

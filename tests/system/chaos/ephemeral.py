@@ -12,7 +12,7 @@ from typing import Any
 import httpx
 import psutil
 
-from tests.support.cluster import NodeProcess, TestCluster, free_ports
+from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 
 
 class EphemeralNodes:

@@ -31,7 +31,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 from tests.system.chaos.checks import lives, miscounted, overlaps
 from tests.system.chaos.ephemeral import EphemeralNodes

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 
 
 @pytest.fixture(scope="module")

@@ -14,8 +14,8 @@ from click.testing import CliRunner
 
 from executors.storage.disk_errors import DiskError
 from ringrift_cluster.cli.app import app
-from tests.support.cluster import NodeProcess, TestCluster, free_ports
 from tests.support.disks import fill, make_read_only, small_disk
+from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster

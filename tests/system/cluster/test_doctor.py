@@ -14,7 +14,7 @@ from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE
 from ringrift_cluster.protocol.doctor import DoctorCheck
 from statemachine.types import Gpu, PeerFacts
-from tests.support.cluster import TestCluster, free_ports
+from tests.support.node_processes import TestCluster, free_ports
 from tests.support.waiting import wait_until
 
 

@@ -12,8 +12,8 @@ import pytest
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.security.tls import client_context
-from tests.support.cluster import NodeProcess, TestCluster
-from tests.support.load import Load
+from tests.support.background_load import Load
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.pki import Authority
 from tests.support.waiting import wait_until
 

@@ -22,7 +22,7 @@ from statemachine import settings as st
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster
+from tests.support.node_processes import WORKLOAD, NodeProcess, TestCluster
 from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.cluster import NodeProcess, TestCluster, free_ports
+from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.preloaded import run_cli
 from tests.support.waiting import wait_until
 

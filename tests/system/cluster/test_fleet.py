@@ -22,8 +22,8 @@ from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.fleet.update import UpdateOutcome
 from statemachine.settings.templates import Template
-from tests.support.cluster import WORKLOAD, free_ports
 from tests.support.libraries import lend_libraries
+from tests.support.node_processes import WORKLOAD, free_ports
 from tests.support.preloaded import run_cli
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import KINDS, Sshd, missing

@@ -23,8 +23,8 @@ from ringrift_cluster.client import NewWork
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.fleet.certificate_files import read_key_pair
 from ringrift_cluster.security.certs import hosts_not_permitted, issue
-from tests.support.cluster import free_ports
 from tests.support.libraries import lend_libraries
+from tests.support.node_processes import free_ports
 from tests.support.selection import UNSUPPORTED
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until

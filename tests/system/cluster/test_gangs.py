@@ -21,7 +21,7 @@ from statemachine.settings import Timing
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors.workloads import programs
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 

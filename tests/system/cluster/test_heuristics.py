@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.state_machine import change_setting
 from tests.support.waiting import wait_until
 

@@ -16,7 +16,7 @@ import pytest
 
 from ringrift_cluster.connections.limits import ConnectionLimits
 from ringrift_cluster.security.tls import client_context
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.pki import Authority
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 

@@ -16,7 +16,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.security.join_value import decode_join_value
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.pki import Authority
 from tests.support.preloaded import run_cli
 from tests.support.waiting import wait_until

@@ -15,8 +15,8 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
-from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster
-from tests.support.load import acknowledged
+from tests.support.background_load import acknowledged
+from tests.support.node_processes import WORKLOAD, NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster

@@ -17,7 +17,7 @@ from statemachine.commands.work import AddWork
 from statemachine.settings import Artifacts, Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster

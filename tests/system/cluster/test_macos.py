@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 
 MACOS = {"PYTHONPATH": str(Path(__file__).parents[2] / "support" / "macos")}
 

@@ -20,7 +20,7 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster, free_ports
+from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.preloaded import run_cli
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 from tests.system.nemesis.cluster import NemesisCluster

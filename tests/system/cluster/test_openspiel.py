@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 
 

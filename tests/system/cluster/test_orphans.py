@@ -12,7 +12,7 @@ from ringrift_cluster.client import Client
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.models import PromoteModel
 from statemachine.types import Evidence
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 from tests.system.cluster.test_recovery import cli
 

@@ -11,8 +11,8 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from tests.support.cluster import NodeProcess, TestCluster, free_ports
-from tests.support.load import acknowledged
+from tests.support.background_load import acknowledged
+from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import WORKLOAD, NodeProcess, free_ports
+from tests.support.node_processes import WORKLOAD, NodeProcess, free_ports
 from tests.support.pki import Authority
 from tests.support.waiting import wait_until
 

@@ -15,7 +15,7 @@ from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until
 

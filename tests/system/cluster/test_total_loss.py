@@ -12,7 +12,7 @@ import pytest
 
 from ringrift_cluster.projects import manifest
 from tests.ringrift_cluster.projects.test_checkout_files import write
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 from tests.system.cluster.test_recovery import cli, status_of
 

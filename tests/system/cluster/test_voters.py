@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.client import Client
-from tests.support.cluster import NodeProcess, TestCluster, free_ports
-from tests.support.load import Load
+from tests.support.background_load import Load
+from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.cluster

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.system.dashboard.page import DIALOG, Page
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ringrift_cluster.api.app import create_app
 from tests.support.feeding import Voter, services_of
-from tests.support.grown import Size, grown
+from tests.support.large_states import Size, grown
 from tests.support.served import served
 from tests.system.dashboard.page import Page
 

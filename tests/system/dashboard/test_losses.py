@@ -14,7 +14,7 @@ from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
-from tests.support.trainings import add_losses, begin_training
+from tests.support.training_jobs import add_losses, begin_training
 from tests.system.dashboard.page import Page
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
-from tests.support.cluster import NodeProcess, TestCluster
+from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 from tests.system.nemesis.credentials import Credentials
 from tests.system.nemesis.network import Network, mounted, unmount

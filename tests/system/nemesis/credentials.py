@@ -9,7 +9,7 @@ from pathlib import Path
 from ringrift_cluster.security.certs import issue, make_authority
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.security.tls import client_context
-from tests.support.cluster import NodeProcess
+from tests.support.node_processes import NodeProcess
 
 #: Certificates must remain valid when wall clocks jump by more than a year.
 DAYS_EACH_WAY = 1_000

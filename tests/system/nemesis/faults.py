@@ -18,8 +18,8 @@ from pathlib import Path
 
 import httpx
 
-from tests.support.cluster import NodeProcess
 from tests.support.disks import fill
+from tests.support.node_processes import NodeProcess
 from tests.system.nemesis.cluster import NemesisCluster
 from tests.system.nemesis.links import CUT, Rule, between, towards
 from tests.system.nemesis.network import CLIENTS, Network

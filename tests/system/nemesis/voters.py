@@ -8,7 +8,7 @@ import time
 
 import httpx
 
-from tests.support.cluster import NodeProcess
+from tests.support.node_processes import NodeProcess
 from tests.system.nemesis.faults import FaultContext
 
 #: Timeout for a membership change, including retries.

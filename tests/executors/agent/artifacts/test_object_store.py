@@ -18,7 +18,7 @@ from executors.agent.artifacts import object_store
 from executors.agent.artifacts.object_store import OWNER_OBJECT, Bucket, S3ObjectStore, StoreError, StoreMisconfigured
 from executors.storage.store import FileTooLarge
 from tests.support import s3
-from tests.support.stores import brought
+from tests.support.storage_nodes import brought
 
 DATA = os.urandom(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()

@@ -18,7 +18,7 @@ from executors.storage.fetch import ArtifactDownloader, FetchFailed
 from executors.storage.store import BlobStore
 from tests.support import s3
 from tests.support.slow_s3 import SlowBucket, slow_bucket
-from tests.support.stores import brought
+from tests.support.storage_nodes import brought
 
 pytest.importorskip("obstore", reason="obstore (ringrift-cluster[s3]) is not installed")
 

@@ -90,8 +90,8 @@ async def test_failure_is_reported_with_its_class_and_final_output(
 )
 async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, words: str) -> None:
     async with node(tmp_path) as one:
-        one.cluster.setting("template/bad", Template(argv=("{python}", "{missing}")))
-        one.cluster.setting("template/absent", Template(argv=("/no/such/program",)))
+        one.cluster.change_setting("template/bad", Template(argv=("{python}", "{missing}")))
+        one.cluster.change_setting("template/absent", Template(argv=("/no/such/program",)))
         one.cluster.add_work("w", template)
         job = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -104,7 +104,7 @@ async def test_stopped_job_without_partial_results_is_requeued(tmp_path: Path) -
     async with node(tmp_path) as one:
         job = await one.runs(WAIT)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
-        one.cluster.must(StopJob(job.job, job.fence, "make room"))
+        one.cluster.apply_commands(StopJob(job.job, job.fence, "make room"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[job.job].error_class == "stopped"
         assert one.cluster.work("w").status is WorkStatus.PENDING
@@ -114,7 +114,7 @@ async def test_stopped_job_without_partial_results_is_requeued(tmp_path: Path) -
 async def test_stopped_job_with_partial_results_completes_as_stopped(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(KEEPS_A_PART)
-        one.cluster.must(StopJob(job.job, job.fence, "make room"))
+        one.cluster.apply_commands(StopJob(job.job, job.fence, "make room"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[job.job].counts == {"games": 2}
 
@@ -122,7 +122,7 @@ async def test_stopped_job_with_partial_results_completes_as_stopped(tmp_path: P
 async def test_a_cancelled_item_ends_its_process_and_publishes_nothing(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         await one.runs(STUBBORN, grace_ms=100)
-        one.cluster.must(CancelWork("w", "not needed"))
+        one.cluster.apply_commands(CancelWork("w", "not needed"))
         await wait_until_async(lambda: not one.agent.runners)
         await wait_until_async(lambda: not strays_of(tmp_path))
         assert one.cluster.work("w").status is WorkStatus.CANCELLED
@@ -138,7 +138,7 @@ async def test_a_job_over_its_limit_is_stopped_and_fails_as_timeout(tmp_path: Pa
 async def test_a_job_that_was_taken_away_is_killed_and_forgotten(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = await one.runs(STUBBORN)
-        one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
+        one.cluster.apply_commands(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         await wait_until_async(lambda: not one.agent.runners)
         await wait_until_async(lambda: not strays_of(tmp_path))
 
@@ -156,7 +156,7 @@ async def test_a_shim_that_is_killed_takes_its_program_with_it_and_is_reported(t
 
 async def test_a_report_whose_answer_was_lost_counts_once(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        one.cluster.setting("template/t", program(GAMES))
+        one.cluster.change_setting("template/t", program(GAMES))
         one.cluster.add_work("w", "t", work_type="selfplay")
         one.cluster.responses_to_lose = 2
         one.cluster.place_work("w", "n1")

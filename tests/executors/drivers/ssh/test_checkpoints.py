@@ -26,10 +26,10 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
     monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, feature_level=4))
     async with site(server, tmp_path) as gateway:
         cluster, directory = gateway.cluster, gateway.root / "c1/h1/checkpoints/w"
-        cluster.must(JoinPeer("gate", 2, "boot", "follower", "http://gate:1", PeerFacts(feature_level=4)))
+        cluster.apply_commands(JoinPeer("gate", 2, "boot", "follower", "http://gate:1", PeerFacts(feature_level=4)))
         enable(cluster)
         job = gateway.assign_job("w", program(RESUMES))
-        await gateway.says(job.job, "up")
+        await gateway.wait_for_output(job.job, "up")
         await save(cluster, directory, "1")
         await gateway.crash()
         gateway.start_gateway()
@@ -38,11 +38,11 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
             lambda: {cluster.state.artifacts[digest].holders for digest in kept(cluster)} == {("gate",)}
         )
         assert kept(cluster) == digests[::-1]
-        cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
+        cluster.apply_commands(FailJob(job.job, job.fence, "lost", "a test"))
         await wait_until_async(lambda: not gateway.runners)
         shutil.rmtree(directory)  # as on another host
         gateway.blobs.path_for_digest(digests[1]).unlink()
-        cluster.must(DropHolder(digests[1], "gate"))
+        cluster.apply_commands(DropHolder(digests[1], "gate"))
         cluster.place_work("w", "h1")
         await gateway.wait_for_work_status("w")
         assert cluster.work("w").metrics == {"step": "2"}

@@ -14,7 +14,7 @@ from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Input, Output
 from tests.executors.agents import node
 from tests.executors.hosts import site
-from tests.executors.memory import MemoryCluster
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 

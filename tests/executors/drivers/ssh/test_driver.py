@@ -19,7 +19,7 @@ from statemachine.settings.templates import OutputRule, Restart, Template
 from statemachine.types import Input
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, program
 from tests.executors.hosts import site
-from tests.executors.memory import MemoryCluster
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.sshd import Sshd, latin_1
 from tests.support.waiting import wait_until_async
 
@@ -31,7 +31,7 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
         peer = one.cluster.state.peers["h1"]
         assert (peer.role, peer.facts.labels, peer.facts.cpu_slots) == ("ssh", ("ssh",), 8)
         digest = one.blobs.add(b"an input" * 100_000)
-        one.cluster.must(RegisterArtifact(digest, 800_000, "data", "", "gate"))
+        one.cluster.apply_commands(RegisterArtifact(digest, 800_000, "data", "", "gate"))
         code = "import sys; print(len(open('inputs/model').read()), flush=True)\n" + GAMES
         job = one.assign_job("w1", program(code), inputs=(Input("model", digest),))
         await one.wait_for_work_status("w1")
@@ -71,13 +71,13 @@ def replace_tree(template: Template, tree: str) -> Template:
 async def test_stopped_job_keeps_partial_results_or_is_killed_if_it_hangs(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         kind = one.assign_job("w1", program(KEEPS_A_PART))
-        await one.says(kind.job, "up")
-        one.cluster.must(StopJob(kind.job, kind.fence, "by hand"))
+        await one.wait_for_output(kind.job, "up")
+        one.cluster.apply_commands(StopJob(kind.job, kind.fence, "by hand"))
         await wait_until_async(lambda: one.cluster.state.jobs[kind.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[kind.job].counts == {"games": 2}
         stubborn = one.assign_job("w2", program(STUBBORN, grace_ms=100))
-        await one.says(stubborn.job, "up")
-        one.cluster.must(StopJob(stubborn.job, stubborn.fence, "by hand"))
+        await one.wait_for_output(stubborn.job, "up")
+        one.cluster.apply_commands(StopJob(stubborn.job, stubborn.fence, "by hand"))
         await wait_until_async(lambda: one.cluster.state.jobs[stubborn.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[stubborn.job].counts == {}
 

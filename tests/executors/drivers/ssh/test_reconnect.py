@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until_async
 async def test_dropped_connection_is_restored_without_affecting_the_job(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", pulse(tmp_path / "go"))
-        await one.says(job.job, "beat")
+        await one.wait_for_output(job.job, "beat")
         process = next(iter(one.gateway.hosts["h1"].driver._jobs.values())).process
         one.proxy.closed = True
         one.proxy.cut()
@@ -43,7 +43,7 @@ async def test_interrupted_upload_resumes_on_the_next_connection(server: Sshd, t
     async with site(server, tmp_path) as one:
         data = os.urandom(6_000_000)
         digest = one.blobs.add(data)
-        one.cluster.must(RegisterArtifact(digest, len(data), "data", "", "gate"))
+        one.cluster.apply_commands(RegisterArtifact(digest, len(data), "data", "", "gate"))
         one.proxy.cut_after_up = 4_000_000
         code = "import hashlib; print(hashlib.sha256(open('inputs/model','rb').read()).hexdigest())\n" + GAMES
         job = one.assign_job("w1", program(code), inputs=(Input("model", digest),))
@@ -74,7 +74,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "outputs": [{
 async def test_a_gateway_that_is_killed_adopts_the_job_by_its_identity(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", pulse(tmp_path / "go"))
-        await one.says(job.job, "beat")
+        await one.wait_for_output(job.job, "beat")
         (before,) = one.runners
         await one.crash()
         one.start_gateway()
@@ -92,7 +92,7 @@ async def test_an_ssh_server_that_is_killed_and_started_again_finds_the_job_runn
 ) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", pulse(tmp_path / "go"))
-        await one.says(job.job, "beat")
+        await one.wait_for_output(job.job, "beat")
         await asyncio.to_thread(server.kill)
         driver = one.gateway.hosts["h1"].driver
         await wait_until_async(lambda: not driver.is_reachable())
@@ -108,7 +108,7 @@ async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_ar
 ) -> None:
     async with site(server, tmp_path) as one:
         job = one.assign_job("w1", program(STUBBORN))
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         assert one.list_remote_job_pids()
         await one.crash()
         one.proxy.closed = True

@@ -202,7 +202,7 @@ async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp
     driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
     async with agent(tmp_path / "n", options=looking, gpus=NvmlScanner()) as one:
         cluster, suspects = one.cluster, one.agent.node.suspects
-        cluster.setting("template/broken", program(BROKEN))
+        cluster.change_setting("template/broken", program(BROKEN))
         for n in range(MIN_FAILED_ITEMS):
             cluster.add_work(f"w{n}", "broken", needs=Needs(gpus=1))
             job = cluster.place_work(f"w{n}", "n1", ("GPU-0",))
@@ -210,10 +210,12 @@ async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp
             assert cluster.state.jobs[job.job].error_class == "user"
         await wait_until_async(suspects.failures_to_check)
         assert not cluster.state.peers["n1"].gpu_drains
-        cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts(gpus=(Gpu("GPU-9", "x", 1),))))
+        cluster.apply_commands(
+            JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts(gpus=(Gpu("GPU-9", "x", 1),)))
+        )
         cluster.add_work("well", "broken", needs=Needs(gpus=1))
         job = cluster.place_work("well", "n2", ("GPU-9",))
-        cluster.must(CompleteJob(job.job, job.fence, {"games": 1}))
+        cluster.apply_commands(CompleteJob(job.job, job.fence, {"games": 1}))
         await wait_until_async(lambda: cluster.state.peers["n1"].gpu_drains)
         (drain,) = cluster.state.peers["n1"].gpu_drains
         assert (drain.gpu, "w0, w1, w2" in drain.reason) == ("GPU-0", True)

@@ -14,7 +14,7 @@ from ringrift_cluster.cli.app import app
 from tests.support.feeding import Voter, services_of
 from tests.support.messages import mentions
 from tests.support.served import served
-from tests.support.trainings import add_losses, begin_training, work_of
+from tests.support.training_jobs import add_losses, begin_training, work_of
 
 CONFIG = "hex8_2p"
 

@@ -13,7 +13,7 @@ from ringrift_cluster.protocol.tournaments import MatchView
 from statemachine.evaluation.progress import read
 from statemachine.schema.plans import ForfeitedMatch
 from statemachine.types import Format
-from tests.support.plans import by_chance, by_strength, plan, play_out
+from tests.support.match_plans import by_chance, by_strength, plan, play_out
 
 
 def drawn(matches: list[MatchView], part: str = "") -> str:

@@ -22,7 +22,7 @@ from statemachine.commands.searches import BeginGeneration
 from statemachine.types import MatchResult, Tally, is_valid_id
 from tests.ringrift_cluster.cli.test_commands import CALLS
 from tests.support.feeding import Voter, services_of
-from tests.support.populated import NODES, gpus, populated
+from tests.support.populated_state import NODES, gpus, populated
 from tests.support.served import served
 
 #: Substitutions for the arguments of CALLS in this cluster.

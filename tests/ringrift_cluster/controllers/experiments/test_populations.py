@@ -20,8 +20,8 @@ from statemachine.evaluation.progress import plan_results
 from statemachine.schema.branches import BranchStatus
 from statemachine.tallies import total_games
 from tests.statemachine.experiments import test_populations as rules
-from tests.support.learners import GAME, NAME, RATE, TURN_MS, Learners
 from tests.support.state_machine import add_work, assign_work, digest_of, start_job
+from tests.support.synthetic_learning import GAME, NAME, RATE, TURN_MS, Learners
 
 #: Machine time budget of a single run or of a whole population.
 MACHINE_MS = 500 * TURN_MS

@@ -27,7 +27,7 @@ from ringrift_cluster.node.doctor.network import VoterAddress, check_clock, chec
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 from ringrift_cluster.protocol.status import Health
 from statemachine.types import Gpu, PeerFacts
-from tests.support.cluster import free_ports
+from tests.support.node_processes import free_ports
 
 OK, WARNING, FAILED, SKIPPED = CheckStatus
 TORCH = """

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 from executors.agent.options import AgentOptions
 from ringrift_cluster.cli.main import main
-from tests.support.cluster import NodeProcess
+from tests.support.node_processes import NodeProcess
 
 #: The files of a node that has been unreachable for this long count as lost.
 LOST_AFTER_MS = 8_000

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ringrift_cluster.client import Client
-from tests.support.cluster import TestCluster
+from tests.support.node_processes import TestCluster
 from tests.support.preloaded import run_cli
 from tests.support.waiting import wait_until
 from tests.system.chaos.training import project

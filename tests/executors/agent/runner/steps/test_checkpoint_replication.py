@@ -20,7 +20,7 @@ from statemachine.types import PeerFacts
 from statemachine.work import checkpoints
 from tests.executors.agent.runner.steps.test_checkpoints import ready, two_nodes
 from tests.executors.agents import OPTIONS, WAIT, AgentNode, node
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 NEWEST = dataclasses.replace(OPTIONS, feature_level=4)
@@ -36,8 +36,8 @@ if os.path.exists("checkpoint/step"):
 
 
 def enable(cluster: MemoryCluster) -> None:
-    cluster.must(RaiseFeatureLevel(4))
-    cluster.setting("timing", OFTEN)
+    cluster.apply_commands(RaiseFeatureLevel(4))
+    cluster.change_setting("timing", OFTEN)
 
 
 def kept(cluster: MemoryCluster) -> list[str]:
@@ -79,7 +79,7 @@ async def test_each_save_is_registered_once_also_by_a_restarted_agent(tmp_path: 
         await wait_until_async(lambda: len(snapshots) >= 3)
         assert sum(isinstance(command, SaveCheckpoint) for command in cluster.commands) == 1
         await worker.crash()
-        await worker.again()
+        await worker.restart_agent()
         snapshots = record_snapshots(worker)
         await wait_until_async(lambda: len(snapshots) >= 2)
         assert kept(cluster) == [first]
@@ -93,8 +93,8 @@ async def test_replication_is_off_until_the_level_and_the_setting_allow_it(
     tmp_path: Path, level: int, interval_ms: int
 ) -> None:
     async with node(tmp_path, options=NEWEST) as worker:
-        worker.cluster.must(RaiseFeatureLevel(level))
-        worker.cluster.setting("timing", replace(QUICK, checkpoint_ms=interval_ms))
+        worker.cluster.apply_commands(RaiseFeatureLevel(level))
+        worker.cluster.change_setting("timing", replace(QUICK, checkpoint_ms=interval_ms))
         snapshots = record_snapshots(worker)
         await worker.runs(WAIT)
         (runner,) = worker.agent.runners.values()
@@ -119,16 +119,16 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
         job, blobs = await first.runs(RESUMES), first.agent.resources.store.blobs
         digests = [await save(cluster, first.data_dir / "checkpoints/w", "1")]
         if damage == "unreadable":
-            cluster.must(SaveCheckpoint(job.job, job.fence, blobs.add(b"no archive"), 10))
+            cluster.apply_commands(SaveCheckpoint(job.job, job.fence, blobs.add(b"no archive"), 10))
         else:
             digests.append(await save(cluster, first.data_dir / "checkpoints/w", "2"))
-        cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
+        cluster.apply_commands(FailJob(job.job, job.fence, "lost", "a test"))
         await wait_until_async(lambda: not first.agent.runners)
         for digest in {"missing": digests[1:], "both": digests}.get(damage, ()):
             blobs.path_for_digest(digest).unlink()
         job = cluster.place_work("w", "n2")
         if step is None:
-            await second.says(job.job, "up")
+            await second.wait_for_output(job.job, "up")
             assert all(digest[:12] in cluster.work("w").reason for digest in digests)
         else:
             await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
@@ -147,7 +147,7 @@ async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_check
         digest = await save(cluster, directory, "1")
         (tmp_path / "draft").write_bytes(b"PK\x03\x04 and no end")
         (tmp_path / "draft").replace(directory / "step")
-        cluster.must(StopJob(job.job, job.fence, "a test"))
+        cluster.apply_commands(StopJob(job.job, job.fence, "a test"))
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING and ready(cluster))
         assert kept(cluster) == [digest]
         assert events(cluster, "CheckpointNotSaved")
@@ -179,7 +179,7 @@ async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_pa
     ):
         cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
         enable(cluster)
-        cluster.must(JoinPeer("v1", 1, "boot", "voter", "http://v1:1", PeerFacts(feature_level=4)))
+        cluster.apply_commands(JoinPeer("v1", 1, "boot", "voter", "http://v1:1", PeerFacts(feature_level=4)))
         await worker.runs(WAIT)
         digest = await save(cluster, directory, "1")
         await wait_until_async(lambda: events(cluster, "CheckpointNotSaved"))

@@ -25,7 +25,7 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import codec as settings_codec
 from tests.executors.agents import AgentNode, node, program, run
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 #: Continues counting from its checkpoint, and saves a checkpoint when asked to stop.
@@ -120,7 +120,7 @@ async def two_nodes(
         node(tmp_path / "n1", http=http, **agent) as one,
     ):
         other = AgentNode(one.cluster, tmp_path / "n2", peer="n2", address="http://n2:1", http=http, **agent)
-        await other.joined()
+        await other.wait_until_joined()
         try:
             await test(one.cluster, one, other)
         finally:
@@ -134,13 +134,13 @@ def ready(cluster: MemoryCluster) -> bool:
 
 def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
-        cluster.setting("template/t", program(COUNTS))
+        cluster.change_setting("template/t", program(COUNTS))
         cluster.add_work("w", "t")
         for peer, at in (("n1", one), ("n2", other)):
             job = cluster.place_work("w", peer)
-            await at.says(job.job, "up")
+            await at.wait_for_output(job.job, "up")
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
-            cluster.must(StopJob(job.job, job.fence, "a test"))
+            cluster.apply_commands(StopJob(job.job, job.fence, "a test"))
             await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
             await wait_until_async(lambda: ready(cluster))
         # The first node's local checkpoint is older than the one that the second node saved.
@@ -154,11 +154,11 @@ def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
 
 def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, _: AgentNode) -> None:
-        cluster.setting("template/t", program(COUNTS))
+        cluster.change_setting("template/t", program(COUNTS))
         cluster.add_work("w", "t")
         job = cluster.place_work("w", "n1")
-        await one.says(job.job, "up")
-        cluster.must(DrainPeer("n1", True, "a test", deadline_ms=1))
+        await one.wait_for_output(job.job, "up")
+        cluster.apply_commands(DrainPeer("n1", True, "a test", deadline_ms=1))
         await wait_until_async(lambda: ready(cluster) and cluster.work("w").status is WorkStatus.PENDING)
         (file,) = [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
         assert (file.job, file.holders) == (job.job, ("n1",))
@@ -168,18 +168,18 @@ def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> Non
 
 def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
-        cluster.setting("template/t", program(COUNTS))
+        cluster.change_setting("template/t", program(COUNTS))
         cluster.add_work("w", "t")
         job = cluster.place_work("w", "n1")
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         await wait_until_async(lambda: cluster.state.jobs[job.job].actual is Actual.RUNNING)
-        cluster.must(StopJob(job.job, job.fence, "a test"))
+        cluster.apply_commands(StopJob(job.job, job.fence, "a test"))
         await wait_until_async(lambda: cluster.work("w").status is WorkStatus.PENDING)
         (digest,) = cluster.state.artifacts
         one.agent.resources.store.blobs.path_for_digest(digest).unlink()
         await wait_until_async(lambda: ready(cluster))
         job = cluster.place_work("w", "n2")
-        await other.says(job.job, "up")
+        await other.wait_for_output(job.job, "up")
 
     run(lambda: two_nodes(tmp_path, go))
 
@@ -194,7 +194,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
 """
 
     async with node(tmp_path) as one:
-        one.cluster.setting("template/t", program(code))
+        one.cluster.change_setting("template/t", program(code))
         one.cluster.add_work("w", "t")
         first = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[first.job].actual is Actual.FAILED)

@@ -22,7 +22,7 @@ from statemachine.settings.templates import Restart, Template
 from statemachine.types import Needs
 from statemachine.work.gang_members import gang_network
 from tests.executors.agents import OPTIONS, AgentNode, node, program, run
-from tests.executors.memory import QUICK, MemoryCluster
+from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 LOOPBACK = next(name for name in psutil.net_if_addrs() if interface_address(name) == "127.0.0.1")
@@ -61,14 +61,14 @@ sys.exit(1)
 async def pair(folder: Path, template: Template) -> AsyncIterator[tuple[MemoryCluster, AgentNode, AgentNode]]:
     """Start two agents on one gang network and queue the item `w`. They share a store, so they transfer no files."""
     cluster, blobs = MemoryCluster(), BlobStore(folder / "artifacts")
-    cluster.must(RaiseFeatureLevel(4))
-    cluster.setting("timing", QUICK)
-    cluster.setting("template/t", template)
+    cluster.apply_commands(RaiseFeatureLevel(4))
+    cluster.change_setting("timing", QUICK)
+    cluster.change_setting("template/t", template)
     cluster.add_work("w", "t", needs=Needs(nodes=2))
     nodes = [AgentNode(cluster, folder / name, peer=name, options=MEMBER, blobs=blobs) for name in ("a", "b")]
     try:
         for member in nodes:
-            await member.joined()
+            await member.wait_until_joined()
         yield cluster, nodes[0], nodes[1]
     finally:
         await asyncio.gather(*(member.agent.stop(stop_jobs=True) for member in nodes))
@@ -76,7 +76,9 @@ async def pair(folder: Path, template: Template) -> AsyncIterator[tuple[MemoryCl
 
 
 def place(cluster: MemoryCluster, *peers: str) -> None:
-    cluster.must(PlaceGang("w", tuple(MemberPlacement(peer, cluster.state.peers[peer].incarnation) for peer in peers)))
+    cluster.apply_commands(
+        PlaceGang("w", tuple(MemberPlacement(peer, cluster.state.peers[peer].incarnation) for peer in peers))
+    )
 
 
 async def rank_0_is_ready(cluster: MemoryCluster) -> None:
@@ -92,8 +94,8 @@ def test_members_wait_for_each_other_even_across_an_agent_restart(tmp_path: Path
             await rank_0_is_ready(cluster)
             await first.crash()
             assert not list((first.data_dir / "jobs").iterdir())
-            await first.again()
-            await second.again()
+            await first.restart_agent()
+            await second.restart_agent()
             await wait_until_async(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
             work = cluster.work("w")
             assert (work.status, work.grants, work.metrics["peer"]) == ("completed", 1, f"{LOOPBACK} 1/2")
@@ -108,8 +110,8 @@ def test_a_member_at_the_barrier_is_released_when_the_item_is_cancelled(tmp_path
             await second.crash()
             place(cluster, "a", "b")
             await rank_0_is_ready(cluster)
-            cluster.must(CancelWork("w"))
-            await second.again()
+            cluster.apply_commands(CancelWork("w"))
+            await second.restart_agent()
             await wait_until_async(lambda: [job.actual for job in cluster.jobs_of("w")] == ["stopped", "stopped"])
             assert first.agent.status().started == 0
 
@@ -124,8 +126,8 @@ def test_all_members_resume_from_the_checkpoint_of_rank_0_only(tmp_path: Path) -
                 (first.data_dir / "checkpoints" / name).mkdir(parents=True)
                 (first.data_dir / "checkpoints" / name / "stale").write_text("x")
             place(cluster, "a", "b")
-            await first.says("w.1", "up")
-            await second.says("w.1.r1", "up")
+            await first.wait_for_output("w.1", "up")
+            await second.wait_for_output("w.1.r1", "up")
             (second.folder("w.1.r1") / "fail").touch()
             await wait_until_async(lambda: cluster.work("w").status == "pending")
             assert (cluster.work("w").attempts, cluster.work("w").failed_on) == (1, ("b",))

@@ -11,7 +11,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Input, PeerFacts
 from tests.executors.agents import GAMES, node, program, run
 from tests.executors.holders import Holder
-from tests.executors.memory import MemoryCluster
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
@@ -19,8 +19,8 @@ def known(cluster: MemoryCluster, data: bytes, address: str) -> str:
     """Register a file that is stored on another node."""
     digest = hashlib.sha256(data).hexdigest()
     if "n2" not in cluster.state.peers:
-        cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", address, PeerFacts()))
-    cluster.must(RegisterArtifact(digest, len(data), "model", "hex8_2p", "n2"))
+        cluster.apply_commands(JoinPeer("n2", 1, "boot-n2", "worker", address, PeerFacts()))
+    cluster.apply_commands(RegisterArtifact(digest, len(data), "model", "hex8_2p", "n2"))
     return digest
 
 
@@ -41,7 +41,7 @@ def test_inputs_come_from_another_node_and_are_listed_for_the_program(tmp_path: 
             digest = known(one.cluster, data, holder.address)
             template = program(COPY)
             template = Template(argv=(*template.argv, "{net}", "{inputs:old/}"))
-            one.cluster.setting("template/t", template)
+            one.cluster.change_setting("template/t", template)
             one.cluster.add_work(
                 "w", "t", inputs=[Input("net", digest), Input("old/1", digest), Input("old/2", digest)]
             )
@@ -82,7 +82,7 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
 async def test_an_input_name_cannot_lead_out_of_its_folder(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         digest = one.agent.resources.store.blobs.add(b"x")
-        one.cluster.must(RegisterArtifact(digest, 1, "model", "hex8_2p", "n1"))
+        one.cluster.apply_commands(RegisterArtifact(digest, 1, "model", "hex8_2p", "n1"))
         job = one.assign_job(program(GAMES), inputs=[Input("a/../../../x", digest)])
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert "a/../../../x" in one.cluster.state.jobs[job.job].error

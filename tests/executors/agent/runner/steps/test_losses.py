@@ -30,7 +30,7 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
 
     async def go() -> None:
         async with node(tmp_path / "n") as one:
-            one.cluster.setting("template/t", program(f"FOLDER = {str(tmp_path)!r}\n{TRAINS}"))
+            one.cluster.change_setting("template/t", program(f"FOLDER = {str(tmp_path)!r}\n{TRAINS}"))
             one.cluster.add_work("w", "t", work_type="training")
             one.cluster.add_work("other", "t", work_type="task")
             job = one.cluster.place_work("w", "n1")
@@ -38,8 +38,8 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
             await wait_until_async(lambda: steps() == [1])
             await one.crash()
             (tmp_path / "2").touch()
-            await one.says(job.job, "step 2")
-            await one.again()
+            await one.wait_for_output(job.job, "step 2")
+            await one.restart_agent()
             await wait_until_async(lambda: steps() == [1, 2])
             monkeypatch.setattr("executors.agent.agent.LOSS_POLL_INTERVAL_S", 600.0)
             (tmp_path / "3").touch()
@@ -57,7 +57,7 @@ def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: 
 
     async def go() -> None:
         async with node(tmp_path / "n") as trainer:
-            trainer.cluster.setting("template/t", program(code, tree=str(tree)))
+            trainer.cluster.change_setting("template/t", program(code, tree=str(tree)))
             trainer.cluster.add_work("w", "t", work_type="training")
             trainer.cluster.place_work("w", "n1")
             await wait_until_async(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)

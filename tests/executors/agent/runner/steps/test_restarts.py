@@ -23,8 +23,8 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Restart
 from statemachine.types import Needs
 from tests.executors.agents import WAIT, AgentNode, node, program
+from tests.executors.flaky_programs import FLAKY, LATER, SOON, end_wait, place, restarting, starts
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.executors.restarting import FLAKY, LATER, SOON, end_wait, place, restarting, starts
 from tests.support.waiting import wait_until_async
 
 
@@ -89,7 +89,7 @@ async def test_deterministic_failure_is_reported_without_a_restart(
     tmp_path: Path, error_class: str, code: str, restart: Restart | None, codes: dict[int, Any] | None
 ) -> None:
     async with node(tmp_path) as one:
-        one.cluster.setting("template/t", program(code, restart=restart, exit_codes=codes or {}))
+        one.cluster.change_setting("template/t", program(code, restart=restart, exit_codes=codes or {}))
         one.cluster.add_work("w", "t")
         job = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -99,10 +99,10 @@ async def test_deterministic_failure_is_reported_without_a_restart(
 
 async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gone(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
-        one.cluster.setting("template/t", program(WAIT, restart=Restart(attempts=1, delay_ms=0, cap_ms=0)))
+        one.cluster.change_setting("template/t", program(WAIT, restart=Restart(attempts=1, delay_ms=0, cap_ms=0)))
         one.cluster.add_work("w", "t")
         job = one.cluster.place_work("w", "n1")
-        await one.says(job.job, "up")
+        await one.wait_for_output(job.job, "up")
         first = tmp_path / "jobs" / f"w.1-{job.fence}"
         process = process_control.find_shim(first, host.boot_id())
         assert process is not None
@@ -116,7 +116,7 @@ async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_pat
     gpus = ScriptedGpus()
     async with node(tmp_path, gpus=gpus) as one:
         env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
-        one.cluster.setting("template/t", program(FLAKY, env=env, restart=SOON))
+        one.cluster.change_setting("template/t", program(FLAKY, env=env, restart=SOON))
         one.cluster.add_work("w", "t", needs=Needs(gpus=1))
         gpus.used = 70 << 30
         one.cluster.place_work("w", "n1", gpus=("GPU-0",))
@@ -132,28 +132,28 @@ async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_pat
 async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) -> None:
     async with node(tmp_path, gpus=ScriptedGpus()) as one:
         env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
-        one.cluster.setting("template/t", program(FLAKY, env=env, restart=LATER))
+        one.cluster.change_setting("template/t", program(FLAKY, env=env, restart=LATER))
         one.cluster.add_work("w", "t", needs=Needs(gpus=1))
         one.cluster.place_work("w", "n1", gpus=("GPU-0",))
         await wait_until_async(lambda: restarting(one))
-        one.cluster.must(DrainGpu("n1", "GPU-0", True, "xid 79"))
+        one.cluster.apply_commands(DrainGpu("n1", "GPU-0", True, "xid 79"))
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert "GPU-0" in one.cluster.state.jobs["w.1"].error
 
 
 def fail_others(one: AgentNode, job: Job) -> None:
     """Fail enough jobs on the node that it is put on hold."""
-    one.cluster.must(ChangeSetting("limits", '{"failures_before_hold":1}'))
+    one.cluster.apply_commands(ChangeSetting("limits", '{"failures_before_hold":1}'))
     one.cluster.add_work("other", "t")
     other = one.cluster.place_work("other", "n1")
-    one.cluster.must(FailJob(other.job, other.fence, "oom", "a test"))
+    one.cluster.apply_commands(FailJob(other.job, other.fence, "oom", "a test"))
 
 
 ENDS = [
-    ("a stop", lambda one, job: one.cluster.must(StopJob(job.job, job.fence, "make room")), "make room"),
-    ("a drain", lambda one, job: one.cluster.must(DrainPeer("n1", True, "maintenance")), None),
+    ("a stop", lambda one, job: one.cluster.apply_commands(StopJob(job.job, job.fence, "make room")), "make room"),
+    ("a drain", lambda one, job: one.cluster.apply_commands(DrainPeer("n1", True, "maintenance")), None),
     ("a node that is held back", fail_others, None),
-    ("a cancelled item", lambda one, job: one.cluster.must(CancelWork("w", "not needed")), "not needed"),
+    ("a cancelled item", lambda one, job: one.cluster.apply_commands(CancelWork("w", "not needed")), "not needed"),
     (
         "an agent that stops its jobs",
         lambda one, job: one.agent.runners.stop_all_jobs("stop-marker"),
@@ -185,7 +185,7 @@ async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) 
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
         await wait_until_async(lambda: restarting(one))
-        one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
+        one.cluster.apply_commands(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         await wait_until_async(lambda: not one.agent.runners)
         assert len(starts(tmp_path)) == 1
         assert not one.agent.resources.state_db.list_job_records()
@@ -221,7 +221,7 @@ async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_p
         one.cluster.read = behind
         await wait_until_async(lambda: "view" in stale)
         assert old.index <= stale["view"].index
-        one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
+        one.cluster.apply_commands(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         end_wait(one)
         await wait_until_async(lambda: one.agent.status().waiting == 0)
         await wait_until_async(lambda: one.agent.status().preparing == 0)

@@ -21,8 +21,8 @@ from statemachine.queries import node_job_assignments
 from statemachine.settings import Timing
 from statemachine.types import Beat
 from tests.executors.agents import UNTIL_GO, node
-from tests.executors.memory import QUICK
 from tests.support import state_machine
+from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
 
 WINDOW_MS, LEASE_MS = 100_000, 900_000
@@ -63,7 +63,9 @@ async def test_the_process_starts_with_the_full_lease_and_grace_period(tmp_path:
     timing = replace(QUICK, start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})
     async with node(tmp_path, timing) as one:
         facts = replace(one.cluster.state.peers["n1"].facts, feature_level=5)
-        one.cluster.must(RecordHeartbeats((Beat("n1", one.agent.heartbeat.incarnation, facts),)), RaiseFeatureLevel(5))
+        one.cluster.apply_commands(
+            RecordHeartbeats((Beat("n1", one.agent.heartbeat.incarnation, facts),)), RaiseFeatureLevel(5)
+        )
         job = await one.runs(UNTIL_GO, grace_ms=2 * WINDOW_MS)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual == "running")
         runner = one.agent.runners[job.job, job.fence]

@@ -15,8 +15,8 @@ from ringrift_cluster.replication.broadcast import TOKEN_VALID
 from ringrift_cluster.replication.protocol import StreamBatch
 from ringrift_cluster.replication.server import ReplicationApp
 from tests.support.feeding import Voter
-from tests.support.following import item
-from tests.support.streaming import Pipe, Streaming
+from tests.support.follower_replica import item
+from tests.support.streaming_transport import Pipe, Streaming
 
 ZERO = "00" * 32
 

@@ -56,13 +56,14 @@ class MemoryCluster(MemoryReplica):
     def apply(self, *commands: Command) -> list[Result]:
         return list(self.commit([encode_command(command) for command in commands]).results)
 
-    def must(self, *commands: Command) -> list[Result]:
+    def apply_commands(self, *commands: Command) -> list[Result]:
+        """Apply commands that must succeed, as one entry."""
         results = self.apply(*commands)
         assert all(isinstance(r, Done) for r in results), results
         return results
 
-    def setting(self, name: str, value: Template | Timing) -> None:
-        self.must(ChangeSetting(name, settings_codec.encode(value)))
+    def change_setting(self, name: str, value: Template | Timing) -> None:
+        self.apply_commands(ChangeSetting(name, settings_codec.encode(value)))
 
     def add_work(
         self,
@@ -74,7 +75,7 @@ class MemoryCluster(MemoryReplica):
         timeout_ms: int = 0,
         needs: Needs | None = None,
     ) -> None:
-        self.must(
+        self.apply_commands(
             AddWork(
                 work,
                 work_type,
@@ -88,7 +89,7 @@ class MemoryCluster(MemoryReplica):
 
     def place_work(self, work: str, peer: str, gpus: tuple[str, ...] = ()) -> Job:
         """Grant an item to a peer, as the leader's placement would."""
-        self.must(PlaceWork(work, peer, self.state.peers[peer].incarnation, gpus))
+        self.apply_commands(PlaceWork(work, peer, self.state.peers[peer].incarnation, gpus))
         return self.state.jobs[self.state.work[work].job]
 
     def work(self, work: str) -> Work:

@@ -8,7 +8,7 @@ from typing import Any
 from statemachine.schema.jobs import Job
 from statemachine.settings.templates import Restart
 from tests.executors.agents import AgentNode, program
-from tests.executors.memory import MemoryCluster
+from tests.support.memory_cluster import MemoryCluster
 
 #: Fails until it has been started the number of times given by its parameter. The count is stored outside the job
 #: folders.
@@ -39,7 +39,7 @@ LATER = Restart(attempts=2, on=("cuda",), delay_ms=600_000, cap_ms=600_000)
 def place(one: AgentNode | MemoryCluster, tmp_path: Path, good: int, restart: Restart | None, **more: Any) -> Job:
     cluster = one.cluster if isinstance(one, AgentNode) else one
     env = {"TRIES": str(tmp_path / "tries"), "GOOD": str(good)}
-    cluster.setting("template/t", program(FLAKY, env=env, restart=restart, **more))
+    cluster.change_setting("template/t", program(FLAKY, env=env, restart=restart, **more))
     cluster.add_work("w", "t", work_type="selfplay")
     return cluster.place_work("w", "n1")
 

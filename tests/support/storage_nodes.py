@@ -33,8 +33,8 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.queries import ResolvedInput, resolve_input
 from statemachine.schema.artifacts import Artifact
 from statemachine.types import PeerFacts
-from tests.executors.memory import MemoryCluster
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats
+from tests.support.memory_cluster import MemoryCluster
 from tests.support.memory_replica import MemoryReplica
 
 EAGER = AgentOptions(
@@ -78,7 +78,7 @@ class Site:
         """Add a node, optionally with object store access. An unreachable node only connects outward."""
         address = f"{self.url}/{name}" if reachable else "http://127.0.0.1:1"
         facts = PeerFacts(labels=(*labels, *([object_store.name] if object_store else [])), store_bytes=quota_bytes)
-        self.cluster.must(JoinPeer(name, 1, f"boot-{name}", "follower", address, facts))
+        self.cluster.apply_commands(JoinPeer(name, 1, f"boot-{name}", "follower", address, facts))
         made = self.nodes[name] = StorageNode(self, name, quota_bytes, options, object_store)
         return made
 
@@ -90,7 +90,7 @@ class Site:
         return resolve_input(self.cluster.state, "", digest).store_nodes
 
     def rules(self, text: str) -> None:
-        self.cluster.must(ChangeSetting("artifacts", text))
+        self.cluster.apply_commands(ChangeSetting("artifacts", text))
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         _, name, path = scope["path"].split("/", 2)
@@ -139,7 +139,7 @@ class StorageNode:
     def make(self, data: bytes, kind: str = "games") -> str:
         """Create a file that this node produced and stores."""
         digest = self.blobs.add(data)
-        self.site.cluster.must(RegisterArtifact(digest, len(data), kind, "square8_2p", self.name))
+        self.site.cluster.apply_commands(RegisterArtifact(digest, len(data), kind, "square8_2p", self.name))
         return digest
 
     async def fetch(self, digest: str) -> Path:
@@ -156,7 +156,7 @@ class Behind(MemoryCluster):
         super().__init__()
         row = cluster.state.peers[peer]
         join = JoinPeer(peer, row.incarnation, f"boot-{peer}", "follower", row.address, row.facts)
-        self.must(join, ChangeSetting("artifacts", rules))
+        self.apply_commands(join, ChangeSetting("artifacts", rules))
         self.propose = cluster.propose  # type: ignore[method-assign]
 
 

@@ -12,7 +12,7 @@ import httpx
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.errors import ClientError
 from ringrift_cluster.protocol.work import NewWork
-from tests.support.cluster import NodeProcess
+from tests.support.node_processes import NodeProcess
 from tests.support.waiting import wait_until
 
 

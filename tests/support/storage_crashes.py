@@ -1,4 +1,4 @@
-"""Runs storage operations in processes that are killed: python -m tests.support.killed ROOT STEP=STRIDE...
+"""Runs storage operations in processes that are killed: python -m tests.support.storage_crashes ROOT STEP=STRIDE...
 
 Each step runs in a forked process with its own directory. The first process kills itself at the first kill point, the
 next process at the second, and so on until a process completes the step. There is a kill point before each call that
@@ -29,8 +29,8 @@ from executors.storage.store import BlobStore
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
 from statemachine.errors import Result
 from statemachine.machine import StateMachine
-from tests.executors.memory import MemoryCluster
-from tests.support.stores import EAGER, Site, StorageNode, looked_after
+from tests.support.memory_cluster import MemoryCluster
+from tests.support.storage_nodes import EAGER, Site, StorageNode, looked_after
 from tests.support.waiting import wait_until_async
 
 POINTS = frozenset(("open", "os.rename", "os.link", "os.remove", "os.chmod"))
@@ -91,7 +91,7 @@ class Scene:
         """Store the file on the given nodes and register them as holders."""
         for node in nodes:
             node.blobs.add(DATA)
-            self.site.cluster.must(RegisterArtifact(DIGEST, len(DATA), "games", "square8_2p", node.name))
+            self.site.cluster.apply_commands(RegisterArtifact(DIGEST, len(DATA), "games", "square8_2p", node.name))
 
 
 Step = tuple[Callable[[Scene], None], Callable[[Scene], Awaitable[None]]]
@@ -126,7 +126,7 @@ async def adopt(scene: Scene) -> None:
     made = scene.site.root / "out"
     made.write_bytes(DATA)
     digest, size = await asyncio.to_thread(scene.a.blobs.add_local_file, made)
-    scene.site.cluster.must(RegisterArtifact(digest, size, "games", "square8_2p", "a"))
+    scene.site.cluster.apply_commands(RegisterArtifact(digest, size, "games", "square8_2p", "a"))
 
 
 async def fetch(scene: Scene) -> None:
@@ -183,7 +183,7 @@ async def scrub(scene: Scene) -> None:
 
 def forgotten(scene: Scene) -> None:
     scene.give(scene.a)
-    scene.site.cluster.must(ForgetArtifact(DIGEST))
+    scene.site.cluster.apply_commands(ForgetArtifact(DIGEST))
 
 
 async def sweep(scene: Scene) -> None:
@@ -194,7 +194,7 @@ async def sweep(scene: Scene) -> None:
 def astray(scene: Scene) -> None:
     """Register `b` as a holder without the file, and store the file on `s` without registering it."""
     scene.give(scene.a)
-    scene.site.cluster.must(AddHolder(DIGEST, "b"))
+    scene.site.cluster.apply_commands(AddHolder(DIGEST, "b"))
     scene.s.blobs.add(DATA)
 
 
