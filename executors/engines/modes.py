@@ -83,12 +83,12 @@ def find_program(argv: tuple[str, ...]) -> SelfplayProgram | None:
 
 
 def unsupported_engine_error(
-    argv: tuple[str, ...], engine: str, players: Callable[[str], Iterable[str]] = lambda _: ()
+    argv: tuple[str, ...], engine: str, templates_for_engine: Callable[[str], Iterable[str]] = lambda _: ()
 ) -> str:
     """Return an error message if the program does not support `engine`, with the templates that do.
 
-    Return an empty string if the engine is supported or the program is unknown. `players` returns the templates that
-    support a given engine.
+    Return an empty string if the engine is supported or the program is unknown. `templates_for_engine` returns the
+    templates that support a given engine.
     """
     program = find_program(argv)
     if program is None or not engine or program.engine_name_in_program(engine) is not None:
@@ -96,7 +96,7 @@ def unsupported_engine_error(
     name = canonical_engine_name(engine)
     if name not in ENGINES:
         return f"unknown engine {engine!r}{known_names_hint(engine, ENGINES)}"
-    alternatives = " or ".join(map(repr, players(name)))
+    alternatives = " or ".join(map(repr, templates_for_engine(name)))
     alternatives = (
         alternatives or f"the bundled template {ALL_ENGINES_TEMPLATE!r} (installed by ringrift-node workload adopt)"
     )

@@ -27,7 +27,7 @@ def versioned_player_name(model: str, version: str) -> str:
     return f"{model}@{ENGINE}{version[:DIGEST_PREFIX_LENGTH]}"
 
 
-def version_prefix(participant: str) -> str:
+def extract_version_digest_prefix(participant: str) -> str:
     """Return the digest prefix of a participant's code version, or "" if it does not specify a version."""
     engine = participant.partition("@")[2] if participant_model_digest(participant) else ""
     return engine.removeprefix(ENGINE) if engine.startswith(ENGINE) else ""

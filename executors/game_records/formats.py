@@ -25,7 +25,7 @@ class GameImportError(Exception):
     """A file cannot be imported. The message gives the reason and has no final period."""
 
 
-class Format(StrEnum):
+class GameFileFormat(StrEnum):
     SQLITE = "a SQLite database"
     ZIP = "a ZIP or NPZ archive"
     JSON = "JSON"
@@ -34,10 +34,10 @@ class Format(StrEnum):
 
 
 _FORMAT_BY_SUFFIX = {
-    **dict.fromkeys(JSON_SUFFIXES, Format.JSON),
-    **dict.fromkeys((".pgn", ".sgf", ".sgfs", ".epd"), Format.TEXT),
-    **dict.fromkeys((".sqlite", ".sqlite3"), Format.SQLITE),
-    ".npz": Format.ZIP,
+    **dict.fromkeys(JSON_SUFFIXES, GameFileFormat.JSON),
+    **dict.fromkeys((".pgn", ".sgf", ".sgfs", ".epd"), GameFileFormat.TEXT),
+    **dict.fromkeys((".sqlite", ".sqlite3"), GameFileFormat.SQLITE),
+    ".npz": GameFileFormat.ZIP,
 }
 
 
@@ -55,15 +55,15 @@ def describe_unusable_content(head: bytes) -> str:
     return ""
 
 
-def detect_format(head: bytes) -> Format:
+def detect_format(head: bytes) -> GameFileFormat:
     if head.startswith(b"SQLite format 3\0"):
-        return Format.SQLITE
+        return GameFileFormat.SQLITE
     if head.startswith(b"PK\x03\x04"):
-        return Format.ZIP
+        return GameFileFormat.ZIP
     text = head.decode(text_files.detect_encoding(head), "replace")
     if "\0" in text:
-        return Format.BINARY
-    return Format.JSON if _JSON_START.match(text) else Format.TEXT
+        return GameFileFormat.BINARY
+    return GameFileFormat.JSON if _JSON_START.match(text) else GameFileFormat.TEXT
 
 
 def decompress(path: Path, head: bytes, folder: Path, max_bytes: int) -> Path:
@@ -96,13 +96,13 @@ def get_rule_file_extension(rule: OutputRule) -> str:
     return "" if {*"*?[]"} & {*suffix} else suffix
 
 
-def infer_rule_file_format(rule: OutputRule) -> Format | None:
+def infer_rule_file_format(rule: OutputRule) -> GameFileFormat | None:
     """Return the format of a rule's files, if its count method or its extension implies one."""
-    by_method = {"rows": Format.SQLITE, "npz": Format.ZIP, "json": Format.JSON}
+    by_method = {"rows": GameFileFormat.SQLITE, "npz": GameFileFormat.ZIP, "json": GameFileFormat.JSON}
     return by_method.get(rule.count.partition(":")[0]) or _FORMAT_BY_SUFFIX.get(get_rule_file_extension(rule))
 
 
-def select_rule(name: str, file_format: Format, rules: Sequence[OutputRule]) -> OutputRule | None:
+def select_rule(name: str, file_format: GameFileFormat, rules: Sequence[OutputRule]) -> OutputRule | None:
     """Return the rule that describes files like this one, or None. A matching name is preferred."""
 
     def has_suffix(rule: OutputRule) -> bool:
@@ -111,9 +111,11 @@ def select_rule(name: str, file_format: Format, rules: Sequence[OutputRule]) -> 
     def matches_file_format(rule: OutputRule) -> bool:
         expected = infer_rule_file_format(rule)
         if expected is None:
-            return has_suffix(rule) and (rule.count != "lines" or file_format in (Format.JSON, Format.TEXT))
+            return has_suffix(rule) and (
+                rule.count != "lines" or file_format in (GameFileFormat.JSON, GameFileFormat.TEXT)
+            )
         # The content identifies the other formats, but does not distinguish PGN from SGF, for example.
-        return expected is file_format and (has_suffix(rule) or expected is not Format.TEXT)
+        return expected is file_format and (has_suffix(rule) or expected is not GameFileFormat.TEXT)
 
     def rank_by_name_match(rule: OutputRule) -> tuple[bool, bool]:
         return PurePath(name).match(PurePath(rule.glob).name or "*"), has_suffix(rule)

@@ -27,7 +27,7 @@ from executors.game_records import counting as file_counts
 from executors.game_records import duplicates, formats
 from executors.game_records.duplicates import quote_identifier
 from executors.game_records.earlier_imports import ImportedFile, delete_imported_rows, find_imported_prefix
-from executors.game_records.formats import Format, GameImportError
+from executors.game_records.formats import GameFileFormat, GameImportError
 from executors.jobs.templates import parse_config_key
 from executors.text import files as text_files
 from statemachine.settings.templates import OutputRule
@@ -65,7 +65,7 @@ class GameFile:
     name: str = field(default="", compare=False)
 
 
-def read(
+def inspect_game_file(
     path: Path,
     config: str,
     rules: Sequence[OutputRule],
@@ -95,7 +95,7 @@ def read(
         rule = _select_output_rule(path.name, file_format, rules, is_ringrift=is_ringrift)
         suffix = formats.get_rule_file_extension(rule) if rule else ""
         name = path.name if path.name.endswith(suffix) else path.stem + suffix
-        if file_format is Format.SQLITE:
+        if file_format is GameFileFormat.SQLITE:
             same_name = [imported for imported in earlier if imported.name == name]
             result = _read_database(path, config, rule, seen, folder, same_name, declared_games)
         else:
@@ -122,14 +122,14 @@ def _may_be_compressed_by_selfplay(path: Path, rules: Sequence[OutputRule], decl
 
 
 def _select_output_rule(
-    name: str, file_format: Format, rules: Sequence[OutputRule], *, is_ringrift: bool
+    name: str, file_format: GameFileFormat, rules: Sequence[OutputRule], *, is_ringrift: bool
 ) -> OutputRule | None:
     """Return the output rule for a file, or None if the defaults apply. Reject a file of another format."""
     rule = formats.select_rule(name, file_format, rules)
     if rule is not None:
         return rule if rule.unit in ("", "games") else replace(rule, count=rule.counts.get("games", ""), distinct="")
     # RingRift's export stage reads both of its formats, whichever the self-play template writes.
-    if not rules or (is_ringrift and file_format in (Format.SQLITE, Format.JSON)):
+    if not rules or (is_ringrift and file_format in (GameFileFormat.SQLITE, GameFileFormat.JSON)):
         return None
     patterns = " or ".join(rule.glob for rule in rules)
     raise GameImportError(
@@ -141,16 +141,16 @@ def _get_count_method(rule: OutputRule | None) -> str:
     return rule.count if rule else ""
 
 
-def _can_split_between_games(name: str, file_format: Format, rule: OutputRule | None) -> bool:
+def _can_split_between_games(name: str, file_format: GameFileFormat, rule: OutputRule | None) -> bool:
     """Return whether the end of a file is a valid file without its start."""
-    if file_format not in (Format.JSON, Format.TEXT) or name.endswith((".csv", ".tsv")):
+    if file_format not in (GameFileFormat.JSON, GameFileFormat.TEXT) or name.endswith((".csv", ".tsv")):
         return False
     return _get_count_method(rule) == "lines" or name.endswith(formats.STREAM_SUFFIXES)
 
 
 def _read_flat_file(
     path: Path,
-    file_format: Format,
+    file_format: GameFileFormat,
     config: str,
     rule: OutputRule | None,
     seen: set[bytes],
@@ -161,7 +161,7 @@ def _read_flat_file(
     method, copy = _get_count_method(rule), folder / path.name
     if rule is not None and method == "lines":
         if not _PGN_TAG_LINE.match(formats.read_head(path)):
-            is_json = bool(rule.distinct) or formats.infer_rule_file_format(rule) is Format.JSON
+            is_json = bool(rule.distinct) or formats.infer_rule_file_format(rule) is GameFileFormat.JSON
             is_json = is_json or path.suffix.lower() in formats.JSON_SUFFIXES
             return _read_lines(path, config, rule.distinct, seen, copy, declared_games, is_json=is_json)
         if formats.get_rule_file_extension(rule) != ".pgn":
@@ -169,10 +169,10 @@ def _read_flat_file(
         method = ""
     if method:
         return GameFile(path, file_counts.count_records(path, method), {})
-    if file_format is Format.ZIP and (shard_info := inspect_npz_shard(path)):
+    if file_format is GameFileFormat.ZIP and (shard_info := inspect_npz_shard(path)):
         shard_config, games = shard_info
         return GameFile(path, games, {}) if shard_config == config else GameFile(path, 0, {SKIP_OTHER_CONFIG: games})
-    if file_format is Format.JSON and (rule is None or formats.get_rule_file_extension(rule) != ".json"):
+    if file_format is GameFileFormat.JSON and (rule is None or formats.get_rule_file_extension(rule) != ".json"):
         # Without a rule, a line is known to be a game only if it has moves. It might otherwise be a position.
         result = _read_lines(path, config, MOVES["lines"], seen, copy, declared_games, is_json=True)
         if result.games or not result.left_out.get(SKIP_NO_MOVES):

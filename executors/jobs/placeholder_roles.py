@@ -67,7 +67,7 @@ _QUOTATION = re.compile(r"""'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_WORD = rf"(?:\\.|{_QUOTATION.pattern}|\{{[^{{}}\n;&|]*\}}|[^\s;&|()`<>])+"
 _SHELL_TOKEN = re.compile(rf"\\\n|#[^\n]*|[0-9]*[<>]+&?[ \t]*{_SHELL_WORD}|{_SHELL_WORD}|[;&|()`\n]", re.DOTALL)
 
-#: A text of the template, and the role of the placeholders in it.
+#: A part of the template, and the role of the placeholders in that part.
 _Use = tuple[str, Role]
 
 

@@ -30,7 +30,7 @@ def _describe_invalid_count(name: str, text: str, line: str) -> str:
 
     Return an empty string if the value is merely too large, such as a timestamp.
     """
-    number = numbers.read(text)
+    number = numbers.parse_number(text)
     if number is not None and number.digits.isdecimal() and number.unit != "%":
         return ""
     remedy = "change the template's `progress` pattern or the program's output"

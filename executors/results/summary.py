@@ -25,7 +25,7 @@ class SummaryValues(NamedTuple):
 
 def parse_summary(groups: Mapping[str, str], required: Collection[str] = ()) -> SummaryValues:
     """Split a match's named groups into counts and metrics. `required` lists additional names that are counts."""
-    parsed = {name: numbers.read(text) for name, text in groups.items() if name != PENTANOMIAL}
+    parsed = {name: numbers.parse_number(text) for name, text in groups.items() if name != PENTANOMIAL}
     # If the line contains a value such as 0,01, the comma in 1,234 may also be a decimal separator.
     has_decimal_comma = any(number.comma for number in parsed.values() if number)
     values = SummaryValues({}, {})

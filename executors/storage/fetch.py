@@ -165,10 +165,10 @@ class ArtifactDownloader:
     active_downloads: dict[str, Download] = field(default_factory=dict)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(4))
 
-    async def fetch(self, item: ResolvedInput, again: Callable[[], Awaitable[ResolvedInput]]) -> Path:
+    async def fetch(self, item: ResolvedInput, refresh_holders: Callable[[], Awaitable[ResolvedInput]]) -> Path:
         """Return the local path of a file, downloading it if necessary. Raises FetchFailed and OSError.
 
-        `again` looks up the file's current holders before each retry.
+        `refresh_holders` looks up the file's current holders before each retry.
         """
         started_s = self.clock_s()
         attempt = 0
@@ -189,7 +189,7 @@ class ArtifactDownloader:
                         raise
                     pause = Backoff(self.timeouts.pause_s, MAX_RETRY_DELAY_S).pause_s(attempt)
             await asyncio.sleep(pause)
-            item = await again()
+            item = await refresh_holders()
 
     async def fetch_once(
         self, digest: str, size_bytes: int, holders: Sequence[Holder], store_nodes: Sequence[Holder] = ()
@@ -199,12 +199,12 @@ class ArtifactDownloader:
         `store_nodes` are the nodes that can access the object store. Raises FetchFailed and OSError.
         """
         async with self.blobs.fetching.setdefault(digest, asyncio.Lock()):
-            path = await self.blobs.run(self.blobs.touch, digest)
+            path = await self.blobs.run_in_thread(self.blobs.touch, digest)
             if path is None:
                 partial_path = self.blobs.partial / f"fetch-{digest}"
                 async with self._slots:
                     download = self.active_downloads[digest] = Download(
-                        partial_path, size_bytes, self.blobs.run, self.limiter
+                        partial_path, size_bytes, self.blobs.run_in_thread, self.limiter
                     )
                     try:
                         path = await self._fetch_from_any_source(digest, holders, store_nodes)
@@ -301,7 +301,7 @@ class ArtifactDownloader:
             self._excluded_until_s[digest, name] = self.clock_s() + CORRUPT_HOLDER_EXCLUSION_S
             self.to_report.set()
             raise
-        await self.blobs.run(self.blobs.add_verified_file, download.path, digest)
+        await self.blobs.run_in_thread(self.blobs.add_verified_file, download.path, digest)
         self.backoff.record_success(name)
         self.fetched_files += 1
         return self.blobs.path_for_digest(digest)

@@ -129,7 +129,7 @@ class BlobWriter(HashedFile):
 
 
 class BlobStore:
-    """A node's file store. All methods except `run` are thread-safe and block on disk I/O."""
+    """A node's file store. All methods except `run_in_thread` are thread-safe and block on disk I/O."""
 
     def __init__(self, root: Path, pool: Executor | None = None, quota_bytes: int = 0) -> None:
         self.root = root
@@ -156,7 +156,7 @@ class BlobStore:
         self._namespace_lock = Lock()
         self._deleting: set[str] = set()
 
-    async def run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run_in_thread(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a blocking call on the store's threads."""
         return await run_in_thread_pool(self.pool, call, *args, **kwargs)
 

@@ -103,7 +103,7 @@ class Uploader:
                 file.seek(start)
                 return file.read(CHUNK_BYTES)
 
-        return await self._transfers.blobs.run(read)
+        return await self._transfers.blobs.run_in_thread(read)
 
 
 def _extract_error_detail(response: httpx.Response) -> str:
@@ -132,10 +132,10 @@ class UploadBusy(BlobError):  # noqa: N818
 class UploadReceiver:
     """Receives uploads, keeping a separate partial file per sender. Use an instance from a single event loop."""
 
-    def __init__(self, blobs: BlobStore, most: int = 64) -> None:
+    def __init__(self, blobs: BlobStore, max_uploads: int = 64) -> None:
         self._blobs = blobs
         #: The maximum number of concurrent uploads.
-        self._max_uploads = most
+        self._max_uploads = max_uploads
         self._writing: set[Path] = set()
 
     def count_received_bytes(self, digest: str, sender: str) -> int:
@@ -160,19 +160,19 @@ class UploadReceiver:
         FileTooLarge, WrongDigest and OSError.
         """
         path = self._partial_file_path(digest, sender)
-        active_uploads = self._writing | await self._blobs.run(self._find_recently_active_uploads)
+        active_uploads = self._writing | await self._blobs.run_in_thread(self._find_recently_active_uploads)
         if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
             raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
         self._writing.add(path)
         try:
-            received_bytes = await self._blobs.run(self.count_received_bytes, digest, sender)
+            received_bytes = await self._blobs.run_in_thread(self.count_received_bytes, digest, sender)
             if start != received_bytes:
                 raise WrongOffset(received_bytes)
             self.check_quota(size_bytes - received_bytes)
             received_bytes = await self._append_chunk(path, size_bytes, body)
             if received_bytes < size_bytes:
                 return received_bytes, False
-            await self._blobs.run(self._verify_and_store, path, digest)
+            await self._blobs.run_in_thread(self._verify_and_store, path, digest)
             return received_bytes, True
         finally:
             self._writing.discard(path)
@@ -192,11 +192,11 @@ class UploadReceiver:
                 raise FileTooLarge(f"the upload exceeds its declared size of {size_bytes} bytes")
             file.write(data)
 
-        file = await self._blobs.run(path.open, "ab")
+        file = await self._blobs.run_in_thread(path.open, "ab")
         try:
-            await write_stream_chunks(body, write, self._blobs.run)
+            await write_stream_chunks(body, write, self._blobs.run_in_thread)
         finally:
-            await self._blobs.run(file.close)
+            await self._blobs.run_in_thread(file.close)
         return path.stat().st_size
 
     def _verify_and_store(self, path: Path, digest: str) -> None:

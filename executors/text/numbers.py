@@ -55,7 +55,7 @@ class ParsedNumber(NamedTuple):
         return Decimal(self.digits) * UNITS[self.unit]
 
 
-def read(text: str) -> ParsedNumber | None:
+def parse_number(text: str) -> ParsedNumber | None:
     """Parse a whole string as a number, ignoring one trailing punctuation mark. Return None if it is not a number."""
     match = _NUMBER.fullmatch(text.strip()) if len(text) <= MAX_CHARS else None
     if match is None:
@@ -90,7 +90,7 @@ def parse_count(text: str) -> int | None:
 
     A percentage is never a count, because 55 % of the games does not mean 55 games.
     """
-    number = read(text)
+    number = parse_number(text)
     if number is None or number.unit == "%":
         return None
     exact = number.exact_value
@@ -104,7 +104,7 @@ def parse_finite_number(text: str, *, percent: bool = False) -> int | float:
 
     If `percent` is set, 85 % is parsed as 85. Use that for values that are compared only with other percentages.
     """
-    number = read(text)
+    number = parse_number(text)
     if number is None:
         raise ValueError("is not a number")
     if number.alternative:

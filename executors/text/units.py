@@ -61,7 +61,7 @@ def _parse_amount(size: str, amount: str, base: int) -> float:
     """Parse the number in a size. Raises ValueError."""
     if re.fullmatch(_PLAIN_NUMBER, amount):
         return float(amount)
-    number = numbers.read(amount)
+    number = numbers.parse_number(amount)
     if number is not None and number.unit and base != 1000:
         # In "8G B" the number has a unit of its own, which `numbers` would read as decimal in spite of `base`.
         raise ValueError(_SIZE_EXPECTED)

@@ -228,7 +228,7 @@ def parse_loss_value(value: object) -> float | None:
     try:
         if not isinstance(value, str):
             return float(value)
-        parsed = numbers.read(value)
+        parsed = numbers.parse_number(value)
         if parsed is None or parsed.unit == "%":
             return None
         # A loss of 1,234 more likely has a decimal comma than a thousands separator.

@@ -174,7 +174,9 @@ def _find_code_choices_in_parameter(
 ) -> Iterator[str]:
     """Check one parameter. A value of None stands for any number."""
     if value and name in ("participant_a", "participant_b"):
-        prefix = version_players.extract_build_digest_prefix(value) or version_players.version_prefix(value)
+        prefix = version_players.extract_build_digest_prefix(value) or version_players.extract_version_digest_prefix(
+            value
+        )
         if prefix:
             yield from _find_code_choices_in_version(state, item.config, prefix)
     if item.template == OPTIMIZER_TEMPLATE and name == heuristic_weights.FILE:

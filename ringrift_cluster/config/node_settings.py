@@ -60,7 +60,7 @@ class Role(StrEnum):
     FOLLOWER = "follower"
 
 
-class Network(StrEnum):
+class RaftTimingPreset(StrEnum):
     """Raft timing presets."""
 
     #: For a single site: an election starts after 0.5 to 1 s without contact with the leader.
@@ -263,8 +263,8 @@ class Settings(BaseSettings):
         (),
         description="Additional host names, such as a proxy's, that are accepted when the node requires no tokens.",
     )
-    network: Network = Field(
-        Network.FAST, description="Raft timing preset: fast for one site, wide for multiple sites."
+    network: RaftTimingPreset = Field(
+        RaftTimingPreset.FAST, description="Raft timing preset: fast for one site, wide for multiple sites."
     )
     stop_jobs: bool = Field(
         False,
@@ -396,7 +396,7 @@ class Settings(BaseSettings):
 
     @field_validator("log_level")
     @classmethod
-    def _validate_level(cls, value: str) -> str:
+    def _validate_log_level(cls, value: str) -> str:
         level = value.upper()
         if level not in ("DEBUG", "INFO", "WARNING", "ERROR"):
             raise ValueError("must be DEBUG, INFO, WARNING or ERROR")

@@ -382,7 +382,7 @@ def build_profile_settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVE
     return {name: as_known_at(value, level) for name, value in profile_settings.items()}
 
 
-def commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:
+def encode_profile_commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:
     """Return encoded commands that create each of the profile's settings unless it already exists."""
     return [
         encode_command(ChangeSetting(name, settings_codec.encode(value), expected_version=0, by="bootstrap"))

@@ -176,7 +176,7 @@ class _DemoSession:
         """Apply the demo's cluster settings, leaving existing settings unchanged."""
         loop, plan = asyncio.get_running_loop(), self._nodes.plan
         voters = VoterConnection({name: plan.node_url(name) for name in plan.node_names[: plan.voters]}, http)
-        commands = settings_profiles.commands(settings_profiles.Profile.DEMO)
+        commands = settings_profiles.encode_profile_commands(settings_profiles.Profile.DEMO)
         last_error = "startup timed out or was interrupted before the first attempt"
         while loop.time() - self._progress.started_s < STARTUP_TIMEOUT_S and not self._stop.is_set():
             try:

@@ -18,7 +18,7 @@ import msgspec
 from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import Member, SettingsError, format_host_port, is_loopback, voter_urls_from_state
-from ringrift_cluster.config.node_settings import Network
+from ringrift_cluster.config.node_settings import RaftTimingPreset
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import JournalNeverWritten, RaftError
@@ -129,7 +129,7 @@ def build_voter_config(config: NodeConfig, tls: NodeTlsContexts | None, *, joins
         server_tls=tls.raft_server_context if tls is not None else None,
         client_tls=tls.raft_client_context if tls is not None else None,
         allow_plaintext=config.tls_transition,
-        timing=WIDE if config.network is Network.WIDE else RaftTiming(),
+        timing=WIDE if config.network is RaftTimingPreset.WIDE else RaftTiming(),
         limits=RaftLimits.with_snapshot_interval(config.snapshot_every_entries),
     )
 

@@ -104,7 +104,7 @@ def _parse_value(path: str, text: str, old: object) -> Any:
     try:
         parsed = msgspec.json.decode(text.lower() if isinstance(old, bool) else text)
     except UNDECODABLE:
-        if isinstance(old, bool) or not isinstance(old, int | float) or numbers.read(text) is None:
+        if isinstance(old, bool) or not isinstance(old, int | float) or numbers.parse_number(text) is None:
             return text
         try:
             parsed = numbers.parse_finite_number(text)

@@ -48,7 +48,7 @@ class Request(NamedTuple):
 
 def add_machines(voter: NodeProcess, names: list[str]) -> None:
     wait_until(lambda: voter.get("/status")["feature_level"] > 1, "the feature level of the settings")
-    voter.propose(*map(decode_command, settings_profiles.commands(settings_profiles.Profile.FLEET)))
+    voter.propose(*map(decode_command, settings_profiles.encode_profile_commands(settings_profiles.Profile.FLEET)))
     joins = []
     for name in names:
         gpus = tuple(Gpu(f"GPU-{name}-{index}", "NVIDIA H100 80GB HBM3", 80 * GIB) for index in range(4))

@@ -84,7 +84,7 @@ def beating(leader: NodeProcess, nodes: int) -> Iterator[None]:
 def queue(leader: NodeProcess, waiting: int) -> None:
     """Queue self-play items for 12 game configs, as a user would."""
     wait_until(lambda: leader.get("/status")["feature_level"] > 1, "the feature level of the settings")
-    leader.propose(*map(decode_command, settings_profiles.commands(settings_profiles.Profile.FLEET)))
+    leader.propose(*map(decode_command, settings_profiles.encode_profile_commands(settings_profiles.Profile.FLEET)))
     configs = [f"{board}_{players}p" for board in settings_profiles.BOARDS for players in settings_profiles.PLAYERS]
     for part in batches(waiting):
         leader.propose(

@@ -71,7 +71,7 @@ class Fleet:
         self.names: list[str] = []
         self.apply(RaiseFeatureLevel(level))
         if profile is not None:
-            self.apply_encoded(settings_profiles.commands(profile, level))
+            self.apply_encoded(settings_profiles.encode_profile_commands(profile, level))
         for n in range(peers):
             self.join(f"node-{n}", PeerFacts(cpu_slots=slots))
 

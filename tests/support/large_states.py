@@ -91,7 +91,9 @@ def _settled(size: Size) -> State:
     """Build a state with typical fleet settings and the requested number of identical configs."""
     machine = StateMachine()
     limits = ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9, peers=10**6)))
-    profile = [decode_command(one) for one in settings_profiles.commands(settings_profiles.Profile.FLEET)]
+    profile = [
+        decode_command(one) for one in settings_profiles.encode_profile_commands(settings_profiles.Profile.FLEET)
+    ]
     usual = next(one for one in profile if one.name.startswith("config/"))
     others = [one for one in profile if not one.name.startswith("config/")]
     configs = [replace(usual, name=f"config/{key}") for key in names(size)]

@@ -19,7 +19,7 @@ from itertools import islice
 
 from executors.engines import player_options, version_players
 from executors.engines.names import BASELINES, parse_engine
-from executors.engines.version_players import BUILD, GIT, version_prefix
+from executors.engines.version_players import BUILD, GIT, extract_version_digest_prefix
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import player_inputs, versions
 from ringrift_cluster.api.feature_levels import level_required_message
@@ -91,7 +91,7 @@ class PlayerNameResolver:
             players += [
                 self._add_options(self._resolve_player_name(f"g{n}{span[3]}"), options, word) for n in generations
             ]
-        return self._assign_code_versions(players) if any(map(version_prefix, players)) else players
+        return self._assign_code_versions(players) if any(map(extract_version_digest_prefix, players)) else players
 
     def _add_options(self, player: str, options: dict[str, str], word: str) -> str:
         """Return the full name of a player with options. Raises Problem if the program would not receive them."""
@@ -146,11 +146,11 @@ class PlayerNameResolver:
         versioned_players = []
         for player in players:
             digest, engine = participant_model_digest(player), player.partition("@")[2]
-            if not digest or (engine != default_engine and not version_prefix(player)):
+            if not digest or (engine != default_engine and not extract_version_digest_prefix(player)):
                 text = "if one player specifies a code version, every player must be a model played by a code version"
                 raise Problem(Code.INVALID, f"invalid player {names[player]!r}: {text}")
             versioned_players.append(
-                player if version_prefix(player) else self._build_versioned_player_name(digest, "")
+                player if extract_version_digest_prefix(player) else self._build_versioned_player_name(digest, "")
             )
         return versioned_players
 
@@ -171,7 +171,7 @@ class PlayerNameResolver:
     def resolve_gating_player(self, word: str) -> str:
         """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""
         player = self._resolve_player_name(word)
-        if version_prefix(player):
+        if extract_version_digest_prefix(player):
             text = "compare code versions with `abtest start` or in a tournament"
             raise Problem(Code.INVALID, f"{word!r} specifies a code version and cannot play in a gating match; {text}")
         return player
@@ -327,7 +327,7 @@ class PlayerNameResolver:
         for player in players:
             base = player_options.strip_player_options(player)
             digest = participant_model_digest(base)
-            engine = self._engine_display_name(base.partition("@")[2], version_prefix(base))
+            engine = self._engine_display_name(base.partition("@")[2], extract_version_digest_prefix(base))
             commit = self._find_abbreviated_commit(version_players.extract_build_digest_prefix(base))
             name = f"{GIT}{commit}" if commit else generations.get(digest, digest[:12]) or base
             name = name if engine in ("", default_engine) else f"{name}@{engine}"

@@ -322,7 +322,8 @@ async def get_prometheus_metrics(call: CurrentCall) -> Response:
         *await _collect_state_metrics(call),
         *collect_node_metrics(services),
         *collect_machine_metrics(
-            await services.files.blobs.run(_measure_disk_space, services.files.blobs.root), services.files.disk_floor
+            await services.files.blobs.run_in_thread(_measure_disk_space, services.files.blobs.root),
+            services.files.disk_floor,
         ),
         *collect_gpu_metrics(services.gpus()),
         *collect_request_metrics(services),

@@ -81,7 +81,7 @@ def import_game_files(
     refuse_mistyped_configs(call.client, [config], force=force)
     template, earlier = _fetch_selfplay_template(call.client, config), _fetch_imported_game_files(call.client, config)
     read = partial(
-        importer.read,
+        importer.inspect_game_file,
         config=config,
         rules=template.outputs if template else (),
         seen=set(),

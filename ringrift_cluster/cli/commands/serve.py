@@ -14,7 +14,7 @@ from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
 from ringrift_cluster.cli.core.parameters import Option
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import SettingsError
-from ringrift_cluster.config.node_settings import Network, Role, Settings
+from ringrift_cluster.config.node_settings import RaftTimingPreset, Role, Settings
 
 #: Flags of the `serve` options whose spelling is not derived from the setting name.
 FLAGS: dict[str, tuple[str, ...]] = {
@@ -24,7 +24,7 @@ FLAGS: dict[str, tuple[str, ...]] = {
     "stop_jobs": ("--stop-jobs/--leave-jobs",),
 }
 #: Types that click converts. All other settings are passed as strings, which `Settings` parses.
-CONVERTED_TYPES = (bool, int, float, Path, Role, Network)
+CONVERTED_TYPES = (bool, int, float, Path, Role, RaftTimingPreset)
 #: Numeric settings that accept a unit, as in `10m`.
 DURATIONS = ("handover_s", "exit_when_idle")
 

@@ -131,7 +131,7 @@ def _compute_next_job_count_and_size(
     spec = plan.spec
     items = active_evaluations(state, spec.plan)
     games_in_flight = _compute_max_games_in_flight(config, plan, results, match_count)
-    if version_players.version_prefix(spec.players[0]):
+    if version_players.extract_version_digest_prefix(spec.players[0]):
         groups = version_players.GROUPS
     else:
         groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, match_count * spec.games))
@@ -189,7 +189,7 @@ def _advance_match(
     pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, params)
     names = next_evaluation_names(state, stem, free_slots)
     new_items = next_evaluations(state, pairing, names, items)
-    compares_versions = bool(version_players.version_prefix(a))
+    compares_versions = bool(version_players.extract_version_digest_prefix(a))
     if new_items and compares_versions and state.template(version_players.TEMPLATE) is None:
         return [_build_version_match_template_command(), *new_items]
     return new_items

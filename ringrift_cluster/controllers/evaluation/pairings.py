@@ -85,7 +85,7 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
     stage = gate.stage
     if pairing.priority is not None:
         stage = replace(stage, priority=pairing.priority)
-    compares_versions = bool(version_players.version_prefix(pairing.a))
+    compares_versions = bool(version_players.extract_version_digest_prefix(pairing.a))
     if compares_versions:
         stage = replace(stage, template=version_players.TEMPLATE, params={}, needs=None)
 

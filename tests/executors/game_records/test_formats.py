@@ -42,7 +42,7 @@ class Config:
         if content is not None:
             (self.folder / name).write_bytes(content)
         copies = Path(mkdtemp(dir=self.folder))
-        file = importer.read(
+        file = importer.inspect_game_file(
             self.folder / name, "square8_2p", [self.rule], set(), copies, earlier=self.earlier, **options
         )
         data = file.path.read_bytes()

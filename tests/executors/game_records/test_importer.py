@@ -20,7 +20,7 @@ from executors.game_records.importer import (
     GameFile,
     UnknownFormatError,
     distribute_game_count,
-    read,
+    inspect_game_file,
 )
 from executors.workloads import shards
 from statemachine.settings.templates import OutputRule
@@ -39,7 +39,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def look(path: Path, *rules: OutputRule, seen: set[bytes] | None = None, config: str = SQUARE) -> GameFile:
-    return read(path, config, rules, set() if seen is None else seen, path.parent / "copies")
+    return inspect_game_file(path, config, rules, set() if seen is None else seen, path.parent / "copies")
 
 
 def game(*moves: int, board: str = "square8", **more: object) -> str:

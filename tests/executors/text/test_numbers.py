@@ -46,7 +46,7 @@ def test_what_a_program_prints_is_kept_and_a_decimal_comma_changes_nothing(numbe
     text = write(number)
     if len(text) > numbers.MAX_CHARS:
         return
-    assert numbers.read(text).digits == text
+    assert numbers.parse_number(text).digits == text
     assert summary.parse_summary({"loss": text}) == ({}, {"loss": text})
     assert summary.parse_summary({"loss": text.replace(".", ",", 1)}) == ({}, {"loss": text}) or re.search(
         r"^-?[1-9]\d{0,2}\.\d{3}$", text
@@ -59,7 +59,7 @@ def test_what_a_program_prints_is_kept_and_a_decimal_comma_changes_nothing(numbe
 @example("9" * 64)
 @example("inf GB")
 def test_any_text_is_a_number_or_is_refused(text):
-    whole, number = numbers.parse_count(text), numbers.read(text)
+    whole, number = numbers.parse_count(text), numbers.parse_number(text)
     assert whole is None or 0 <= whole <= MAX_COUNT
     if number is None or number.alternative or not math.isfinite(number.exact_value):
         with pytest.raises(ValueError):

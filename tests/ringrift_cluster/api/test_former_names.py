@@ -15,7 +15,7 @@ from executors.engines import modes as engine_modes
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.compat.variables import ignored_variable_warnings
 from ringrift_cluster.config.node_settings import setting_variable_names
-from ringrift_cluster.config.settings_profiles import Profile, commands
+from ringrift_cluster.config.settings_profiles import Profile, encode_profile_commands
 from tests.ringrift_cluster.api.refusals import UNKNOWN_PATH
 from tests.support.memory_replica import MemoryReplica
 
@@ -47,7 +47,7 @@ CURL = re.compile(r"`curl (?:-X (\w+) )?\.\.\.(/[\w/-]+)(?: -d '([^']+)')?(?: \\
 async def test_documented_curl_request_works(
     method: str, path: str, body: str, field: str, client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.commit(commands(Profile.FLEET))
+    replica.commit(encode_profile_commands(Profile.FLEET))
     answer = await client.request(method or "GET", path, content=body)
     assert answer.is_success, answer.text
     assert not field or reduce(lambda value, name: value[name], field.split("."), answer.json()) is not None

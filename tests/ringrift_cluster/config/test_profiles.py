@@ -87,7 +87,7 @@ def argv(work: AddWork, template: Template, folder: Path) -> list[str]:
 @pytest.mark.parametrize("profile", PROFILES)
 def test_applying_a_profile_twice_keeps_existing_settings(profile: settings_profiles.Profile) -> None:
     machine = StateMachine()
-    commands = settings_profiles.commands(profile)
+    commands = settings_profiles.encode_profile_commands(profile)
     machine.apply(1, 1, encode_entry(1, 0, [encode_command(RaiseFeatureLevel(2))]))
     first = machine.apply(2, 1, encode_entry(1, 0, commands))
     again = machine.apply(3, 1, encode_entry(1, 1, commands))

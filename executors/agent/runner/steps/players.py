@@ -83,7 +83,7 @@ async def prepare_players(runner: JobContext, prepared: PreparedJob) -> None:
 
         def find_player_program(state: State, player: str = player) -> StageProgram:
             stage_program = find_stage_program(state, "play", "model", participant_model_digest(player), BUILT_IN)
-            return program_for_code_version(state, stage_program, version_players.version_prefix(player))
+            return program_for_code_version(state, stage_program, version_players.extract_version_digest_prefix(player))
 
         try:
             stage_program = await resources.replica.read(find_player_program)
