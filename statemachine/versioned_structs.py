@@ -52,7 +52,7 @@ def struct_type_at_level(kind: type[Struct], level: int) -> type[Struct]:
     )
 
 
-def as_known_at(value: Struct, level: int) -> Struct:
+def convert_to_feature_level(value: Struct, level: int) -> Struct:
     """Convert a value to its type at a feature level, dropping the fields that were added later."""
     return convert_struct(value, struct_type_at_level(type(value), level))
 
@@ -70,12 +70,12 @@ def minimum_feature_level(value: Struct) -> int:
     """Return the lowest feature level that can represent a value, because all later fields have their defaults."""
     kind = type(value)
     levels = count(BASE_LEVEL)
-    return next(n for n in levels if convert_struct(as_known_at(value, n), kind) == value)
+    return next(n for n in levels if convert_struct(convert_to_feature_level(value, n), kind) == value)
 
 
 def first_unsupported_field(value: Struct, level: int) -> str:
     """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
-    round_tripped = convert_struct(as_known_at(value, level), type(value))
+    round_tripped = convert_struct(convert_to_feature_level(value, level), type(value))
     for name in value.__struct_fields__:
         if (field_value := getattr(value, name)) != getattr(round_tripped, name):
             inner = first_unsupported_field(field_value, level) if isinstance(field_value, Struct) else ""
@@ -85,7 +85,7 @@ def first_unsupported_field(value: Struct, level: int) -> str:
 
 def convert_to_lowest_feature_level(value: Struct) -> Struct:
     """Drop the later fields that have their default values, so that older releases can decode the value."""
-    return as_known_at(value, minimum_feature_level(value))
+    return convert_to_feature_level(value, minimum_feature_level(value))
 
 
 def _annotated_level(hint: Any) -> int:

@@ -22,7 +22,7 @@ MIN_BYTES = 8 * 1024
 THREAD_BYTES = 128 * 1024
 HEADERS = {"content-encoding": "gzip", "vary": "accept-encoding"}
 #: The fastest level. The API's JSON is so repetitive that higher levels save little more.
-LEVEL = 1
+COMPRESSION_LEVEL = 1
 _GZIP_FORMAT = 16 + zlib.MAX_WBITS
 _ZERO_WEIGHT = re.compile(r"q=0(\.0*)?")
 
@@ -43,8 +43,10 @@ async def build_compressible_response(
     if not accepts_gzip(call):
         return Response(body, status, {"vary": HEADERS["vary"]}, media_type)
     if len(body) < THREAD_BYTES:
-        return Response(zlib.compress(body, LEVEL, _GZIP_FORMAT), status, HEADERS, media_type)
-    return Response(await asyncio.to_thread(zlib.compress, body, LEVEL, _GZIP_FORMAT), status, HEADERS, media_type)
+        return Response(zlib.compress(body, COMPRESSION_LEVEL, _GZIP_FORMAT), status, HEADERS, media_type)
+    return Response(
+        await asyncio.to_thread(zlib.compress, body, COMPRESSION_LEVEL, _GZIP_FORMAT), status, HEADERS, media_type
+    )
 
 
 def build_compressible_stream(
@@ -57,7 +59,7 @@ def build_compressible_stream(
 
 
 async def _compress_parts(parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    compressor = zlib.compressobj(LEVEL, wbits=_GZIP_FORMAT)
+    compressor = zlib.compressobj(COMPRESSION_LEVEL, wbits=_GZIP_FORMAT)
     async with aclosing(cast(AsyncGenerator[bytes, None], parts)):
         async for part in parts:
             if compressed := compressor.compress(part):

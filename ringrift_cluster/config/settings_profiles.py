@@ -22,7 +22,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
-from statemachine.versioned_structs import as_known_at
+from statemachine.versioned_structs import convert_to_feature_level
 
 WORKLOADS = "executors.workloads"
 BOARDS = ("square8", "square19", "hex8", "hexagonal")
@@ -379,7 +379,7 @@ class Profile(StrEnum):
 def build_profile_settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Return a profile's settings by name, in the form that a cluster at feature level `level` accepts."""
     profile_settings = demo_profile(level) if profile is Profile.DEMO else fleet_profile(level)
-    return {name: as_known_at(value, level) for name, value in profile_settings.items()}
+    return {name: convert_to_feature_level(value, level) for name, value in profile_settings.items()}
 
 
 def encode_profile_commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:

@@ -320,7 +320,7 @@ def build_holder_manifest(state: State, name: str) -> Manifest:
     )
 
 
-def manifest_file(row: Artifact, holder: str) -> File:
+def build_manifest_entry(row: Artifact, holder: str) -> File:
     board, _, seats = row.config.partition(".")[0].rpartition("_")
     players = seats.removesuffix("p")
     is_player_count = players.isascii() and players.isdigit() and len(players) < 4

@@ -14,7 +14,12 @@ from statemachine.feature_levels import CODE_VERSIONS, TRAINING_STATES
 from statemachine.schema.artifacts import STORE, TRAINING_STATE, Artifact
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
-from statemachine.work.availability import REACHABLE, find_object_store_proxy_nodes, nodes_with_store, reachable_holders
+from statemachine.work.availability import (
+    REACHABLE,
+    find_object_store_proxy_nodes,
+    nodes_with_object_store_access,
+    reachable_holders,
+)
 from statemachine.work.project_versions import PROJECT
 
 #: Maximum number of artifacts examined per plan, so that planning does not block the thread that applies entries.
@@ -105,7 +110,9 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         if peer.facts.store_bytes
     }
     stores = sorted(state.index.store_nodes)
-    nodes_by_store = {store: [p for p in nodes_with_store(state, store) if not p.draining] for store in stores}
+    nodes_by_store = {
+        store: [p for p in nodes_with_object_store_access(state, store) if not p.draining] for store in stores
+    }
     evacuation = _EvacuationPlanner(state)
     regular_copies: list[PlannedCopy] = []
     lost: list[str] = []

@@ -69,9 +69,8 @@ def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
 
 def _similar_pending_items(txn: Txn, job: Job) -> Iterator[Work]:
     """Yield the first `MAX_ITEMS` pending items with the same work type and config as a job."""
-    group = txn.state.index.group(job.work_type, job.config)
-    if group is None:
-        return
+    # The group exists, because the indexes list the job or its gang as live until the command commits.
+    group = txn.state.index.classes[job.work_type][job.config]
     for _, _, name in islice(group.queue, MAX_ITEMS):
         yield txn.work.require(name)
 

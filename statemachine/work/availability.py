@@ -28,11 +28,13 @@ def find_object_store_proxy_nodes(state: State, artifact: Artifact | None) -> tu
     proxies: list[tuple[str, str]] = []
     for holder in artifact.holders:
         if holder.startswith(STORE):
-            proxies += [(peer.peer, peer.address) for peer in nodes_with_store(state, holder) if peer.address]
+            proxies += [
+                (peer.peer, peer.address) for peer in nodes_with_object_store_access(state, holder) if peer.address
+            ]
     return tuple(proxies)
 
 
-def nodes_with_store(state: State, store: str) -> list[Peer]:
+def nodes_with_object_store_access(state: State, store: str) -> list[Peer]:
     """Return the reachable nodes that can access an object store. These nodes have the store's name as a label."""
     nodes = (state.peers[p] for p in sorted(state.index.store_nodes.get(store, ())))
     return [p for p in nodes if p.status in REACHABLE]

@@ -24,7 +24,7 @@ from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.types import Natural, Short, Value
 from statemachine.versioned_structs import (
     SinceLevel,
-    as_known_at,
+    convert_to_feature_level,
     first_unsupported_field,
     minimum_feature_level,
     struct_type_at_level,
@@ -220,7 +220,7 @@ def test_an_encoded_setting_needs_only_the_level_of_its_values():
 def test_a_shape_without_later_fields_is_the_same_at_every_level():
     assert struct_type_at_level(Old, 1) is Old
     assert struct_type_at_level(Now, LATER) is Now
-    assert as_known_at(Now(Part()), LATER) == Now(Part())
+    assert convert_to_feature_level(Now(Part()), LATER) == Now(Part())
     assert minimum_feature_level(Old(OldPart())) == 1
 
 

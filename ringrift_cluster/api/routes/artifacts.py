@@ -393,7 +393,7 @@ async def _read_node_file_page(call: RequestContext, name: str, query: Cursor) -
         artifacts, after = paginate(state.artifacts, query, lambda artifact: name in artifact.holders)
         return NodeFiles(
             artifact_registry.build_holder_manifest(state, name),
-            [artifact_registry.manifest_file(artifact, name) for artifact in artifacts],
+            [artifact_registry.build_manifest_entry(artifact, name) for artifact in artifacts],
             after,
         )
 

@@ -35,7 +35,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.state import State
-from statemachine.versioned_structs import as_known_at, first_unsupported_field
+from statemachine.versioned_structs import convert_to_feature_level, first_unsupported_field
 
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
 
@@ -47,7 +47,7 @@ def build_setting_view(setting: Setting, level: int) -> SettingView:
     back.
     """
     value = settings_codec.encode_all_fields(
-        as_known_at(settings_codec.decode(setting.name, setting.value), level)
+        convert_to_feature_level(settings_codec.decode(setting.name, setting.value), level)
     ).encode()
     return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 
@@ -56,10 +56,10 @@ def build_default_setting_view(name: str, level: int) -> SettingView | None:
     """Return the default value of a built-in settings group or controller, or None if `name` has no default."""
     group, _, key = name.partition("/")
     if group == "controller" and key in POLICIES:
-        return SettingView(name, Raw(msgspec.json.encode(as_known_at(st.Controller(), level))), 0, "", 0)
+        return SettingView(name, Raw(msgspec.json.encode(convert_to_feature_level(st.Controller(), level))), 0, "", 0)
     if name in settings_codec.KEYED or name not in settings_codec.setting_groups_at_level(level):
         return None
-    default = as_known_at(settings_codec.GROUPS[name](), level)
+    default = convert_to_feature_level(settings_codec.GROUPS[name](), level)
     return SettingView(name, Raw(msgspec.json.encode(default)), 0, "", 0)
 
 

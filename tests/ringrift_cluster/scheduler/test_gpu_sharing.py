@@ -14,7 +14,7 @@ from ringrift_cluster.scheduler.gpu_sharing import (
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.figures import Speed, speed_key
 from statemachine.types import Needs
-from statemachine.versioned_structs import as_known_at
+from statemachine.versioned_structs import convert_to_feature_level
 from tests.support.state_machine import StateMachineCluster, change_setting, given, join_node
 
 GIB = 1 << 30
@@ -92,7 +92,7 @@ def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
     cluster = given(RaiseFeatureLevel(2))
     config = settings_profiles.fleet_profile()["config/hex8_2p"]
     for number in range(configs):
-        cluster.apply_steps(change_setting(f"config/c{number}", as_known_at(config, 2)))
+        cluster.apply_steps(change_setting(f"config/c{number}", convert_to_feature_level(config, 2)))
     for number in range(played):
         row = Speed("selfplay", f"c{number}", CARD, 1, (100,) * jobs, cluster.now_ms)
         cluster.state.speeds[speed_key("selfplay", row.config, CARD, 1)] = row

@@ -63,6 +63,14 @@ def speed(cluster: StateMachineCluster, device: str = "L4", sharers: int = 1) ->
     return speeds.median_games_per_hour(cluster.state.speeds.get(speed_key("selfplay", CONFIG, device, sharers)))
 
 
+def test_a_job_is_not_measured_if_another_job_joined_its_gpu():
+    cluster = learning()
+    played(cluster, "first", games=10, minutes=1, ends=False)
+    played(cluster, "second", games=10, minutes=1, ends=False)
+    cluster.advance_time(MINUTE, beating=("a",)).apply_steps(complete_job("first", 10))
+    assert not cluster.state.speeds
+
+
 def test_the_first_job_is_short_and_the_next_ones_play_for_ten_minutes():
     cluster = learning()
     assert played(cluster, "first", games=10, minutes=1) == 10

@@ -64,6 +64,11 @@ def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
         assert [row.digest for row in last_copies.last_copies_on_node(cluster.state, name)] == sorted(expected)
 
 
+def test_a_last_copy_goes_to_the_least_preferred_node_if_no_node_has_space():
+    cluster = holding(join_node("a", store_bytes=100), join_node("b", store_bytes=100), DRAIN)
+    assert targets(cluster) == ["b"]
+
+
 def test_a_summary_lists_models_first_and_counts_everything():
     cluster = holding(*(RegisterArtifact(digest_of(str(n)), 1, "games", CONFIG, "w") for n in range(30)))
     summary = last_copies.summarize_last_copies(cluster.state, "w", last_copies.last_copies_on_node(cluster.state, "w"))

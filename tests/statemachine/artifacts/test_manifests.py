@@ -5,7 +5,7 @@ from __future__ import annotations
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
 from statemachine.alarms.current import active_alarms
-from statemachine.artifacts.registry import list_holder_manifests, manifest_file
+from statemachine.artifacts.registry import build_manifest_entry, list_holder_manifests
 from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import JoinPeer
@@ -69,10 +69,12 @@ def test_a_manifest_is_read_in_pages_by_name():
 def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
     cluster = given(add_work("w1"), claim_work("c1", "a"), complete_job("w1", outputs=(games_file("x", 10),)))
     row = cluster.state.artifacts[X]
-    assert manifest_file(row, "a") == File("x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False)
+    assert build_manifest_entry(row, "a") == File(
+        "x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False
+    )
     cluster.apply_steps(DoubtHolder(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
-    assert manifest_file(cluster.state.artifacts[X], "a").doubted
-    brought = manifest_file(cluster.state.artifacts[Y], "a")
+    assert build_manifest_entry(cluster.state.artifacts[X], "a").doubted
+    brought = build_manifest_entry(cluster.state.artifacts[Y], "a")
     assert (brought.path, brought.board, brought.players, brought.game_count) == (Y, "", 0, 0)
 
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from statemachine import queries
 from statemachine.accounting import spending
+from statemachine.alarms.failing import MIN_CONSECUTIVE_FAILURES, find_selfplay_failures
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeOverBranch
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.populations import ROUNDS, EndRound, Round, StartPopulation
@@ -21,6 +22,7 @@ from tests.support.state_machine import (
     StateMachineCluster,
     add_work,
     assign_work,
+    claim_work,
     digest_of,
     fail_job,
     participant,
@@ -51,6 +53,16 @@ def test_all_members_start_together_and_the_same_command_again_changes_nothing()
     assert [cluster.state.config(one.branch).training.stage.params["learning_rate"] for one in MEMBERS] == ["3e-4"] * 3
     assert cluster.apply_steps(START)["repeat"]
     cluster.assert_refused(replace(START, seed=8), Code.CONFLICT, NAME)
+
+
+def test_restarting_a_member_resets_the_backoff_of_its_selfplay():
+    cluster = population().advance_time(1_000)
+    for number in range(MIN_CONSECUTIVE_FAILURES):
+        work = f"selfplay-{WEAK}-{number}"
+        cluster.apply_steps(add_work(work, config=WEAK, max_attempts=1), claim_work(f"claim-{number}"), fail_job(work))
+    assert find_selfplay_failures(cluster.state, WEAK) is not None
+    cluster.advance_time(1_000).apply_steps(restart())
+    assert find_selfplay_failures(cluster.state, WEAK) is None
 
 
 def test_a_member_learns_from_the_games_of_all_and_counts_them():
@@ -132,7 +144,7 @@ def test_a_round_counts_once_and_the_last_one_ends_the_population():
     assert cluster.apply_steps(restart(2, STRONG, WEAK)) is False
     assert [one.number for one in cluster.state.populations[NAME].rounds] == [3]
     assert not cluster.state.populations[NAME].is_over
-    assert cluster.state.populations[NAME].plan(4) == f"{NAME}-round-4"
+    assert cluster.state.populations[NAME].round_plan_name(4) == f"{NAME}-round-4"
     cluster.apply_steps(EndRound(NAME, Round(ROUNDS)))
     assert cluster.state.populations[NAME].is_over
 

@@ -43,7 +43,7 @@ from statemachine.feature_levels import ALL_PROJECT_SETTINGS, CHAINED_WORK, CODE
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
-from statemachine.versioned_structs import as_known_at
+from statemachine.versioned_structs import convert_to_feature_level
 
 ProjectOption = Annotated[
     str,
@@ -291,7 +291,9 @@ def _build_project_settings(
     values = {f"template/{name}": value for name, value in templates.items()}
     values = {name: code_versions.bind_template_to_code_version(value, project) for name, value in values.items()}
     settings = {**values, **{f"config/{key}": value for key, value in configs.items()}}
-    supported_settings = {name: as_known_at(value, max(level, CHAINED_WORK)) for name, value in settings.items()}
+    supported_settings = {
+        name: convert_to_feature_level(value, max(level, CHAINED_WORK)) for name, value in settings.items()
+    }
     return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in supported_settings.items()}
 
 

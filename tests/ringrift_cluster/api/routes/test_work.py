@@ -21,7 +21,7 @@ from statemachine.replica import Busy, CommittedProposal, NoLeader, ReplicaError
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Evidence, Take
-from statemachine.versioned_structs import as_known_at
+from statemachine.versioned_structs import convert_to_feature_level
 from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import CONFIG, add_work, change_setting, claim_work, digest_of, model_file
@@ -471,7 +471,7 @@ async def test_a_program_that_asks_for_a_model_gets_the_champion_unless_one_is_n
     assert found == {"early": [], "late": [digest_of("m")], "own": []}
 
 
-HEX8 = as_known_at(demo_profile()["config/hex8_3p"], 1)
+HEX8 = convert_to_feature_level(demo_profile()["config/hex8_3p"], 1)
 PLAY = Template(argv=("p", "--games={games}", "--engine={engine}", "{seed}"), defaults={"engine": "mcts"})
 
 
