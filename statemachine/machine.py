@@ -32,7 +32,7 @@ import statemachine.work.gang_placement  # noqa: F401
 from statemachine.artifacts import orphans
 from statemachine.cluster import control as cluster_control
 from statemachine.cluster import tokens
-from statemachine.commands import Command, Once, Signed
+from statemachine.commands import Command, IdempotentCommand, SignedCommand
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.feature_levels import EARLIER_CLUSTER_IDS, SUPPORTED_FEATURE_LEVEL
@@ -46,8 +46,8 @@ from statemachine.types import VoterInfo
 from statemachine.work import queue as work_queue
 
 
-@handles(Once)
-def run_idempotently(txn: Txn, cmd: Once, by: str = "") -> Any:
+@handles(IdempotentCommand)
+def run_idempotently(txn: Txn, cmd: IdempotentCommand, by: str = "") -> Any:
     """Run a command at most once per request ID. Its writes and its stored result are committed atomically."""
     stored_result = cluster_control.stored_request_result(txn, cmd)
     if stored_result is not None:
@@ -60,10 +60,10 @@ def run_idempotently(txn: Txn, cmd: Once, by: str = "") -> Any:
     return value
 
 
-@handles(Signed)
-def run_with_audit_event(txn: Txn, cmd: Signed) -> Any:
+@handles(SignedCommand)
+def run_with_audit_event(txn: Txn, cmd: SignedCommand) -> Any:
     """Run a command and emit an audit event that identifies its token, unless the command is refused or a duplicate."""
-    if isinstance(cmd.command, Once):
+    if isinstance(cmd.command, IdempotentCommand):
         return run_idempotently(txn, cmd.command, cmd.by)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if cmd.by:

@@ -25,9 +25,9 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
 from statemachine.cluster.tokens import GRANTS, ROOT, node_token_name
-from statemachine.commands import Command, Effect, Once, Signed
+from statemachine.commands import Command, Effect, IdempotentCommand, SignedCommand
 from statemachine.commands.artifacts import AddHolder, DropHolder
-from statemachine.commands.cluster import RecordAct
+from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.commands.jobs import RenewJobs
 from statemachine.commands.peers import DrainGpu, RecordHeartbeats
 from statemachine.commands.tokens import RedeemToken
@@ -239,19 +239,19 @@ class Authorizer:
         """
         if not caller.name:
             return command
-        inner = command.command if isinstance(command, Signed) else command
-        effect = inner.command if isinstance(inner, Once) else inner
+        inner = command.command if isinstance(command, SignedCommand) else command
+        effect = inner.command if isinstance(inner, IdempotentCommand) else inner
         kind = str(effect.__struct_config__.tag)
         required_scope = effect.required_scope
         if required_scope not in GRANTS[caller.scope]:
             raise self._count_and_build_forbidden_error(
                 f"token {caller.name!r} has scope {caller.scope}, but {kind} requires scope {required_scope}"
             )
-        if isinstance(command, Signed) and command.by != caller.name:
+        if isinstance(command, SignedCommand) and command.by != caller.name:
             raise self._count_and_build_forbidden_error(
                 f"token {caller.name!r} cannot sign a command as {command.by!r}"
             )
-        if isinstance(effect, RecordAct) and effect.by != caller.name:
+        if isinstance(effect, RecordAuditEvent) and effect.by != caller.name:
             raise self._count_and_build_forbidden_error(
                 f"token {caller.name!r} cannot record an action as {effect.by!r}"
             )
@@ -269,8 +269,8 @@ class Authorizer:
                     )
         # A node may drain its own GPUs. Any other caller that drains a GPU is an operator.
         is_operator_command = required_scope is Scope.ADMIN or (isinstance(effect, DrainGpu) and not caller.peer)
-        if is_operator_command and not isinstance(command, Signed):
-            return Signed(caller.name, command)
+        if is_operator_command and not isinstance(command, SignedCommand):
+            return SignedCommand(caller.name, command)
         return command
 
     def _refuse_code_selection(self, caller: Caller, effect: Effect) -> None:

@@ -19,19 +19,19 @@ from statemachine.types import Scope
 T = TypeVar("T")
 
 
-def _supplied_by_route() -> None:
+def _placeholder_dependency() -> None:
     """Mark a parameter as supplied by `ApiRoute`, so that FastAPI does not interpret it."""
 
 
 #: `call: CurrentCall` is the first parameter of a route.
-CurrentCall = Annotated[RequestContext, Depends(_supplied_by_route)]
+CurrentCall = Annotated[RequestContext, Depends(_placeholder_dependency)]
 #: `state: CurrentState` replaces `call` in a read-only route, which must be a short, pure function of the state. It
 #: runs at the consistency that the query requests, possibly on the thread that applies Raft log entries.
-CurrentState = Annotated[State, Depends(_supplied_by_route)]
+CurrentState = Annotated[State, Depends(_placeholder_dependency)]
 #: `query: Query[WorkFilter]` receives the query parameters as a Struct.
-Query = Annotated[T, Depends(_supplied_by_route)]
+Query = Annotated[T, Depends(_placeholder_dependency)]
 #: `body: Body[Cancel]` receives the JSON or msgpack request body as a Struct.
-Body = Annotated[T, Depends(_supplied_by_route)]
+Body = Annotated[T, Depends(_placeholder_dependency)]
 
 _token = HTTPBearer(scheme_name="token", auto_error=False)
 #: `dependencies=[READ]` requires a token with the read scope. A cluster without tokens allows every request.
@@ -41,14 +41,16 @@ SUBMIT = Security(_token, scopes=[Scope.SUBMIT])
 ADMIN = Security(_token, scopes=[Scope.ADMIN])
 JOIN = Security(_token, scopes=[Scope.JOIN])
 #: `dependencies=[READ, STREAM]` counts the request against the limit on open streams until the response ends.
-STREAM = Depends(_supplied_by_route)
+STREAM = Depends(_placeholder_dependency)
 
 
 def find_unsupported_dependencies(dependant: Dependant) -> list[str]:
     """Return the dependencies of a route that `ApiRoute` does not implement. FastAPI's resolver never runs them."""
     calls = (dependency.call for dependency in dependant.dependencies)
     return [
-        getattr(call, "__name__", repr(call)) for call in calls if call is not _supplied_by_route and call is not _token
+        getattr(call, "__name__", repr(call))
+        for call in calls
+        if call is not _placeholder_dependency and call is not _token
     ]
 
 

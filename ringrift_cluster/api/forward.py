@@ -372,7 +372,7 @@ def to_streaming_response(answer: NodeResponse) -> ForwardedResponse:
     return ForwardedResponse(answer.pieces, answer.leave, answer.head.media_type, answer.head.status)
 
 
-def as_framed_response(answer: NodeResponse) -> ForwardedResponse:
+def encode_response_as_frames(answer: NodeResponse) -> ForwardedResponse:
     """Return the response in frames, so that the forwarding node can detect a truncated or stalled response."""
 
     async def encode_response_frames() -> AsyncGenerator[bytes, None]:
@@ -384,7 +384,7 @@ def as_framed_response(answer: NodeResponse) -> ForwardedResponse:
     return ForwardedResponse(encode_response_frames(), answer.leave, FRAMES_MEDIA_TYPE)
 
 
-def response_with_deadline(answer: NodeResponse, seconds: float) -> NodeResponse:
+def limit_response_duration(answer: NodeResponse, seconds: float) -> NodeResponse:
     """Return a response that raises StreamInterrupted unless it ends within `seconds`, despite keep-alives."""
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + seconds

@@ -83,9 +83,9 @@ def complete_openapi_document(document: dict[str, Any], routes: Iterable[ApiRout
                 ],
                 "responses": _build_route_responses(route, schemas),
             }
-            if route.bodies:
+            if route.request_body_types:
                 content = {
-                    "schema": _build_union_schema(route.bodies, schemas),
+                    "schema": _build_union_schema(route.request_body_types, schemas),
                     "example": build_request_body_example(route),
                 }
                 operation["requestBody"] = {"required": True, "content": {JSON: content}}
@@ -114,7 +114,7 @@ def _simplify_tuple_schemas(schema: Any) -> None:
 
 def build_request_body_example(route: ApiRoute) -> Any:
     """Return the example request body of a route as plain data."""
-    return to_plain_data(examples.EXAMPLES[route.bodies[0]])
+    return to_plain_data(examples.EXAMPLES[route.request_body_types[0]])
 
 
 def describe_success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
@@ -122,7 +122,7 @@ def describe_success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
     declared: dict[int, dict[str, Any]] = {int(k): v for k, v in route.responses.items() if "codes" not in v}
     if not route.response_types:
         return {status: response["content"] for status, response in declared.items()}
-    example = to_plain_data(examples.example_response(route.response_types[0], route.bodies))
+    example = to_plain_data(examples.example_response(route.response_types[0], route.request_body_types))
     return {status: {JSON: {"example": example}} for status in (route.status_code or 200, *declared)}
 
 
@@ -134,7 +134,7 @@ def _list_possible_error_codes(route: ApiRoute) -> Iterator[str]:
     if route.methods != {"GET"}:
         yield from ("too_large", "no_leader", "busy", "outcome_unknown", "read_only")
         yield from (Code.INVALID, Code.NOT_FOUND, Code.CONFLICT, Code.ILLEGAL_TRANSITION, Code.LIMIT)
-    if any("fence" in getattr(body, "__struct_fields__", ()) for body in route.bodies):
+    if any("fence" in getattr(body, "__struct_fields__", ()) for body in route.request_body_types):
         yield Code.STALE_FENCE
     if route.streams:
         yield "too_many_streams"
@@ -177,7 +177,7 @@ def _build_type_schemas(routes: Iterable[ApiRoute]) -> tuple[dict[Any, Any], dic
     kinds: dict[Any, None] = {ProblemDocument: None}
     for route in routes:
         kinds |= dict.fromkeys(
-            (*route.bodies, *route.response_types, *((route.query,) if route.query is not None else ()))
+            (*route.request_body_types, *route.response_types, *((route.query,) if route.query is not None else ()))
         )
     schemas, components = msgspec.json.schema_components(list(kinds), ref_template=_REF)
     for schema in components.values():

@@ -204,7 +204,7 @@ class ApiRoute(APIRoute):
         )
 
     @property
-    def bodies(self) -> tuple[Any, ...]:
+    def request_body_types(self) -> tuple[Any, ...]:
         """The accepted types of the request body."""
         return self._body.kinds if self._body is not None else ()
 

@@ -15,9 +15,9 @@ from ringrift_cluster.controllers.health.heartbeat_batches import split_into_bat
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
-from statemachine.commands import CheckedCommand, Command, Effect, Once, Signed, encode_command
+from statemachine.commands import CheckedCommand, Command, Effect, IdempotentCommand, SignedCommand, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
-from statemachine.commands.cluster import RecordAct
+from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.errors import Code, Rejected, Result
 from statemachine.replica import OutcomeUnknown, ReplicaError
 
@@ -103,7 +103,7 @@ async def commit_command(call: RequestContext, command: Command) -> Outcome:
 
 async def commit_with_audit_event(call: RequestContext, command: Effect) -> Outcome:
     """Commit one command. If the caller has a token, an event records the token's name."""
-    return await commit_command(call, Signed(call.caller.name, command) if call.caller.name else command)
+    return await commit_command(call, SignedCommand(call.caller.name, command) if call.caller.name else command)
 
 
 async def commit_deduplicated(call: RequestContext, command: Effect, request_id: str) -> Outcome:
@@ -115,7 +115,7 @@ async def commit_deduplicated(call: RequestContext, command: Effect, request_id:
     if not request:
         return await commit_command(call, command)
     expires = call.services.replica.status().clock_ms + REQUEST_ID_TTL_MS
-    return await commit_command(call, Once(request=request, expires_at_ms=expires, command=command))
+    return await commit_command(call, IdempotentCommand(request=request, expires_at_ms=expires, command=command))
 
 
 async def commit_all(call: RequestContext, commands: Sequence[Effect]) -> Outcomes:
@@ -139,7 +139,7 @@ async def record_audit_event(call: RequestContext, act: str, target: str = "", *
         return
     try:
         await call.services.replica.propose(
-            [encode_command(RecordAct(by=by, act=act, target=target))], timeout_s=AUDIT_TIMEOUT_S
+            [encode_command(RecordAuditEvent(by=by, act=act, target=target))], timeout_s=AUDIT_TIMEOUT_S
         )
     except ReplicaError as error:
         log.warning("event=act_not_recorded by=%s act=%s target=%s reason=%s", by, act, target, error)

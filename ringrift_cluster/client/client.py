@@ -182,7 +182,7 @@ class Client(Operations, BlockingClientMarker):
                             response = self._http.open(request, QUIET_S)
                             body = b"" if response.status == 200 else response.read()
                             reply = HttpReply(response.status, response.headers, body)
-                            chunks = response.chunks()
+                            chunks = response.iter_body_chunks()
                         except BrokenSocket as error:
                             reply = error.failed
                     case ReadChunkStep():
@@ -285,7 +285,7 @@ class AsyncClient(Operations, AsyncClientMarker):
                             response = await self._http.open(request, QUIET_S)
                             body = b"" if response.status == 200 else await response.read()
                             reply = HttpReply(response.status, response.headers, body)
-                            chunks = response.chunks()
+                            chunks = response.iter_body_chunks()
                         except BrokenSocket as error:
                             reply = error.failed
                     case ReadChunkStep():

@@ -58,14 +58,14 @@ def open_stream(path: Path) -> BinaryIO:
 
 
 @contextmanager
-def draft_for(path: Path, suffix: str = ".part") -> Iterator[Path]:
+def write_via_draft_file(path: Path, suffix: str = ".part") -> Iterator[Path]:
     """Yield an unused path for a draft, and deliver the draft to `path` when the block ends. Raises OSError.
 
     Nothing is delivered if the block raises an exception or leaves no draft. The draft of a file is in the file's
     directory and has its name plus `suffix`, so that the next attempt removes the draft of a killed process.
     """
     if is_stream(path):
-        with open_stream(path) as stream, draft_for_stream(stream) as draft:
+        with open_stream(path) as stream, write_stream_via_draft_file(stream) as draft:
             yield draft
         return
     if path.is_dir():
@@ -82,8 +82,8 @@ def draft_for(path: Path, suffix: str = ".part") -> Iterator[Path]:
 
 
 @contextmanager
-def draft_for_stream(stream: BinaryIO) -> Iterator[Path]:
-    """Like `draft_for`, for an open stream. The draft is in a private temporary directory."""
+def write_stream_via_draft_file(stream: BinaryIO) -> Iterator[Path]:
+    """Like `write_via_draft_file`, for an open stream. The draft is in a private temporary directory."""
     import shutil  # Imported lazily, like tempfile, because every command loads this module.
     from tempfile import TemporaryDirectory
 

@@ -36,9 +36,9 @@ class SocketResponse:
 
     def read(self) -> bytes:
         """Return the whole body."""
-        return b"".join(self.chunks())
+        return b"".join(self.iter_body_chunks())
 
-    def chunks(self) -> Iterator[bytes]:
+    def iter_body_chunks(self) -> Iterator[bytes]:
         """Yield the body as it arrives. Raises BrokenSocket if the body is truncated."""
         try:
             empty = True

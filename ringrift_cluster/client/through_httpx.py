@@ -34,9 +34,9 @@ class Response:
         self.headers = response.headers
 
     def read(self) -> bytes:
-        return b"".join(self.chunks())
+        return b"".join(self.iter_body_chunks())
 
-    def chunks(self) -> Iterator[bytes]:
+    def iter_body_chunks(self) -> Iterator[bytes]:
         try:
             yield from self._response.iter_bytes()
         except httpx.HTTPError as error:
@@ -72,9 +72,9 @@ class AsyncResponse:
         self.headers = response.headers
 
     async def read(self) -> bytes:
-        return b"".join([chunk async for chunk in self.chunks()])
+        return b"".join([chunk async for chunk in self.iter_body_chunks()])
 
-    async def chunks(self) -> AsyncIterator[bytes]:
+    async def iter_body_chunks(self) -> AsyncIterator[bytes]:
         try:
             async for chunk in self._response.aiter_bytes():
                 yield chunk

@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.client.defaults import find_saved_cluster
-from ringrift_cluster.client.destinations import draft_for
+from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.security.certs import (
     LOOPBACK_HOSTS,
@@ -83,7 +83,7 @@ def write_files(*files: tuple[Path, bytes, int]) -> None:
             # The stack renames the last draft first.
             for path, data, mode in reversed(files):
                 path.parent.mkdir(exist_ok=True, mode=0o700)
-                draft = drafts.enter_context(draft_for(path, suffix=f".{os.getpid()}"))
+                draft = drafts.enter_context(write_via_draft_file(path, suffix=f".{os.getpid()}"))
                 with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
                     out.write(data)
     except OSError as error:

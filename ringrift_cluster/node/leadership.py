@@ -11,7 +11,7 @@ from ringrift_cluster.node.lifecycle import NodeShutdown
 from ringrift_cluster.node.parts import SupervisedTask
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import encode_command
-from statemachine.commands.cluster import RecordAct
+from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.queries import ELECTED
 from statemachine.replica import OutcomeUnknown, Replica, ReplicaError
 
@@ -52,7 +52,7 @@ async def record_elections(replica: Replica) -> None:
         status = replica.status()
         if status.role == "leader" and status.ready and status.term != recorded_term:
             # This command exists at every feature level.
-            command = RecordAct(by=status.node_id, act=ELECTED, target=str(status.term))
+            command = RecordAuditEvent(by=status.node_id, act=ELECTED, target=str(status.term))
             try:
                 await replica.propose([encode_command(command)])
                 recorded_term = status.term

@@ -14,7 +14,7 @@ from statemachine.schema.work import Work
 from statemachine.types import HEX_OR_NOTHING, Id, Needs, Priority, Short
 
 
-def with_spec_defaults(item: Work) -> Work:
+def fill_in_spec_defaults(item: Work) -> Work:
     """Return a work item, for encoding only, whose `spec` includes the fields that have their default values."""
     spec: Any = {"kind": item.spec.__struct_config__.tag, **structs.asdict(item.spec)}
     return structs.replace(item, spec=spec)

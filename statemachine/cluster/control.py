@@ -10,8 +10,14 @@ from msgspec.structs import replace
 
 from statemachine.accounting import prices
 from statemachine.cluster import tokens
-from statemachine.commands import Command, Once, command_wire_name, unwrap_command
-from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
+from statemachine.commands import Command, IdempotentCommand, command_wire_name, unwrap_command
+from statemachine.commands.cluster import (
+    ChangeSetting,
+    ConfigureVoters,
+    PauseCluster,
+    RaiseFeatureLevel,
+    RecordAuditEvent,
+)
 from statemachine.errors import Code, Done, Refused
 from statemachine.feature_levels import EVENT_DETAILS, PRICE_HISTORY, REGISTRATION_DEADLINES
 from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
@@ -36,8 +42,8 @@ def emit_operator_act(txn: Txn, by: str, cmd: Struct) -> None:
     txn.emit(OPERATOR_ACTED, by, act=str(cmd.__struct_config__.tag), target=target)
 
 
-@handles(RecordAct)
-def record_audit_event(txn: Txn, cmd: RecordAct) -> bool:
+@handles(RecordAuditEvent)
+def record_audit_event(txn: Txn, cmd: RecordAuditEvent) -> bool:
     txn.emit(OPERATOR_ACTED, cmd.by, act=cmd.act, target=cmd.target)
     return True
 
@@ -170,7 +176,7 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
     return cmd.level
 
 
-def stored_request_result(txn: Txn, cmd: Once) -> Done | None:
+def stored_request_result(txn: Txn, cmd: IdempotentCommand) -> Done | None:
     """Return the stored result of an earlier command with this request ID, or None."""
     row = txn.requests.get(cmd.request)
     if row is None:
@@ -180,7 +186,7 @@ def stored_request_result(txn: Txn, cmd: Once) -> Done | None:
     return _results.decode(row.result)
 
 
-def refuse_expired_request(txn: Txn, cmd: Once) -> None:
+def refuse_expired_request(txn: Txn, cmd: IdempotentCommand) -> None:
     if cmd.expires_at_ms <= txn.now_ms:
         raise Refused(
             Code.EXPIRED,
@@ -191,7 +197,7 @@ def refuse_expired_request(txn: Txn, cmd: Once) -> None:
         raise Refused(Code.LIMIT, f"too many stored request IDs (limit {txn.state.limits.requests}); try again later")
 
 
-def store_request_result(txn: Txn, cmd: Once, result: Done) -> None:
+def store_request_result(txn: Txn, cmd: IdempotentCommand, result: Done) -> None:
     row = Request(cmd.request, cmd.expires_at_ms, msgspec.msgpack.encode(result), command_wire_name(cmd.command))
     txn.requests.put(cmd.request, row)
 

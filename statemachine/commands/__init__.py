@@ -48,7 +48,7 @@ from statemachine.types import Id, Natural, Short
 T = TypeVar("T")
 
 
-class Once(CommandStruct, frozen=True, tag="once"):
+class IdempotentCommand(CommandStruct, frozen=True, tag="once"):
     """Run a command at most once. The result is stored under the request ID until the request expires."""
 
     request: Id
@@ -56,11 +56,11 @@ class Once(CommandStruct, frozen=True, tag="once"):
     command: Effect
 
 
-class Signed(CommandStruct, frozen=True, tag="signed"):
+class SignedCommand(CommandStruct, frozen=True, tag="signed"):
     """Atomically run a command and emit an audit event that identifies the token that was used."""
 
     by: Short
-    command: Effect | Once
+    command: Effect | IdempotentCommand
 
 
 def _walk_subclasses(parent: type[BaseCommand]) -> Iterator[type[BaseCommand]]:
@@ -69,7 +69,7 @@ def _walk_subclasses(parent: type[BaseCommand]) -> Iterator[type[BaseCommand]]:
         yield from _walk_subclasses(subclass)
 
 
-#: All commands except the wrappers `Once` and `Signed`. `Effect` is their union.
+#: All commands except the wrappers `IdempotentCommand` and `SignedCommand`. `Effect` is their union.
 COMMAND_TYPES = tuple(_walk_subclasses(BaseCommand))
 
 if TYPE_CHECKING:
@@ -77,15 +77,15 @@ if TYPE_CHECKING:
 else:
     __getattr__ = old_names.module_getattr(__name__)
     Effect = reduce(or_, COMMAND_TYPES)
-Command = Effect | Once | Signed
+Command = Effect | IdempotentCommand | SignedCommand
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def unwrap_command(command: Command) -> Effect:
-    """Return the command without its `Once` and `Signed` wrappers."""
-    while isinstance(command, Once | Signed):
+    """Return the command without its `IdempotentCommand` and `SignedCommand` wrappers."""
+    while isinstance(command, IdempotentCommand | SignedCommand):
         command = command.command
     return command
 

@@ -14,7 +14,7 @@ MAX_COMMAND_BYTES = 256 * 1024
 
 
 class CommandStruct(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, tag_field="kind", gc=False):
-    """The wire format of commands and of their wrappers, `Once` and `Signed`."""
+    """The wire format of commands and of their wrappers, `IdempotentCommand` and `SignedCommand`."""
 
 
 class BaseCommand(CommandStruct, frozen=True):

@@ -61,7 +61,7 @@ class RaiseFeatureLevel(BaseCommand, frozen=True, tag="cluster.feature"):
     level: Annotated[int, Meta(ge=1, le=1000)]
 
 
-class RecordAct(BaseCommand, frozen=True, tag="audit.record"):
+class RecordAuditEvent(BaseCommand, frozen=True, tag="audit.record"):
     """Record an operator action that is not a command, such as a shutdown or a leadership transfer."""
 
     required_level = BASE_LEVEL

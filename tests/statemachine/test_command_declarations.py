@@ -118,11 +118,11 @@ from statemachine.transitions import handles
 def return_work_id(txn, command):
     return command.work
 
-from statemachine.commands import Once, encode_command, required_feature_level
+from statemachine.commands import IdempotentCommand, encode_command, required_feature_level
 from statemachine.entries import encode_entry
 from statemachine.machine import StateMachine
 
-command = Once("request-1", 1000, AddWork99("w1", "task"))
+command = IdempotentCommand("request-1", 1000, AddWork99("w1", "task"))
 (result,) = StateMachine().apply(1, 1, encode_entry(1, 0, [encode_command(command)]))
 print(required_feature_level(command), result.value)
 """

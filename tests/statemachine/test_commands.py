@@ -12,8 +12,8 @@ import pytest
 from statemachine.commands import (
     CheckedCommand,
     Effect,
-    Once,
-    Signed,
+    IdempotentCommand,
+    SignedCommand,
     command_problem,
     decode_command,
     encode_command,
@@ -39,22 +39,26 @@ def refused_at_the_door(command: object, *words: str) -> None:
 
 
 def test_a_command_survives_its_wire_form():
-    for command in (add_work("w1", params={"a": "1"}), join_node("a", gpus=2), Once("r1", 10, claim_work("c1"))):
+    for command in (
+        add_work("w1", params={"a": "1"}),
+        join_node("a", gpus=2),
+        IdempotentCommand("r1", 10, claim_work("c1")),
+    ):
         assert decode_command(encode_command(command)) == command
 
 
 def test_a_command_needs_its_feature_level_in_whatever_it_is_wrapped(monkeypatch):
     monkeypatch.setattr(type(add_work("w1")), "required_level", 7)
     assert (
-        required_feature_level(Signed("ops", Once("r1", 10, add_work("w1"))))
+        required_feature_level(SignedCommand("ops", IdempotentCommand("r1", 10, add_work("w1"))))
         == required_feature_level(add_work("w1"))
         == 7
     )
-    assert required_feature_level(Once("r1", 10, claim_work("c1"))) == 1
+    assert required_feature_level(IdempotentCommand("r1", 10, claim_work("c1"))) == 1
 
 
 def test_every_command_has_exactly_one_transition():
-    assert set(HANDLERS) == {*get_args(Effect), Once, Signed}
+    assert set(HANDLERS) == {*get_args(Effect), IdempotentCommand, SignedCommand}
 
 
 def test_an_entry_is_spliced_from_encoded_commands_without_touching_them():
@@ -127,7 +131,7 @@ def test_a_request_id_cannot_wrap_another_request_id():
             "kind": "once",
             "request": "a",
             "expires_at_ms": 1,
-            "command": msgspec.to_builtins(Once("b", 1, add_work("w"))),
+            "command": msgspec.to_builtins(IdempotentCommand("b", 1, add_work("w"))),
         }
     )
     with pytest.raises(msgspec.ValidationError):

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from statemachine.commands import Once, Signed, unwrap_command
+from statemachine.commands import IdempotentCommand, SignedCommand, unwrap_command
 from statemachine.entries import decode_entry
 from statemachine.errors import Done
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
@@ -34,7 +34,7 @@ MAX_HISTORIES = 12
 #: Every command, table and status that the histories must reach.
 GOALS = frozenset(
     {
-        *(f"command {kind.__name__}" for kind in HANDLERS if kind not in (Once, Signed)),
+        *(f"command {kind.__name__}" for kind in HANDLERS if kind not in (IdempotentCommand, SignedCommand)),
         *(f"table {name}" for name in TABLES),
         *(f"work {status}" for status in WorkStatus),
         *(f"job {status}" for status in Actual),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from statemachine.commands.cluster import RaiseFeatureLevel, RecordAct
+from statemachine.commands.cluster import RaiseFeatureLevel, RecordAuditEvent
 from statemachine.commands.work import CancelWork
 from statemachine.queries import ELECTED, events_after, newest_events
 from statemachine.settings import Limits, Retention
@@ -73,13 +73,15 @@ def test_a_reader_resumes_after_the_last_number_it_saw():
 
 def test_the_newest_events_are_found_without_the_others():
     cluster = given(change_setting("limits", Limits(events=4)), *(add_claimable_work(f"w{n}") for n in range(6)))
-    cluster.apply_steps(RecordAct(by="b", act=ELECTED, target="7"))
+    cluster.apply_steps(RecordAuditEvent(by="b", act=ELECTED, target="7"))
     assert [e.kind for e in newest_events(cluster.state)] == ["LeaderElected", "WorkQueued", "WorkQueued", "WorkQueued"]
     assert next(newest_events(cluster.copy_via_snapshot().state)).key == "b"
 
 
 def test_a_change_of_leader_is_an_event_of_its_own():
-    cluster = given(RecordAct(by="b", act=ELECTED, target="7"), RecordAct(by="alice", act="shutdown", target="b"))
+    cluster = given(
+        RecordAuditEvent(by="b", act=ELECTED, target="7"), RecordAuditEvent(by="alice", act="shutdown", target="b")
+    )
     assert [(e.kind, e.key, e.detail) for e in events_after(cluster.state, 0)] == [
         ("LeaderElected", "b", {"term": "7"}),
         ("OperatorActed", "alice", {"act": "shutdown", "target": "b"}),

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import strategies
 from msgspec import Meta, Struct
 
-from statemachine.commands import Once, Signed
+from statemachine.commands import IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.errors import Code, Halt
 from statemachine.machine import StateMachine
@@ -175,12 +175,12 @@ def test_a_group_above_the_clusters_level_is_no_setting_and_is_not_named():
 
 
 @pytest.mark.parametrize(
-    "wrap", [lambda c: c, lambda c: Signed("root", Once("r1", 60_000, c))], ids=["bare", "wrapped"]
+    "wrap", [lambda c: c, lambda c: SignedCommand("root", IdempotentCommand("r1", 60_000, c))], ids=["bare", "wrapped"]
 )
 def test_a_release_below_the_clusters_level_stops_at_a_setting_that_it_does_not_know(wrap):
     with release():
         cluster = given(RaiseFeatureLevel(LATER), changed({"part": {}}))
-        cluster.apply_steps(Once("r0", 60_000, changed({"part": {"size": 1}}, "controller/y")))
+        cluster.apply_steps(IdempotentCommand("r0", 60_000, changed({"part": {"size": 1}}, "controller/y")))
         cluster.when(wrap(changed({"part": {}, "limit": 7})))
     with older():
         behind = StateMachine()

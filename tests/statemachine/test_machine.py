@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from statemachine import machine
-from statemachine.commands import Command, Once
+from statemachine.commands import Command, IdempotentCommand
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.entries import decode_entry, encode_entry
@@ -95,7 +95,7 @@ def test_a_transition_that_fails_unforeseen_is_dropped_whole_and_the_log_goes_on
     monkeypatch.setitem(machine.HANDLERS, CancelWork, torn)
     cluster.assert_refused(CancelWork("w1"), Code.INTERNAL, "CancelWork", "KeyError")
     assert cluster.machine.internal_errors == 1
-    cluster.assert_refused(Once("r1", 10_000, CancelWork("w1")), Code.INTERNAL)
+    cluster.assert_refused(IdempotentCommand("r1", 10_000, CancelWork("w1")), Code.INTERNAL)
     monkeypatch.undo()
     assert cluster.apply_steps(CancelWork("w1")) == "cancelled"
 

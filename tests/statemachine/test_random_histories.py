@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from statemachine import queries
 from statemachine import settings as cluster_settings
-from statemachine.commands import Command, Effect, Once
+from statemachine.commands import Command, Effect, IdempotentCommand
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
@@ -142,7 +142,7 @@ class Histories(RuleBasedStateMachine):
     def send(self, command: Command, again: bool = True) -> None:
         """Commit a command on every replica. Rejected and repeated commands must change nothing."""
         before = rows_digest(self.cluster.state)
-        recalled = isinstance(command, Once) and command.request in self.cluster.state.requests
+        recalled = isinstance(command, IdempotentCommand) and command.request in self.cluster.state.requests
         self._commit(command)
         result = self.cluster.last
         after = rows_digest(self.cluster.state)
@@ -155,7 +155,7 @@ class Histories(RuleBasedStateMachine):
         if again:
             self._commit(command)
             assert rows_digest(self.cluster.state) == after, f"{command} changed rows when it was repeated"
-            if isinstance(command, Once) and isinstance(result, Done):
+            if isinstance(command, IdempotentCommand) and isinstance(result, Done):
                 assert self.cluster.last == result
 
     def _commit(self, *commands: Command) -> None:
@@ -166,7 +166,7 @@ class Histories(RuleBasedStateMachine):
             assert self.twin.machine.chain == self.cluster.machine.chain, "the twin's chain went another way"
 
     def _count(self, command: Command, result: Done) -> None:
-        inner = command.command if isinstance(command, Once) else command
+        inner = command.command if isinstance(command, IdempotentCommand) else command
         if isinstance(inner, CompleteJob) and result.value.get("published") and "repeat" not in result.value:
             work = self.cluster.state.work[inner.job.rpartition(".")[0]]
             assert work.seq not in self.counted, "an item was completed twice"
@@ -535,7 +535,7 @@ class Histories(RuleBasedStateMachine):
         )
         command = data.draw(st.sampled_from(commands))
         remembered = request in self.cluster.state.requests
-        self.send(Once(request, max(self.cluster.now_ms + life, 0), command), again=not remembered)
+        self.send(IdempotentCommand(request, max(self.cluster.now_ms + life, 0), command), again=not remembered)
 
     # --- what always holds --------------------------------------------------------------------------
 

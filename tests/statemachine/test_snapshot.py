@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from statemachine import snapshot_format
-from statemachine.commands import Once
+from statemachine.commands import IdempotentCommand
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
@@ -69,7 +69,7 @@ def busy() -> StateMachineCluster:
         complete_job("w0", games=9, outputs=(games_file("shard", 9),)), fail_job("w1"), CancelWork("w4")
     )
     cluster.apply_steps(RecordMatch("m1", "square8_2p", build_pair_result(participant("m"), "random", wins=4)))
-    cluster.apply_steps(Once("r1", 600_000, add_work("w9")))
+    cluster.apply_steps(IdempotentCommand("r1", 600_000, add_work("w9")))
     cluster.apply_steps(ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r2"))
     cluster.apply_steps(StartGauntlet("g", "square8_2p", digest_of("m"), "random"))
     cluster.apply_steps(StartPlan("p", "square8_2p", Format.SWISS, (participant("m"), "random"), 2))

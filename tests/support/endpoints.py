@@ -43,7 +43,7 @@ class Endpoint:
 
     @property
     def bodies(self) -> tuple[Any, ...]:
-        return self.route.bodies
+        return self.route.request_body_types
 
     @property
     def answers(self) -> tuple[Any, ...]:

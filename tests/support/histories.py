@@ -19,7 +19,7 @@ import msgspec
 from statemachine import queries, snapshot_format
 from statemachine import settings as st
 from statemachine.accounting import speeds
-from statemachine.commands import Command, Once, Signed, encode_command
+from statemachine.commands import Command, IdempotentCommand, SignedCommand, encode_command
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -39,7 +39,13 @@ from statemachine.commands.branches import (
     TakeBackBranch,
     TakeOverBranch,
 )
-from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
+from statemachine.commands.cluster import (
+    ChangeSetting,
+    ConfigureVoters,
+    PauseCluster,
+    RaiseFeatureLevel,
+    RecordAuditEvent,
+)
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.jobs import (
     CompleteJob,
@@ -256,7 +262,7 @@ def _add(state: State, rng: random.Random) -> Iterator[Command]:
         gauntlet=rng.choice(list(state.gauntlets) or [""]) if kind == "evaluation" else "",
     )
     if rng.random() < 0.3:
-        yield Once(f"request{rng.randrange(40)}", state.now_ms + 8_000, command)
+        yield IdempotentCommand(f"request{rng.randrange(40)}", state.now_ms + 8_000, command)
     else:
         yield command
 
@@ -531,11 +537,11 @@ def _tokens(state: State, rng: random.Random) -> Iterator[Command]:
     level_4 = (CreateEphemeralJoinToken(made.name, made.sha256), RevokeJoinToken(joins[0] if joins else "token0"))
     yield rng.choice(
         (
-            Signed("root", made),
-            Signed("root", Once(f"request{rng.randrange(40)}", state.now_ms + 8_000, made)),
+            SignedCommand("root", made),
+            SignedCommand("root", IdempotentCommand(f"request{rng.randrange(40)}", state.now_ms + 8_000, made)),
             RevokeToken(rng.choice(list(state.tokens) or ["token0"]), "test"),
             RedeemToken(rng.choice(joins or ["token0"]), peer, digest_of(f"{peer}{rng.randrange(2)}")),
-            RecordAct("root", "shutdown", peer),
+            RecordAuditEvent("root", "shutdown", peer),
             *(level_4 if state.cluster.feature_level >= 4 else ()),
         )
     )

@@ -65,7 +65,7 @@ async def start_plan(
         if not 2 <= len(players) <= MAX_PLAYERS:
             raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(players)}")
         if duplicates := [player for player, count in Counter(players).items() if count > 1]:
-            name = roster.short_names(duplicates)[duplicates[0]]
+            name = roster.build_display_names(duplicates)[duplicates[0]]
             text = "to enter a model twice, give it different search settings, such as g12@gumbel-mcts:64"
             if extract_build_digest_prefix(duplicates[0]):
                 text = "both players have the same files and options; commit your changes, or give one an option"
@@ -122,12 +122,12 @@ def paginate_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[lis
 async def read_plan(call: RequestContext, name: str, view: View = View(), *, tests: bool) -> PlanDisplayData:
     """Read the tournament or A/B test with ID `name`, or the newest one if `name` is empty."""
     (plan_rows,) = await read_state(
-        call, lambda state: snapshot_plans(state, [find_plan(state, name, tests=tests)]), view
+        call, lambda state: copy_plans_for_display(state, [find_plan(state, name, tests=tests)]), view
     )
     return plan_rows
 
 
-def snapshot_plans(state: State, rows: Iterable[Plan]) -> list[PlanDisplayData]:
+def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[PlanDisplayData]:
     """Return the plans with copies of their results, which are safe to read outside the state machine's thread."""
     rosters: dict[str, PlayerNameResolver] = {}
     plan_rows = []
@@ -135,7 +135,7 @@ def snapshot_plans(state: State, rows: Iterable[Plan]) -> list[PlanDisplayData]:
         key = plan.spec.config
         if key not in rosters:
             rosters[key] = PlayerNameResolver(state, key)
-        names = rosters[key].short_names(plan.spec.players)
+        names = rosters[key].build_display_names(plan.spec.players)
         running_jobs = sum(
             state.work[item].status in LIVE_WORK for item in state.index.gauntlet_work.get(plan.spec.plan, ())
         )
@@ -149,7 +149,7 @@ async def record_external_games(
     """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
     def read_plan_and_players(state: State) -> tuple[PlanDisplayData, str, str, bool]:
-        (plan_rows,) = snapshot_plans(state, [find_plan(state, name, tests=tests)])
+        (plan_rows,) = copy_plans_for_display(state, [find_plan(state, name, tests=tests)])
         names = dict(zip(plan_rows.plan.spec.players, words, strict=True)) if tests else plan_rows.names
         a, b = (_resolve_player(names, word) for word in words)
         return plan_rows, a, b, body.game_id in state.matches

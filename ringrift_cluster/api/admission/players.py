@@ -138,7 +138,7 @@ class PlayerNameResolver:
 
         Raises Problem if a player is a baseline or uses another engine.
         """
-        names, default_engine = self.short_names(players), self.require_config().gate.harness
+        names, default_engine = self.build_display_names(players), self.require_config().gate.harness
         if self.options:
             raise Problem(
                 Code.INVALID, "options cannot be combined with @version, because `[play]` never receives them"
@@ -316,7 +316,7 @@ class PlayerNameResolver:
             f"generation such as g12, at least {MIN_DIGITS} leading digits of a model's sha256, {baseline_hint}"
         )
 
-    def short_names(self, players: Iterable[str]) -> dict[str, str]:
+    def build_display_names(self, players: Iterable[str]) -> dict[str, str]:
         """Return a unique display name for each player, such as `g12`. A non-default engine is appended."""
         default_engine = self._config.gate.harness if self._config is not None else ""
         generations = {digest: f"g{generation}" for generation, digest in self._generations.items()}
@@ -386,7 +386,7 @@ def resolve_model(state: State, word: str, config: str = "") -> str:
     return matches.popitem()[1]
 
 
-def short_names(state: State, digests: Iterable[str], derivation: Derivation | None) -> dict[str, str]:
+def build_model_display_names(state: State, digests: Iterable[str], derivation: Derivation | None) -> dict[str, str]:
     """Return display names, such as `g12`, for `digests` and for the models that played the derivation's games."""
     window = derivation.window if derivation is not None else None
     source_models = [source.name for source in window.models] if window is not None else []

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from ringrift_cluster.api.admission.match_plans import (
     PlanDisplayData,
     cancel_plan,
+    copy_plans_for_display,
     find_plan,
     paginate_plans,
     read_plan,
     record_external_games,
-    snapshot_plans,
     start_plan,
 )
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
@@ -157,7 +157,7 @@ async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbT
 
     def read_plan_and_counts(state: State) -> tuple[PlanDisplayData, dict[str, int]]:
         plan = find_plan(state, query.test_id, tests=True)
-        return snapshot_plans(state, [plan])[0], _sum_non_score_counts(state, plan.spec.plan)
+        return copy_plans_for_display(state, [plan])[0], _sum_non_score_counts(state, plan.spec.plan)
 
     plan_rows, counts = await read_state(call, read_plan_and_counts, query)
     return replace(_build_abtest_view(plan_rows), counts=counts)
@@ -177,7 +177,7 @@ async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> Sp
 
     def read_plan_and_matches(state: State) -> tuple[PlanDisplayData, list[Match]]:
         plan = find_plan(state, query.test_id, tests=True)
-        return snapshot_plans(state, [plan])[0], list_recorded_matches(state, plan.spec.plan)
+        return copy_plans_for_display(state, [plan])[0], list_recorded_matches(state, plan.spec.plan)
 
     plan_rows, matches = await read_state(call, read_plan_and_matches, query)
     view, plan = _build_abtest_view(plan_rows), plan_rows.plan
@@ -194,7 +194,7 @@ async def list_abtests(call: CurrentCall, query: Query[PlanFilter]) -> AbTestLis
 
     def read_abtest_page(state: State) -> tuple[list[PlanDisplayData], str]:
         rows, after = paginate_plans(state, query, tests=True)
-        return snapshot_plans(state, rows), after
+        return copy_plans_for_display(state, rows), after
 
     plans, after = await read_state(call, read_abtest_page, query)
     return AbTestList([_build_abtest_view(plan) for plan in plans], after)

@@ -16,7 +16,7 @@ from executors.agent.interactive.play import TooManyPlayRequests
 from executors.agent.interactive.show import GameDisplayError, TooManyShowRequestsError
 from executors.engines import positions
 from executors.engines.protocol import BadMove, NoTurn
-from ringrift_cluster.api.admission.players import resolve_model, short_names
+from ringrift_cluster.api.admission.players import build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
@@ -53,7 +53,7 @@ def list_game_files(state: CurrentState, query: Query[GamesFilter]) -> GamesFile
             raise Problem(Code.EXPIRED, f"the cursor's file {query.after!r} is no longer stored; restart the listing")
         newest_first = dropwhile(lambda key: key[0] >= last.seq, newest_first)
     artifacts = [state.artifacts[digest] for _, digest in islice(newest_first, query.limit)]
-    names = short_names(state, {artifact.parent for artifact in artifacts}, None)
+    names = build_model_display_names(state, {artifact.parent for artifact in artifacts}, None)
     files = [
         GamesFile(
             artifact.digest,
@@ -134,13 +134,13 @@ async def play_model_move(call: CurrentCall, body: Body[Playing]) -> Played | Re
 
     model, nodes = await read_state(call, find_model_and_nodes)
     if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
-        return await _play_locally(call, model, body)
+        return await _compute_move_on_this_node(call, model, body)
     request = ForwardedRequest("POST", "/games/play", body=msgspec.json.encode(replace(body, model=model.digest)))
     problem = Problem(Code.INELIGIBLE, "no schedulable node can run the model; run `ringrift-node nodes` to see why")
     for node in nodes:
         try:
             return (
-                await _play_locally(call, model, body)
+                await _compute_move_on_this_node(call, model, body)
                 if node == own_node_id
                 else to_streaming_response(await forward_request(call, node, request))
             )
@@ -151,7 +151,7 @@ async def play_model_move(call: CurrentCall, body: Body[Playing]) -> Played | Re
     raise problem
 
 
-async def _play_locally(call: RequestContext, model: Model, body: Playing) -> Played:
+async def _compute_move_on_this_node(call: RequestContext, model: Model, body: Playing) -> Played:
     """Compute the model's reply on this node. Raises Problem."""
     if call.services.files.play is None:
         raise Problem("unreachable", "cannot run the model: this node runs no jobs")

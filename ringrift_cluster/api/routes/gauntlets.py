@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_plans
-from ringrift_cluster.api.admission.players import PlayerNameResolver, short_names
+from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state, validate_status_filter
@@ -138,7 +138,7 @@ def list_gauntlets(state: CurrentState, query: Query[GauntletFilter]) -> Gauntle
         for player in (gauntlet.spec.candidate, gauntlet.spec.opponent)
     }
     readings = {gauntlet.spec.gauntlet: compute_sprt_statistic(state, gauntlet) for gauntlet in gauntlets}
-    return GauntletList(gauntlets, after, readings, short_names(state, models, None))
+    return GauntletList(gauntlets, after, readings, build_model_display_names(state, models, None))
 
 
 def _find_gauntlet(state: State, name: str) -> Gauntlet:

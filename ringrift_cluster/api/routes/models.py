@@ -5,7 +5,7 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from executors.jobs.templates import seed_for_work
-from ringrift_cluster.api.admission.players import PlayerNameResolver, resolve_model, short_names
+from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.openapi import refuses
@@ -67,7 +67,7 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
     gauntlets = [state.gauntlets[name] for name in state.index.tests.get(model.digest, ())]
     opponents = (participant_model_digest(test.spec.opponent) for test in gauntlets)
     opponent_results = _summarize_results_by_opponent(state, model)
-    names = short_names(
+    names = build_model_display_names(
         state,
         (
             model.digest,

@@ -17,9 +17,9 @@ from ringrift_cluster.api.forward import (
     ForwardBody,
     ForwardedRequest,
     ForwardedResponse,
-    as_framed_response,
+    encode_response_as_frames,
     forward_request,
-    response_with_deadline,
+    limit_response_duration,
     send_directly,
     to_streaming_response,
     voter_addresses,
@@ -131,7 +131,7 @@ async def forward_to_node(call: CurrentCall, body: Body[ForwardBody]) -> Forward
     response = await send_directly(call, body.node_id, body.request)
     if response is None:
         raise Problem("no_channel", f"node {body.node_id!r} has no open channel to this voter")
-    return as_framed_response(response)
+    return encode_response_as_frames(response)
 
 
 class RelayStatusQuery(Struct, frozen=True, forbid_unknown_fields=True):
@@ -199,7 +199,7 @@ def _add_relay_route(what: Literal["health", "ready", "status", "metrics"], summ
                 response = await forward_request(call, node_id, request)
         except TimeoutError:
             raise Problem("unreachable", f"node {node_id!r} did not respond within {RELAY_TIMEOUT_S:g} s") from None
-        return to_streaming_response(response_with_deadline(response, RELAY_TIMEOUT_S))
+        return to_streaming_response(limit_response_duration(response, RELAY_TIMEOUT_S))
 
 
 _add_relay_route("health", "Check whether another node's process is alive")

@@ -37,7 +37,7 @@ from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournamentStarted,
     Standing,
 )
-from statemachine.commands import Signed
+from statemachine.commands import SignedCommand
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Code, Rejected
 from statemachine.replica import Consistency
@@ -123,7 +123,7 @@ async def cancel_ssh_tournament(call: CurrentCall, body: Body[SshTournamentCance
     open_items = [item for item in items if item.status in OPEN_WORK]
     reason, by = body.reason or f"the tournament {body.run_id} was cancelled", call.caller.name
     commands = [CancelWork(item.work, reason) for item in open_items]
-    results = await propose(call, [Signed(by, command) for command in commands] if by else commands)
+    results = await propose(call, [SignedCommand(by, command) for command in commands] if by else commands)
     # A rejected cancellation means that the item has just completed, so its games count.
     cancelled = [item for item, result in zip(open_items, results, strict=True) if not isinstance(result, Rejected)]
     stopping = sum(item.status in LIVE_WORK for item in cancelled)

@@ -168,7 +168,9 @@ def list_tournaments(state: CurrentState, query: Query[PlanFilter]) -> Tournamen
 
 def _summarize_tournament(state: State, plan: Plan) -> TournamentLine:
     spec, players = plan.spec, len(plan.spec.players)
-    winner_name = PlayerNameResolver(state, spec.config).short_names(spec.players)[plan.winner] if plan.winner else ""
+    winner_name = (
+        PlayerNameResolver(state, spec.config).build_display_names(spec.players)[plan.winner] if plan.winner else ""
+    )
     return TournamentLine(
         spec.plan,
         spec.config,

@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 from fastapi import APIRouter
 
-from ringrift_cluster.api.admission.players import short_names
+from ringrift_cluster.api.admission.players import build_model_display_names
 from ringrift_cluster.api.admission.work import (
     ItemWarningBuilder,
     apply_config_defaults,
@@ -45,7 +45,7 @@ from ringrift_cluster.protocol.work import (
     WorkFilter,
     WorkItems,
     WorkView,
-    with_spec_defaults,
+    fill_in_spec_defaults,
 )
 from statemachine import queries
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork, RetryWork
@@ -195,7 +195,7 @@ def list_pending_work_items(state: CurrentState, query: Query[PendingPage]) -> P
     """List pending work items, highest priority first."""
     total = state.index.work_by_status[WorkStatus.PENDING]
     items = queries.pending_work_items(state, query.work_type, query.limit)
-    return PendingItems([with_spec_defaults(item) for item in items], total)
+    return PendingItems([fill_in_spec_defaults(item) for item in items], total)
 
 
 def find_items_with_active_jobs(state: State) -> Iterator[Work]:
@@ -246,7 +246,7 @@ def list_work_items(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
     if statuses <= LIVE_WORK and not query.after:
         items = {item.work: item for item in sorted(find_items_with_active_jobs(state), key=lambda item: item.seq)}
     page, cursor = paginate(items, query, matches_query)
-    return WorkItems([with_spec_defaults(item) for item in page], cursor)
+    return WorkItems([fill_in_spec_defaults(item) for item in page], cursor)
 
 
 #: Maximum number of jobs included in the response for one work item.
@@ -266,10 +266,10 @@ def get_work_item(state: CurrentState, work_id: str, query: Query[View]) -> Work
     digests = [work_input.digest for work_input in item.spec.inputs] + (
         [item.reproduces.model] if item.reproduces else []
     )
-    names = short_names(state, digests, derivation)
+    names = build_model_display_names(state, digests, derivation)
     members = (
         gang_members.list_gang_members(state.jobs, latest_job) if latest_job is not None and latest_job.gang else []
     )
     why = SchedulingExplainer(state).explain_item(item)
     job = state.jobs.get(item.job)
-    return WorkView(with_spec_defaults(item), why, job, jobs, derivation, names, members, state.billing.currency)
+    return WorkView(fill_in_spec_defaults(item), why, job, jobs, derivation, names, members, state.billing.currency)

@@ -36,7 +36,7 @@ from ringrift_cluster.cli.render.format import format_byte_size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
-from ringrift_cluster.client.destinations import draft_for, draft_for_stream, follow_links
+from ringrift_cluster.client.destinations import follow_links, write_stream_via_draft_file, write_via_draft_file
 from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, normalized_host, parse_member
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
@@ -127,7 +127,7 @@ def back_up_cluster(
 @contextmanager
 def _stage_backup_for_file(name: str) -> Iterator[Path]:
     path = Path(name).expanduser()
-    with draft_for(path) as draft:
+    with write_via_draft_file(path) as draft:
         yield draft
     sync_directory(follow_links(path).parent)
 
@@ -142,7 +142,7 @@ def _stage_backup_for_stream(name: str, label: str) -> Iterator[Path]:
                 f"{label} also receives stderr, whose messages would corrupt the backup; redirect stderr elsewhere.",
                 EXIT_USAGE,
             )
-        with draft_for_stream(stream) as draft:
+        with write_stream_via_draft_file(stream) as draft:
             yield draft
 
 

@@ -80,7 +80,11 @@ def open_download_destination(call: CliContext, out: str, default_name: str) -> 
     if out == STDOUT and call.as_json:
         raise fail("--json cannot be combined with --out -.", EXIT_USAGE)
     if is_stream(out):
-        with _report_write_errors(out), open_stream(out) as stream, destinations.draft_for_stream(stream) as draft:
+        with (
+            _report_write_errors(out),
+            open_stream(out) as stream,
+            destinations.write_stream_via_draft_file(stream) as draft,
+        ):
             yield draft
             if draft.is_dir():
                 raise fail(f"{default_name} is a directory; specify a path for it with --out.", EXIT_USAGE)

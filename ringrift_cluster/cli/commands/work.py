@@ -47,7 +47,7 @@ from ringrift_cluster.protocol.work import (
     NewWork,
     WorkFilter,
     WorkView,
-    with_spec_defaults,
+    fill_in_spec_defaults,
 )
 from statemachine.types import HEX, Needs
 
@@ -221,7 +221,7 @@ def list_work_items(
     query = WorkFilter(status=status, work_type=work_type, config=config, limit=limit, after=after)
     page = call.client.work_list(query)
     if call.as_json:
-        page = msgspec.structs.replace(page, items=[with_spec_defaults(item) for item in page.items])
+        page = msgspec.structs.replace(page, items=[fill_in_spec_defaults(item) for item in page.items])
     columns = (
         "work=spec.work type=spec.work_type config=spec.config status when:ago priority=spec.priority attempts job "
         "reason"
@@ -242,7 +242,7 @@ def show_work_item(call: CliContext, work_id: Item) -> None:
     """Show a work item's status and result."""
     view = call.client.work(work_id)
     if call.as_json:
-        view = msgspec.structs.replace(view, work=with_spec_defaults(view.work))
+        view = msgspec.structs.replace(view, work=fill_in_spec_defaults(view.work))
     call.emit(view, lambda value: _format_work_item_details(value, call.client.raft_state().clock_ms))
 
 

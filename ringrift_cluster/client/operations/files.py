@@ -8,7 +8,7 @@ from typing import BinaryIO, Literal
 
 import msgspec
 
-from ringrift_cluster.client.destinations import draft_for
+from ringrift_cluster.client.destinations import write_via_draft_file
 from ringrift_cluster.client.errors import Refused
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
 from ringrift_cluster.client.paths import build_resource_path
@@ -57,7 +57,7 @@ def stream_artifact(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
 
 def download_file(session: Session, digest: str, path: Path) -> Flow[int]:
     """Download an artifact and return its size in bytes. `path` receives only complete, verified data."""
-    with draft_for(path) as draft, draft.open("wb") as file:
+    with write_via_draft_file(path) as draft, draft.open("wb") as file:
         return (yield from stream_artifact(session, digest, file))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, Literal
 
-from ringrift_cluster.client.destinations import draft_for, follow_links, is_stream
+from ringrift_cluster.client.destinations import follow_links, is_stream, write_via_draft_file
 from ringrift_cluster.client.errors import Invalid, NotFound
 from ringrift_cluster.client.operations.files import stream_artifact
 from ringrift_cluster.client.operations.operation import OperationGroup, operation
@@ -138,7 +138,7 @@ def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]
     from executors.storage import directory_archive  # Imported lazily because most commands do not need tarfile.
     from executors.storage.tar_extraction import TreeArchiveError
 
-    with draft_for(path) as draft:
+    with write_via_draft_file(path) as draft:
         with draft.open("wb") as file:
             size = yield from stream_artifact(session, digest, file)
         if not directory_archive.is_archive(draft):
@@ -172,7 +172,7 @@ def _download_as_separate_files(
 
 def _download_into_one_file(session: Session, files: Sequence[OutputFile], path: Path) -> Flow[Downloaded]:
     games, missing = 0, list[str]()
-    with draft_for(path) as draft:
+    with write_via_draft_file(path) as draft:
         with draft.open("w+b") as output:
             for file in files:
                 start = output.tell()

@@ -12,8 +12,8 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands import Once, Signed
-from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel, RecordAct
+from statemachine.commands import IdempotentCommand, SignedCommand
+from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel, RecordAuditEvent
 from statemachine.replica import NoLeader
 from statemachine.types import Scope
 from tests.ringrift_cluster.api.guarded import ROOT, bearer, proposed
@@ -27,8 +27,11 @@ async def test_an_act_is_recorded_under_the_name_of_the_token_that_asks(
     door: httpx.AsyncClient, guarded: Services
 ) -> None:
     caller = Caller("admin", Scope.ADMIN)
-    guarded.authorizer.authorize_command(caller, RecordAct("admin", "backup", "all"))
-    for forged in (RecordAct("alice", "backup", "all"), Once("r", 1_000, RecordAct("alice", "backup", "all"))):
+    guarded.authorizer.authorize_command(caller, RecordAuditEvent("admin", "backup", "all"))
+    for forged in (
+        RecordAuditEvent("alice", "backup", "all"),
+        IdempotentCommand("r", 1_000, RecordAuditEvent("alice", "backup", "all")),
+    ):
         with pytest.raises(Problem, match="alice") as refusal:
             guarded.authorizer.authorize_command(caller, forged)
         assert refusal.value.code == "forbidden"
@@ -47,7 +50,7 @@ async def test_every_act_of_an_operator_leaves_an_event_with_the_name_of_the_tok
     await door.post("/admin/election/start", json={"target": "b"}, headers=admin)
     await door.post("/admin/shutdown", headers=admin)
     await proposed(door, "admin", PauseCluster(False))
-    await proposed(door, "admin", Signed("admin", PauseCluster(False)))
+    await proposed(door, "admin", SignedCommand("admin", PauseCluster(False)))
     await door.post("/work/add", json={"work_type": "export"}, headers=admin)
     await door.post("/admin/drain", json={"node_id": "unknown"}, headers=admin)
     assert acts(replica) == [

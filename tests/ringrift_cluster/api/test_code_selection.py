@@ -19,7 +19,7 @@ from ringrift_cluster.config.settings_profiles import builtin_job_templates
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands import COMMAND_TYPES, Command, Once, Signed
+from statemachine.commands import COMMAND_TYPES, Command, IdempotentCommand, SignedCommand
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob, StopJob
@@ -201,8 +201,8 @@ SPACE = (Dimension("p0", "0", "1"),)
     [
         OVERRIDE,
         replace(OVERRIDE, template=""),
-        Once("r", 10**6, OVERRIDE),
-        Signed("submit", Once("r", 10**6, OVERRIDE)),
+        IdempotentCommand("r", 10**6, OVERRIDE),
+        SignedCommand("submit", IdempotentCommand("r", 10**6, OVERRIDE)),
         AddWork2("w", "x", template="t", depends_on=("sp-0",), takes=(Take("tree", "sp-0"),)),
         AddWork2("w", "x", template="t", depends_on=("sp-0",), takes=(Take("run", "sp-0", "*"),)),
         StartSearch("s", SPACE, OVERRIDE, "loss"),

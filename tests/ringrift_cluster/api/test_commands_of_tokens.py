@@ -12,7 +12,7 @@ from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import settings
-from statemachine.commands import COMMAND_TYPES, Command, Effect, Once, Signed
+from statemachine.commands import COMMAND_TYPES, Command, Effect, IdempotentCommand, SignedCommand
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -89,7 +89,7 @@ OTHERS: list[Command] = [
     ReportMemberReady("sp-0.1", 1),
     RestartJob("sp-0.1", 1, 1, "cuda", "CUDA error"),
     RenewJobs((JobProgress("sp-0.1", 1),)),
-    Once("r-1", 10**9, ClaimWork("c-9", "gpu-2")),
+    IdempotentCommand("r-1", 10**9, ClaimWork("c-9", "gpu-2")),
 ]
 
 
@@ -168,9 +168,9 @@ async def test_a_file_is_registered_for_the_node_that_took_it_whoever_brought_it
         ("submit", DrainPeer("gpu-1", True)),
         ("node", AddWork("w", "export")),
         ("node", PauseCluster(True)),
-        ("submit", Signed("admin", PauseCluster(True))),
-        ("submit", Once("r-2", 10**9, PauseCluster(True))),
-        ("admin", Signed("root", PauseCluster(True))),
+        ("submit", SignedCommand("admin", PauseCluster(True))),
+        ("submit", IdempotentCommand("r-2", 10**9, PauseCluster(True))),
+        ("admin", SignedCommand("root", PauseCluster(True))),
         ("read", RedeemToken("join", "gpu-7", "ab" * 32)),
     ],
 )

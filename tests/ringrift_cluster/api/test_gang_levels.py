@@ -6,7 +6,7 @@ import pytest
 
 from ringrift_cluster.api.feature_levels import required_level_including_settings
 from ringrift_cluster.raft.proposals import _validate_commands
-from statemachine.commands import Command, Once, Signed
+from statemachine.commands import Command, IdempotentCommand, SignedCommand
 from statemachine.commands.searches import StartSearch
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
@@ -17,7 +17,7 @@ from tests.support.gangs import gang_item
 def commands_with_needs(nodes: int) -> list[Command]:
     item = gang_item("w", nodes=nodes)
     search = StartSearch("s", (Dimension("x", "0", "1"),), item, "loss")
-    return [item, search, Signed("root", Once("r", 1, search))]
+    return [item, search, SignedCommand("root", IdempotentCommand("r", 1, search))]
 
 
 def test_the_api_and_the_leader_refuse_a_gang_at_level_3() -> None:

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.client.destinations import draft_for
+from ringrift_cluster.client.destinations import write_via_draft_file
 from tests.support.pipes import named_pipe
 
 
 def write(path: Path, content: bytes = b"new") -> None:
-    with draft_for(path) as draft:
+    with write_via_draft_file(path) as draft:
         draft.write_bytes(content)
 
 
 def write_and_fail(path: Path) -> None:
-    with draft_for(path) as draft:
+    with write_via_draft_file(path) as draft:
         draft.write_bytes(b"half")
         raise InterruptedError
 
@@ -50,7 +50,7 @@ def test_a_failure_leaves_the_destination_unchanged(tmp_path: Path) -> None:
 def test_a_leftover_draft_is_never_delivered_or_written_through(tmp_path: Path) -> None:
     write(other := tmp_path / "other", b"other")
     (tmp_path / "file.part").symlink_to(other)
-    with draft_for(tmp_path / "file"):
+    with write_via_draft_file(tmp_path / "file"):
         pass
     assert [(path, path.read_bytes()) for path in tmp_path.iterdir()] == [(other, b"other")]
 
@@ -90,6 +90,6 @@ def test_an_unusable_destination_is_refused_before_the_work_starts(
     with socket.socket(socket.AF_UNIX) as server, named_pipe(Path("disk")):
         server.bind("socket")
         before = {path: path.lstat().st_ino for path in tmp_path.iterdir()}
-        with pytest.raises(OSError, match=name), draft_for(Path(name)):
+        with pytest.raises(OSError, match=name), write_via_draft_file(Path(name)):
             pytest.fail("the destination was accepted")
         assert {path: path.lstat().st_ino for path in tmp_path.iterdir()} == before

@@ -17,7 +17,7 @@ from ringrift_cluster.raft.messages import (
     RequestVote,
     Vote,
 )
-from statemachine.commands import Once, encode_command
+from statemachine.commands import IdempotentCommand, encode_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
@@ -115,7 +115,7 @@ class TestTheListInEffect:
 
     def test_no_command_changes_it(self, tmp_path):
         leader = Leading(tmp_path)
-        for command in (ConfigureVoters(voters("a")), Once("r", 10**9, ConfigureVoters(voters("a")))):
+        for command in (ConfigureVoters(voters("a")), IdempotentCommand("r", 10**9, ConfigureVoters(voters("a")))):
             said: list[object] = []
             leader.node.submit([encode_command(command)], 1.0, said.append)
             leader.turn()

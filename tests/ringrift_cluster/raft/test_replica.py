@@ -17,7 +17,7 @@ from ringrift_cluster.raft.recovery import read_state_offline
 from ringrift_cluster.raft.snapshots import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
-from statemachine.commands import Signed, encode_command
+from statemachine.commands import SignedCommand, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
@@ -52,7 +52,7 @@ async def test_commands_are_committed_at_any_voter_and_seen_at_all(tmp_path):
 async def test_a_node_whose_release_cannot_read_the_log_is_not_let_in(tmp_path):
     def joining(level: int) -> bytes:
         facts = PeerFacts(release="0.1.0", feature_level=level)
-        return encode_command(Signed("f1", JoinPeer("f1", 1, "boot", "follower", "", facts)))
+        return encode_command(SignedCommand("f1", JoinPeer("f1", 1, "boot", "follower", "", facts)))
 
     async with Loopback(tmp_path, "a") as cluster:
         await cluster.start()

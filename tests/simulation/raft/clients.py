@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from ringrift_cluster.raft.proposals import Outcome
 from ringrift_cluster.raft.voter import Voter
-from statemachine.commands import Once, encode_command
+from statemachine.commands import IdempotentCommand, encode_command
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done
 from statemachine.machine import StateMachine
@@ -64,7 +64,7 @@ class Client:
             params={"n": "x" * 40},
             ttl_ms=int(self._requests % 10 == 0),
         )
-        return encode_command(Once(request=request, expires_at_ms=FAR_MS, command=item))
+        return encode_command(IdempotentCommand(request=request, expires_at_ms=FAR_MS, command=item))
 
     def _attempt(self, request: str, attempt: int) -> None:
         command = self._command(request, str(attempt))

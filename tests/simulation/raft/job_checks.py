@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from statemachine.commands import Command, Once
+from statemachine.commands import Command, IdempotentCommand
 from statemachine.commands.jobs import CompleteJob
 from statemachine.entries import decode_entry
 from statemachine.errors import Rejected, Result
@@ -63,7 +63,7 @@ class JobChecks:
         return machine.chain
 
     def _take(self, command: Command, result: Result, index: int) -> None:
-        inner = command.command if isinstance(command, Once) else command
+        inner = command.command if isinstance(command, IdempotentCommand) else command
         if not isinstance(inner, CompleteJob) or isinstance(result, Rejected):
             return
         said = result.value

@@ -6,7 +6,7 @@ from random import Random
 
 from ringrift_cluster.raft.proposals import Outcome
 from statemachine import settings as st
-from statemachine.commands import Command, Once, encode_command
+from statemachine.commands import Command, IdempotentCommand, encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
@@ -107,7 +107,7 @@ class Operator:
 
     def _order(self, command: Command, rounds: int = 10) -> None:
         self._orders += 1
-        order = Once(f"order-{self._orders}", FAR_MS, command)  # type: ignore[arg-type]
+        order = IdempotentCommand(f"order-{self._orders}", FAR_MS, command)  # type: ignore[arg-type]
         self._attempt(encode_command(order), rounds)
 
     def _attempt(self, order: bytes, rounds: int) -> None:

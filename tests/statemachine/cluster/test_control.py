@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from statemachine import settings as st
 from statemachine.cluster.control import MAX_STEP_MS, undecodable_setting_error
-from statemachine.commands import Once
+from statemachine.commands import IdempotentCommand
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, ClaimWork
 from statemachine.errors import Code, Done
@@ -302,8 +302,8 @@ def test_a_changed_retention_applies_to_what_is_finished_already():
 # --- request ids ------------------------------------------------------------------------------------
 
 
-def once(command, request="r1", expires=60_000) -> Once:
-    return Once(request=request, expires_at_ms=expires, command=command)
+def once(command, request="r1", expires=60_000) -> IdempotentCommand:
+    return IdempotentCommand(request=request, expires_at_ms=expires, command=command)
 
 
 def test_a_retried_request_takes_effect_once_and_is_answered_alike():

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from statemachine import settings as st
 from statemachine.cluster.tokens import GRANTS
-from statemachine.commands import Once, Signed
-from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RecordAct
+from statemachine.commands import IdempotentCommand, SignedCommand
+from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RecordAuditEvent
 from statemachine.commands.peers import DrainPeer, JoinPeer, RemovePeer
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code, Done
@@ -148,20 +148,20 @@ def acts(cluster: StateMachineCluster) -> list[tuple[str, dict[str, str]]]:
 
 
 def test_a_signed_command_leaves_its_event_in_the_same_step():
-    cluster = given(join_node("a"), Signed("ops", DrainPeer("a", True, "new disk")))
+    cluster = given(join_node("a"), SignedCommand("ops", DrainPeer("a", True, "new disk")))
     assert cluster.state.peers["a"].draining
     assert acts(cluster) == [("ops", {"act": "peer.drain", "target": "a"})]
 
 
 def test_a_refused_command_leaves_no_such_event():
     cluster = given()
-    cluster.assert_refused(Signed("ops", DrainPeer("none", True)), Code.NOT_FOUND, "'none'")
+    cluster.assert_refused(SignedCommand("ops", DrainPeer("none", True)), Code.NOT_FOUND, "'none'")
     assert acts(cluster) == []
 
 
 def test_a_signed_command_under_a_request_id_is_noted_once():
     cluster = given()
-    once = Signed("ops", Once("r1", cluster.now_ms + 9_000, PauseCluster(True)))
+    once = SignedCommand("ops", IdempotentCommand("r1", cluster.now_ms + 9_000, PauseCluster(True)))
     cluster.apply_steps(once)
     cluster.apply_steps(once)
     assert cluster.last == Done(True)
@@ -169,11 +169,11 @@ def test_a_signed_command_under_a_request_id_is_noted_once():
 
 
 def test_an_unsigned_command_has_no_audit_event():
-    assert acts(given(join_node("a"), DrainPeer("a", True), Signed("", add_claimable_work("w")))) == []
+    assert acts(given(join_node("a"), DrainPeer("a", True), SignedCommand("", add_claimable_work("w")))) == []
 
 
 def test_an_action_without_a_command_is_audited():
-    cluster = given(RecordAct("ops", "shutdown", "a"))
+    cluster = given(RecordAuditEvent("ops", "shutdown", "a"))
     assert acts(cluster) == [("ops", {"act": "shutdown", "target": "a"})]
 
 

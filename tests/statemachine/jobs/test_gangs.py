@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from statemachine.commands import Command, Once, encode_command, required_feature_level
+from statemachine.commands import Command, IdempotentCommand, encode_command, required_feature_level
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gangs import MemberPlacement, PlaceGang, ReportMemberReady
@@ -123,7 +123,7 @@ def test_an_external_worker_cannot_claim_a_gang() -> None:
 
 
 def test_only_an_item_with_several_nodes_needs_level_4_or_changes_its_encoding() -> None:
-    assert required_feature_level(Once("r", 1, gang_item("w"))) == 4
+    assert required_feature_level(IdempotentCommand("r", 1, gang_item("w"))) == 4
     assert required_feature_level(StartSearch("s", (Dimension("x", "0", "1"),), gang_item("w"), "loss")) == 4
     assert required_feature_level(gang_item("w", nodes=1, gpus=2)) == 1
     assert b"nodes" not in encode_command(gang_item("w", nodes=1, gpus=2))

@@ -11,7 +11,7 @@ import pytest
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
-from statemachine.commands.cluster import RecordAct
+from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.queries import ELECTED
 from tests.support.memory_replica import MemoryReplica
 
@@ -43,7 +43,7 @@ async def test_the_margin_counts_only_voters_that_replicate(
     margin: int,
     lags: list[int | None],
 ) -> None:
-    replica.run(*(RecordAct(by=name, act=ELECTED, target=term) for name, term in (("b", "4"), ("a", "5"))))
+    replica.run(*(RecordAuditEvent(by=name, act=ELECTED, target=term) for name, term in (("b", "4"), ("a", "5"))))
     replica.says = replace(replica.says, node_id="f", role="follower", voters=VOTERS, voters_heard=VOTERS)
     services.voters = {name: f"http://127.0.0.1/{name}" for name in VOTERS}
 

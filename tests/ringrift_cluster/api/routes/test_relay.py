@@ -30,7 +30,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer
 from ringrift_cluster.api.context import NodeFileServices, NodeProcessControl, Services, ShutdownRequest
 from ringrift_cluster.api.examples import PEER
-from ringrift_cluster.api.forward import response_with_deadline
+from ringrift_cluster.api.forward import limit_response_duration
 from ringrift_cluster.cli.app import app as commands
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.protocol.problems import Problem, StreamInterrupted
@@ -418,8 +418,8 @@ async def test_unreadable_error_leaves_the_outcome_unknown(pair: Pair) -> None:
 async def test_relayed_response_that_never_ends_times_out(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     # Shorten only the body timeout, because the headers may be slow on a loaded machine.
     monkeypatch.setattr(
-        "ringrift_cluster.api.routes.relay.response_with_deadline",
-        lambda answer, seconds: response_with_deadline(answer, 0.01),
+        "ringrift_cluster.api.routes.relay.limit_response_duration",
+        lambda answer, seconds: limit_response_duration(answer, 0.01),
     )
     lying(pair, ResponseHead(200, "application/json"), b"{", ends=False)
     with pytest.raises(httpx.RemoteProtocolError):
