@@ -98,7 +98,7 @@ class Gateway:
         blobs: BlobStore,
         http: httpx.AsyncClient,
         options: AgentOptions,
-        keys: SshOptions,
+        ssh_options: SshOptions,
         cluster_id: Callable[[], str],
         host_poll_interval_s: float = HOST_POLL_INTERVAL_S,
     ) -> None:
@@ -113,16 +113,16 @@ class Gateway:
         self._blobs = blobs
         self._http = http
         self._options = options
-        self._keys = keys
+        self._ssh_options = ssh_options
         self._cluster_id = cluster_id
         self.hosts: dict[str, ManagedSshHost] = {}
         self._poll_interval_s = host_poll_interval_s
 
     async def run(self) -> None:
         """Apply the host settings until cancelled. Jobs then keep running, and the next run reattaches to them."""
-        if self._keys.known_hosts is not None:
+        if self._ssh_options.known_hosts is not None:
             with contextlib.suppress(OSError):  # The error is reported when a host is connected.
-                for warning in known_hosts.skipped_line_warnings(self._keys.known_hosts):
+                for warning in known_hosts.skipped_line_warnings(self._ssh_options.known_hosts):
                     log.warning("event=known_hosts_line_skipped detail=%s", warning)
         with ThreadPoolExecutor(4, "hosts-disk") as disk:
             limits = self._create_shared_limits(disk)
@@ -144,7 +144,7 @@ class Gateway:
             clock=host.HostClock(),
             disk=disk,
             connecting=asyncio.Semaphore(MAX_CONCURRENT_CONNECTS),
-            transfers=asyncio.Semaphore(self._keys.transfers),
+            transfers=asyncio.Semaphore(self._ssh_options.transfers),
             backoff=PeerBackoff(time.monotonic, random.Random()),
             limiter=RateLimiter(self._options.transfer_bytes_per_s),
             room=self._remaining_job_slots,
@@ -216,11 +216,11 @@ class Gateway:
 
     def _remaining_job_slots(self) -> int:
         """Return how many more jobs may start across all hosts."""
-        if not self._keys.jobs:
+        if not self._ssh_options.jobs:
             return 1_000_000
         agents = [entry.agent for entry in self.hosts.values() if entry.agent is not None]
         active_jobs = sum(runner.phase in ACTIVE_PHASES for agent in agents for runner in agent.runners.values())
-        return self._keys.jobs - active_jobs
+        return self._ssh_options.jobs - active_jobs
 
     # --- Per-host agents ---
 
@@ -285,7 +285,7 @@ class Gateway:
         except ValueError as error:
             raise HostUnreachable(f"setting host/{name}: {error}") from error
         config = Path(os.path.expanduser("~/.ssh/config"))  # noqa: PTH111 - the user may have no home directory
-        key = setting.key_file or self._keys.key_file
+        key = setting.key_file or self._ssh_options.key_file
         if not key and not os.access(config, os.R_OK):  # An SSH configuration file may specify the key.
             key = DEFAULT_KEY
         try:
@@ -300,7 +300,7 @@ class Gateway:
             user=setting.user,
             key_file=key_file,
             host_key=setting.host_key,
-            known_hosts=self._keys.known_hosts,
+            known_hosts=self._ssh_options.known_hosts,
             root=f"{setting.root}/{self._cluster_id()}/{name}",
             python=setting.python,
             config=config,

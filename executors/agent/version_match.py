@@ -30,7 +30,7 @@ OPENING_MOVES, OPENING_TRIES, MAX_MOVES = 4, 10, 1_000
 #: Maximum time that an engine may be idle while the other engine is thinking.
 IDLE_S = 3_600.0
 
-Ask = Callable[[str, Sequence[str]], Turn]
+QueryEngine = Callable[[str, Sequence[str]], Turn]
 
 
 class MatchError(Exception):
@@ -49,7 +49,7 @@ class MatchSide(Struct, frozen=True):
     params: dict[str, str] = {}
 
 
-def seat_assignments(players: int) -> list[str]:
+def list_seat_assignments(players: int) -> list[str]:
     """Return the seat assignments of a group: `ab` and `ba`, or with more players, each side in one seat against the
     rest.
     """
@@ -60,11 +60,13 @@ def seat_assignments(players: int) -> list[str]:
     return [*single_seat, *swapped]
 
 
-def random_unused_opening(ask: Ask, random: Random, used_openings: set[tuple[str, ...]]) -> tuple[str, ...]:
+def draw_unused_opening(
+    query_engine: QueryEngine, random: Random, used_openings: set[tuple[str, ...]]
+) -> tuple[str, ...]:
     """Return a random opening that this match has not used yet. Raises MatchError if none can be found."""
     for attempt in range(3 * OPENING_TRIES):
         moves: list[str] = []
-        while legal_moves := sorted(ask("a", moves).moves):
+        while legal_moves := sorted(query_engine("a", moves).moves):
             if len(moves) == OPENING_MOVES + attempt // OPENING_TRIES:
                 if tuple(moves) in used_openings:
                     break
@@ -74,13 +76,13 @@ def random_unused_opening(ask: Ask, random: Random, used_openings: set[tuple[str
     raise MatchError(f"cannot find another unused opening (openings used: {len(used_openings)}); play fewer games")
 
 
-def play_game_to_end(ask: Ask, seats: str, moves: Sequence[str]) -> str:
+def play_game_to_end(query_engine: QueryEngine, seats: str, moves: Sequence[str]) -> str:
     """Finish a game that starts with `moves`. Return the winner, `a` or `b`, or "" for a draw. Raises MatchError."""
     history, next_player = list(moves), len(moves) % len(seats)
     while len(history) < MAX_MOVES:
-        turn = ask(seats[next_player], history)
+        turn = query_engine(seats[next_player], history)
         if turn.moves and seats[turn.player - 1] != seats[next_player]:
-            turn = ask(seats[turn.player - 1], history)
+            turn = query_engine(seats[turn.player - 1], history)
         if not turn.moves:
             if len(turn.value) != len(seats):
                 reason = f"the final position must give the result as a `value` for each of the {len(seats)} players"
@@ -120,7 +122,7 @@ def build_match_result(groups: Sequence[Sequence[str]], seats: Sequence[str]) ->
 def _query_engine(programs: Mapping[str, EngineProcess], side: str, moves: Sequence[str]) -> Turn:
     """Query one side's engine. An error names that side, so that the other side is not blamed."""
     try:
-        return programs[side].turn(moves)
+        return programs[side].evaluate_position(moves)
     except (BadMove, NoTurn) as error:
         raise MatchError(f"player {side} cannot play: {error}") from error
 
@@ -136,7 +138,7 @@ def main(arguments: Sequence[str], folder: Path) -> None:
     parser.add_argument("--seed", type=int, default=0)
     options = parser.parse_args(arguments)
     sides = msgspec.json.decode(options.sides, type=tuple[MatchSide, MatchSide])
-    random, seats = Random(options.seed), seat_assignments(options.players)
+    random, seats = Random(options.seed), list_seat_assignments(options.players)
     programs: dict[str, EngineProcess] = {}
     groups: list[list[str]] = []
     used_openings: set[tuple[str, ...]] = set()
@@ -147,10 +149,10 @@ def main(arguments: Sequence[str], folder: Path) -> None:
                 programs[name] = EngineProcess(work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S)
             except NoTurn as error:
                 raise MatchError(f"player {name} cannot play: {error}") from error
-        ask = partial(_query_engine, programs)
+        query_engine = partial(_query_engine, programs)
         while len(groups) < options.groups:
-            opening_moves = random_unused_opening(ask, random, used_openings)
-            groups.append([play_game_to_end(ask, seating, opening_moves) for seating in seats])
+            opening_moves = draw_unused_opening(query_engine, random, used_openings)
+            groups.append([play_game_to_end(query_engine, seating, opening_moves) for seating in seats])
             print(f"{len(groups) * len(seats)} of {options.groups * len(seats)} games", flush=True)  # noqa: T201
     except MatchStopped:
         if not groups:
@@ -161,7 +163,7 @@ def main(arguments: Sequence[str], folder: Path) -> None:
         for program in programs.values():
             program.close()
         for program in programs.values():
-            program.wait()
+            program.wait_for_exit()
     stopped = {"stopped": True} if len(groups) < options.groups else {}
     write_atomically(folder / "result.json", msgspec.json.encode({**build_match_result(groups, seats), **stopped}))
 

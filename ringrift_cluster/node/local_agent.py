@@ -164,7 +164,7 @@ class LocalAgent:
     def expect_listing(self, digest: str) -> None:
         """Register this node's copy of a staged file once the cluster lists the file."""
         if (storage := self._storage_service()) is not None:
-            storage.expect_listing(digest)
+            storage.register_copy_once_listed(digest)
 
     async def read_game(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         """Return the positions of game `number` in an artifact.
@@ -173,7 +173,7 @@ class LocalAgent:
         """
         if self._games is None:
             raise GameDisplayError("the agent on this node has not started yet; retry in a moment")
-        return await self._games.positions(digest, number, within_s)
+        return await self._games.read_game_positions(digest, number, within_s)
 
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
         """Return a model's reply in a game against a human player. See `PlayEnginePool.play`."""
@@ -271,7 +271,7 @@ def make_agents(
         blobs=blobs,
         http=http,
         options=replace(options, ephemeral=False),
-        keys=SshOptions(config.ssh_key_file, config.ssh_known_hosts_file, config.ssh_jobs, config.ssh_transfers),
+        ssh_options=SshOptions(config.ssh_key_file, config.ssh_known_hosts_file, config.ssh_jobs, config.ssh_transfers),
         cluster_id=lambda: local.cluster_id,
     )
     return NodeAgents(local, gateway, blobs, options.disk_floor)

@@ -210,7 +210,9 @@ def _try_show_stage(
     """Try the `show` stage on the first game of the self-play trial."""
     started_at = time.monotonic()
     try:
-        positions = show.run(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
+        positions = (
+            show.run_show_program(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
+        )
     except GameDisplayError as error:
         return StageResult(stage.name, stage.template, str(error), folder=str(place))
     seconds = round(time.monotonic() - started_at, 2)
@@ -226,11 +228,11 @@ def _try_play_stage(
         try:
             game = EngineProcess(place / PLAY, program, model, key, stage.params)
             try:
-                while len(moves) < TRIAL_MOVES and (turn := game.turn(moves)).moves:
+                while len(moves) < TRIAL_MOVES and (turn := game.evaluate_position(moves)).moves:
                     moves.append(turn.choice)
             finally:
                 game.close()
-                game.wait()
+                game.wait_for_exit()
         except (NoTurn, BadMove) as error:
             return StageResult(stage.name, stage.template, str(error), folder=str(place))
     seconds = round(time.monotonic() - started_at, 2)

@@ -75,7 +75,7 @@ class Site:
             blobs=self.blobs,
             http=self.http,
             options=OPTIONS,
-            keys=self.keys,
+            ssh_options=self.keys,
             cluster_id=lambda: "c1",
             host_poll_interval_s=0.05,
         )

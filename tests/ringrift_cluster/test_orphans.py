@@ -75,7 +75,7 @@ async def check(node: StorageNode) -> None:
 async def audit(node: StorageNode) -> None:
     assert node.storage.audit is not None
     await node.storage.audit.run_if_due(0.0, skip_backoff=True)
-    await node.storage.orphans.report()
+    await node.storage.orphans.report_orphans()
 
 
 async def first_cluster(nodes: Site, bucket: Bucket | None = None) -> tuple[str, str, str]:
@@ -177,7 +177,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_s
         with monkeypatch.context() as patch, pytest.raises(OSError, match="disk"):
             patch.setattr(node.blobs, "digests", fail_listing)
             await check(node)
-        await node.storage.orphans.report()
+        await node.storage.orphans.report_orphans()
         assert nodes.cluster.state.cluster.orphaned_states == {"s": ()}
         await check(node)
         assert not nodes.cluster.state.cluster.orphaned_states
@@ -266,7 +266,7 @@ def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path
         assert await listed(nodes, "purge", "--kind", "games", "--yes") == {games}
         own = node.blobs.add(b"not an orphan")
         nodes.cluster.apply_commands(RegisterArtifact(second, 6, "model", CONFIG, "elsewhere"))
-        assert await node.storage.inventory.purge([first, second, own]) == [first]
+        assert await node.storage.inventory.purge_orphans([first, second, own]) == [first]
         assert node.blobs.digests() == {own}
         await check(node)
         assert (node.blobs.digests(), list(node.blobs.orphans.iterdir())) == ({second}, [])
@@ -375,7 +375,7 @@ def test_a_restored_cluster_takes_over_its_bucket_without_losing_a_file(
         assert nodes.cluster.state.index.champions == {CONFIG: second}
         assert (await node.fetch(second)).read_bytes() == b"second"
         assert node.storage.audit is not None
-        assert await node.storage.audit.purge([first, second]) == []
+        assert await node.storage.audit.purge_orphans([first, second]) == []
         assert await listed(nodes, "purge", "--yes") == {without_metadata}
         await audit(node)
         nodes.cluster.apply_commands(ForgetArtifact(games))

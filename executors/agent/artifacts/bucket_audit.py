@@ -13,7 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
-from executors.agent.artifacts.eviction import artifact_digests
+from executors.agent.artifacts.eviction import read_artifact_digests
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.replica_client import ReplicaClient
 from executors.backoff import Backoff
@@ -104,7 +104,7 @@ class BucketAudit:
 
     async def _audit_bucket(self) -> None:
         # Read the cluster state before listing the bucket, because a file is uploaded before it is reported.
-        digests = await self._cluster.read(partial(artifact_digests, holder=self.name))
+        digests = await self._cluster.read(partial(read_artifact_digests, holder=self.name))
         contents = await self._object_store.contents()
         unlisted = contents.files.keys() - digests.known
         self.contents = contents
@@ -131,16 +131,16 @@ class BucketAudit:
 
     async def _update_metadata(self) -> None:
         """Take ownership of orphans that the cluster now lists, and record changes in the status of models."""
-        listed = await self._cluster.listed(self._orphans)
+        listed = await self._cluster.find_registered_digests(self._orphans)
         await self._write_metadata(sorted(listed))
         self._forget_orphans(listed)
-        models = await self._cluster.metadata(await self._cluster.models(self.name))
+        models = await self._cluster.read_metadata(await self._cluster.list_models_of_holder(self.name))
         changed_records = [record for digest, record in models.items() if self._models.get(digest) != record]
         await _send_concurrent_requests(self._object_store.put_metadata, changed_records)
         self._models = models
 
     async def _write_metadata(self, digests: Sequence[str]) -> None:
-        records = await self._cluster.metadata(digests)
+        records = await self._cluster.read_metadata(digests)
         await _send_concurrent_requests(self._object_store.put_metadata, list(records.values()))
 
     async def _delete_objects(self, digests: Sequence[str], contents: BucketContents) -> None:
@@ -154,21 +154,21 @@ class BucketAudit:
             if not self._orphans:
                 self._audited_s = float("-inf")  # The next audit finishes the takeover.
 
-    async def orphans(self) -> set[str]:
+    async def list_orphans(self) -> set[str]:
         """Return the digests of the orphans that the last audit found. Raises ReplicaError."""
         orphans = self._orphans
         if not orphans:
             return set()
-        return orphans - await self._cluster.listed(orphans)
+        return orphans - await self._cluster.find_registered_digests(orphans)
 
-    async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
+    async def describe_orphans(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises BlobError."""
         contents = self.contents
         if not contents:
             return []
         return await _send_concurrent_requests(partial(self._object_store.describe, contents), digests)
 
-    async def purge(self, digests: Sequence[str]) -> list[str]:
+    async def purge_orphans(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises BlobError and ReplicaError."""
         contents = self.contents
         if contents is None:

@@ -62,7 +62,7 @@ class ClusterArtifactQueries:
             raise Stale(f"the voters now belong to cluster {current_id}, not {self.cluster_id}")
         return value
 
-    async def listed(self, digests: Collection[str]) -> set[str]:
+    async def find_registered_digests(self, digests: Collection[str]) -> set[str]:
         """Return the subset of `digests` that the local copy of the cluster state lists."""
         return await self.read(lambda state: {digest for digest in digests if digest in state.artifacts})
 
@@ -80,7 +80,7 @@ class ClusterArtifactQueries:
         if not unknown:
             return []
         await self._wait_for_leader_contact()
-        listed = await self.listed(unknown)
+        listed = await self.find_registered_digests(unknown)
         return [digest for digest in unknown if digest not in listed]
 
     async def _wait_for_leader_contact(self) -> None:
@@ -94,7 +94,7 @@ class ClusterArtifactQueries:
                 raise Stale(f"no contact with the leader of cluster {self.cluster_id}; unlisted files are kept")
             await asyncio.sleep(POLL_S)
 
-    async def metadata(self, digests: Sequence[str]) -> dict[str, ArtifactMetadata]:
+    async def read_metadata(self, digests: Sequence[str]) -> dict[str, ArtifactMetadata]:
         """Return the current metadata of the given files, omitting files that the cluster does not list."""
         records: dict[str, ArtifactMetadata] = {}
         for start in range(0, len(digests), READ_BATCH):
@@ -102,7 +102,7 @@ class ClusterArtifactQueries:
             records |= await self.read(partial(metadata_from_state, self.cluster_id, batch))
         return records
 
-    async def models(self, holder: str) -> list[str]:
+    async def list_models_of_holder(self, holder: str) -> list[str]:
         """Return the digests of the models that a node or bucket stores."""
         return await self.read(
             lambda state: [d for d in state.models if (row := state.artifacts.get(d)) and holder in row.holders]

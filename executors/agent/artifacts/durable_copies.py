@@ -47,7 +47,7 @@ async def upload_to_durable_node(
     raise UploadFailed(f"no storage node or voter accepted the upload: {'; '.join(errors) or 'none is alive'}")
 
 
-async def stage_outputs(store: NodeStore, replica: ReplicaClient, digests: Sequence[str]) -> None:
+async def upload_outputs_before_reporting(store: NodeStore, replica: ReplicaClient, digests: Sequence[str]) -> None:
     """Upload a job's outputs before its result is reported, so that a counted result survives the loss of this disk.
 
     Raises UploadFailed if the uploads keep failing.

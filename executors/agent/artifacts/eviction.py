@@ -55,7 +55,7 @@ class ArtifactDigests:
     held: frozenset[str]
 
 
-def artifact_digests(state: State, holder: str) -> ArtifactDigests:
+def read_artifact_digests(state: State, holder: str) -> ArtifactDigests:
     held = frozenset(digest for digest, artifact in state.artifacts.items() if holder in artifact.holders)
     return ArtifactDigests(frozenset(state.artifacts), held)
 
@@ -100,7 +100,7 @@ class ArtifactInventory:
         """List the store directory and reconcile it with the cluster state. Raises ReplicaError."""
         store = self._store
         # Read the cluster state before listing the directory, because a file is stored before it is reported.
-        digests = await self._cluster.read(partial(artifact_digests, holder=store.peer))
+        digests = await self._cluster.read(partial(read_artifact_digests, holder=store.peer))
         async with self._orphans_lock:
             self._orphans = await store.run_in_disk_pool(self._ownership.list_orphan_digests)
         await self.restore_listed_orphans()
@@ -141,7 +141,7 @@ class ArtifactInventory:
         """Move orphans that the cluster now lists back into the store. Raises ReplicaError and OSError."""
         store = self._store
         async with self._orphans_lock:
-            listed = await self._cluster.listed(self._orphans) if self._orphans else set()
+            listed = await self._cluster.find_registered_digests(self._orphans) if self._orphans else set()
             if not listed:
                 return
             await store.run_in_disk_pool(self._ownership.restore_orphans, listed)
@@ -152,7 +152,7 @@ class ArtifactInventory:
     async def write_metadata(self, digests: Sequence[str] = ()) -> None:
         """Update the metadata of the given files and of newly stored files. Raises ReplicaError."""
         blobs = self._store.blobs
-        records = await self._cluster.metadata([*digests, *blobs.awaiting_metadata.copy()])
+        records = await self._cluster.read_metadata([*digests, *blobs.awaiting_metadata.copy()])
 
         def write_changed_records() -> None:
             for digest, record in records.items():
@@ -169,18 +169,18 @@ class ArtifactInventory:
             # Do not raise: on a full disk, the deletions that follow must still run.
             self._fail(f"cannot write artifact metadata: {diagnose_error(blobs.root, error)}")
 
-    async def orphans(self) -> set[str]:
+    async def list_orphans(self) -> set[str]:
         """Return the digests of the orphans in this node's store. Raises ReplicaError."""
         orphans = self._orphans
         if not orphans:
             return set()
-        return orphans - await self._cluster.listed(orphans)
+        return orphans - await self._cluster.find_registered_digests(orphans)
 
-    async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]:
+    async def describe_orphans(self, digests: Sequence[str]) -> list[OrphanedCopy]:
         """Read the metadata of orphans. Raises OSError."""
         return await self._store.run_in_disk_pool(self._ownership.describe_orphans, digests)
 
-    async def purge(self, digests: Sequence[str]) -> list[str]:
+    async def purge_orphans(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises ReplicaError and OSError."""
         store = self._store
         async with self._orphans_lock:
@@ -259,7 +259,7 @@ class ArtifactInventory:
         if freed_bytes:
             log.info("event=evicted bytes=%d asked=%d", freed_bytes, len(candidates))
 
-    async def make_room(self, digest: str, size_bytes: int) -> bool:
+    async def evict_until_file_fits(self, digest: str, size_bytes: int) -> bool:
         """Evict files until a new file fits within the quota. Return False if it still does not fit."""
         blobs = self._store.blobs
         if not blobs.quota_bytes or blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
@@ -324,7 +324,7 @@ class ChecksumScrubber:
         if path is None:
             return
         try:
-            actual_digest = await self.digest(path)
+            actual_digest = await self.compute_file_digest(path)
         except FileNotFoundError:
             return  # The file was evicted in the meantime.
         self.scrubbed += 1
@@ -334,7 +334,7 @@ class ChecksumScrubber:
             return
         await self.replace_bad_copy(digest)
 
-    async def digest(self, path: Path) -> str:
+    async def compute_file_digest(self, path: Path) -> str:
         """Compute the SHA-256 digest of a file, reading within the rate limit. Raises OSError."""
         hasher = hashlib.sha256()
         with path.open("rb") as file:

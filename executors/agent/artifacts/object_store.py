@@ -436,22 +436,22 @@ class ObjectStoreSync:
         #: Number of files that this node has uploaded.
         self.stored = 0
 
-    def takes(self, store: str) -> bool:
+    def can_upload_to(self, store: str) -> bool:
         """Return whether this node can access the object store and is not backing off after a failure."""
         return self._object_store.name == store and not self._transfers.backoff.remaining_backoff_s(store)
 
-    async def put(self, copy: PlannedCopy) -> bool:
+    async def verify_and_upload(self, copy: PlannedCopy) -> bool:
         """Verify a local file and upload it. Return whether the upload succeeded."""
         object_store, backoff = self._object_store, self._transfers.backoff
         path = self._store.blobs.path_for_digest(copy.digest)
         with self._store.blobs.pin_files([copy.digest]):
             try:
-                if await self._scrubber.digest(path) != copy.digest:
+                if await self._scrubber.compute_file_digest(path) != copy.digest:
                     await self._scrubber.replace_bad_copy(copy.digest)
                     return False
                 await self._transfers.limiter.wait_for_bandwidth(copy.size_bytes)
                 # Write the metadata first, so that the bucket never contains a file of unknown origin.
-                for record in (await self._cluster.metadata([copy.digest])).values():
+                for record in (await self._cluster.read_metadata([copy.digest])).values():
                     await object_store.put_metadata(record)
                 await object_store.put(copy.digest, path)
             except FileNotFoundError:

@@ -29,14 +29,16 @@ class OrphanHolder(Protocol):
     #: ID of the other cluster that owns this store or bucket, or empty.
     other_owner: str
 
-    async def orphans(self) -> set[str]: ...
+    async def list_orphans(self) -> set[str]: ...
 
-    async def describe(self, digests: Sequence[str]) -> list[OrphanedCopy]: ...
+    async def describe_orphans(self, digests: Sequence[str]) -> list[OrphanedCopy]: ...
 
-    async def purge(self, digests: Sequence[str]) -> list[str]: ...
+    async def purge_orphans(self, digests: Sequence[str]) -> list[str]: ...
 
 
-def build_state_report(state: State, node: str, orphans: Iterable[ArtifactMetadata]) -> ReportOrphanedStates | None:
+def build_orphaned_states_report(
+    state: State, node: str, orphans: Iterable[ArtifactMetadata]
+) -> ReportOrphanedStates | None:
     """Return the command that reports the training states among a node's orphans, or None if the cluster knows them."""
     if not state.cluster.supports(ORPHAN_ORIGINS) or node not in state.peers:
         return None
@@ -70,7 +72,7 @@ class NodeOrphanTracker:
         #: By holder and digest, the orphans whose metadata has been read. Only training states keep their metadata.
         self._examined: dict[str, dict[str, ArtifactMetadata | None]] = {}
 
-    def holders(self) -> dict[str, OrphanHolder]:
+    def get_scanned_stores(self) -> dict[str, OrphanHolder]:
         """Return the store and bucket, by name, once this node has scanned them for orphans."""
         holders: list[OrphanHolder] = [self._inventory] if self._inventory.is_owned else []
         if self.bucket is not None and self.bucket.contents is not None:
@@ -79,38 +81,38 @@ class NodeOrphanTracker:
 
     async def report_orphans(self) -> None:
         """Update the orphans in the cluster state if they have changed. Raises BlobError, ReplicaError and OSError."""
-        orphans = {holder: await holder.orphans() for holder in self.holders().values()}
-        await self._report_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})
+        orphans = {holder: await holder.list_orphans() for holder in self.get_scanned_stores().values()}
+        await self._report_orphan_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})
         level = await self._cluster.read(lambda state: state.cluster.feature_level)
         # A report ends the wait after a restore, so it must not omit a store or a bucket that could not be listed.
         if level >= ORPHAN_ORIGINS and self._has_listed_all_holders():
-            await self._report_states(orphans)
+            await self._report_orphaned_training_states(orphans)
 
     def _has_listed_all_holders(self) -> bool:
         has_bucket_failed = self.bucket is not None and self.bucket.contents is None and bool(self.bucket.last_error)
         return self._inventory.is_owned and not has_bucket_failed
 
-    async def _report_states(self, orphans: Mapping[OrphanHolder, set[str]]) -> None:
+    async def _report_orphaned_training_states(self, orphans: Mapping[OrphanHolder, set[str]]) -> None:
         states: list[ArtifactMetadata] = []
         for holder, digests in orphans.items():
-            states += await self._find_states(holder, digests)
-        if report := await self._cluster.read(lambda state: build_state_report(state, self._peer, states)):
+            states += await self._find_orphaned_training_states(holder, digests)
+        if report := await self._cluster.read(lambda state: build_orphaned_states_report(state, self._peer, states)):
             await self._replica.propose([report])
 
-    async def _find_states(self, holder: OrphanHolder, digests: set[str]) -> list[ArtifactMetadata]:
+    async def _find_orphaned_training_states(self, holder: OrphanHolder, digests: set[str]) -> list[ArtifactMetadata]:
         """Return the metadata of the training states among a holder's orphans. Each file's metadata is read once."""
         previous = self._examined.get(holder.name, {})
         examined = {digest: record for digest, record in previous.items() if digest in digests}
         self._examined[holder.name] = examined
         new_digests = sorted(digests - examined.keys())
         for start in range(0, len(new_digests), METADATA_BATCH):
-            for orphan in await holder.describe(new_digests[start : start + METADATA_BATCH]):
+            for orphan in await holder.describe_orphans(new_digests[start : start + METADATA_BATCH]):
                 artifact = orphan.metadata.artifact
                 is_state = artifact is not None and artifact.kind == TRAINING_STATE
                 examined[orphan.digest] = orphan.metadata if is_state else None
         return [record for record in examined.values() if record is not None]
 
-    async def _report_counts(self, counts: dict[str, int]) -> None:
+    async def _report_orphan_counts(self, counts: dict[str, int]) -> None:
         for name, count in counts.items():
             if count > self.counts.get(name, 0):
                 log.warning("event=orphans_kept holder=%s files=%d", name, count)

@@ -10,7 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 
-from executors.agent.artifacts.eviction import ArtifactInventory, artifact_digests
+from executors.agent.artifacts.eviction import ArtifactInventory, read_artifact_digests
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.object_store import ObjectStoreSync
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
@@ -54,7 +54,7 @@ class Replicator:
         self._transfers = store.transfers
         self._sender = Uploader(store.transfers)
         #: Offset of the file at which the next plan continues, or 0 if all files have been planned.
-        self.skip = 0
+        self.next_batch_offset = 0
         #: The (digest, target) pairs that involve this node, collected since planning last started from the first file.
         self._planned_copies: set[tuple[str, str]] = set()
         #: Time at which each copy that this node could push was first seen missing, by (digest, target).
@@ -73,12 +73,12 @@ class Replicator:
         self._missing_since_s.clear()
         self._push_targets.clear()
         self._planned_copies.clear()
-        self.skip = 0
+        self.next_batch_offset = 0
 
-    async def plan(self, rules: Artifacts, *, push_immediately: bool) -> None:
+    async def replicate_next_batch(self, rules: Artifacts, *, push_immediately: bool) -> None:
         """Plan the next batch of files, fetch this node's copies, and push overdue copies to other nodes."""
-        plan = await self._replica.read(lambda state: replication.plan_copies(state, self.skip))
-        self.skip = plan.next
+        plan = await self._replica.read(lambda state: replication.plan_copies(state, self.next_batch_offset))
+        self.next_batch_offset = plan.next
         peer = self._store.peer
         fallbacks = [copy for copy in plan.fallbacks if copy.target == peer or _is_source_of_copy(peer, copy)]
         fallback_after_s = replication.FALLBACK_AFTER * rules.collect_ms / 1000
@@ -116,7 +116,7 @@ class Replicator:
     def _track_planned_copies(self, planned: list[PlannedCopy]) -> None:
         """Record the planned copies. Once all files are planned, stop tracking copies that are no longer needed."""
         self._planned_copies.update((copy.digest, copy.target) for copy in planned)
-        if not self.skip:
+        if not self.next_batch_offset:
             self._missing_since_s = {
                 key: time_s for key, time_s in self._missing_since_s.items() if key in self._planned_copies
             }
@@ -129,7 +129,7 @@ class Replicator:
         """Fetch a file if necessary. Return whether the file is now stored on this node."""
         if self._store.blobs.path(copy.digest) is not None:
             return True
-        if not await self._inventory.make_room(copy.digest, copy.size_bytes):
+        if not await self._inventory.evict_until_file_fits(copy.digest, copy.size_bytes):
             return False
         try:
             await self._transfers.fetch_once(copy.digest, copy.size_bytes, copy.sources, copy.store_nodes)
@@ -143,9 +143,9 @@ class Replicator:
     async def _upload_to_object_store(self, copy: PlannedCopy) -> bool:
         """Upload a file to the object store, fetching it first if necessary. Return whether the upload succeeded."""
         store_sync = self._store_sync
-        if store_sync is None or not store_sync.takes(copy.target):
+        if store_sync is None or not store_sync.can_upload_to(copy.target):
             return False
-        return await self._fetch_local_copy(copy) and await store_sync.put(copy)
+        return await self._fetch_local_copy(copy) and await store_sync.verify_and_upload(copy)
 
     def _find_overdue_copies(self, missing: list[PlannedCopy], wait_s: float) -> list[PlannedCopy]:
         """Return the copies that have been missing for `wait_s` or whose target cannot fetch them, oldest first."""
@@ -204,7 +204,7 @@ class SshHostStorage:
         while True:
             try:
                 if leftover is None:
-                    digests = await self._replica.read(lambda state: artifact_digests(state, self._store.peer))
+                    digests = await self._replica.read(lambda state: read_artifact_digests(state, self._store.peer))
                     leftover = digests.held
                     self.queue_registered_files(leftover)
                 await self._move_registrations_to_gateway()

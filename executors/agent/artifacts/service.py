@@ -135,13 +135,13 @@ class StorageService:
     async def _fetch_for_client(self, digest: str) -> None:
         try:
             artifact = await self._replica.resolve_file_holders(digest)
-            if await self.inventory.make_room(digest, artifact.size_bytes):
+            if await self.inventory.evict_until_file_fits(digest, artifact.size_bytes):
                 await self._transfers.fetch_once(digest, artifact.size_bytes, artifact.holders, artifact.store_nodes)
         except (ReplicaError, BlobError, OSError) as error:
             self._record_storage_error(str(error) or type(error).__name__)
             log.warning("event=restore_failed digest=%s error=%s", digest, error)
 
-    def expect_listing(self, digest: str) -> None:
+    def register_copy_once_listed(self, digest: str) -> None:
         """Report this node as a holder of a stored file as soon as the cluster lists the file."""
         self._staged[digest] = self._clock.boot_s()
         self._has_staged.set()
@@ -149,7 +149,7 @@ class StorageService:
     async def _report_staged_files(self) -> None:
         await self._has_staged.wait()
         await asyncio.sleep(STAGED_POLL_S)
-        listed = await self._cluster.listed(set(self._staged))
+        listed = await self._cluster.find_registered_digests(set(self._staged))
         oldest_s = self._clock.boot_s() - STAGED_WAIT_S
         self._staged = {
             digest: at_s for digest, at_s in self._staged.items() if digest not in listed and at_s > oldest_s
@@ -259,13 +259,13 @@ class StorageService:
         await self.inventory.evict()
         is_audit_requested = self.audit is not None and self.audit.is_requested
         is_plan_due = now - self._planned_s >= rules.collect_ms / 1000
-        if is_forced or is_audit_requested or self.replicator.skip or is_plan_due:
+        if is_forced or is_audit_requested or self.replicator.next_batch_offset or is_plan_due:
             self._planned_s = now
             self._failed = False
-            await self.replicator.plan(rules, push_immediately=is_forced)
-            while is_forced and self.replicator.skip:
+            await self.replicator.replicate_next_batch(rules, push_immediately=is_forced)
+            while is_forced and self.replicator.next_batch_offset:
                 # The newest files come last in the plan, and a machine that is about to stop has no second chance.
-                await self.replicator.plan(rules, push_immediately=True)
+                await self.replicator.replicate_next_batch(rules, push_immediately=True)
             if self.audit is not None:
                 await self.audit.run_if_due(rules.store_audit_ms / 1000, skip_backoff=is_forced)
             if not self._failed:
@@ -280,7 +280,7 @@ class StorageService:
         champions = await self._cluster.read(lambda state: dict(state.index.champions))
         models: list[str] = []
         if champions != self._champions:
-            models = await self._cluster.models(self._store.peer)
+            models = await self._cluster.list_models_of_holder(self._store.peer)
             if self.audit is not None:
                 self.audit.is_requested = True
         await self.inventory.write_metadata(models)

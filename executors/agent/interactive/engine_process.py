@@ -33,13 +33,13 @@ MAX_CONSECUTIVE_MODEL_MOVES = 500
 class EngineProcess:
     """An engine process that runs from construction until it is closed or has been idle for `idle_s`.
 
-    Like a job, the engine runs under a shim, so it stops even if this process is killed. `play` and `turn` are
-    blocking.
+    Like a job, the engine runs under a shim, so it stops even if this process is killed. Requests to the engine
+    block.
     """
 
     def __init__(
         self,
-        place: Path,
+        work_dir: Path,
         program: Template,
         model: Path,
         config: str,
@@ -47,73 +47,73 @@ class EngineProcess:
         idle_s: float = IDLE_S,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Start the engine, with `place` as its private working directory. Raises NoTurn."""
-        self._place = place
+        """Start the engine, with `work_dir` as its private working directory. Raises NoTurn."""
+        self._work_dir = work_dir
         self._idle_s = idle_s
         self._clock = clock
         self._closed = threading.Event()
         self._request_in_progress = False
         #: Set once the engine has exited and its directory has been deleted.
-        self._over = threading.Event()
+        self._exited = threading.Event()
         #: Protects the pipes, so that they are closed only when no request is in progress.
         self._lock = threading.Lock()
         #: Time of the engine's last response.
         self.used_s = clock()
         self._report: Report | None = None
         self._error = ""
-        self._rest = b""
-        shutil.rmtree(place, ignore_errors=True)
+        self._unread_output = b""
+        shutil.rmtree(work_dir, ignore_errors=True)
         try:
-            place.mkdir(parents=True, mode=0o700)
+            work_dir.mkdir(parents=True, mode=0o700)
             # A user is waiting for the responses, so run the engine at normal CPU priority.
             self._trial = Trial(
-                place,
+                work_dir,
                 replace(template_without_tree_copy(program), nice=0),
                 params,
                 {"model": model},
                 config=config,
                 grace_s=GRACE_S,
             )
-            self._pipes = place / "asked", place / "answered"
+            self._pipes = work_dir / "asked", work_dir / "answered"
             for pipe in self._pipes:
                 os.mkfifo(pipe, 0o600)
             # Open in read-write mode, because the pipe has no reader yet.
             self._writer = os.open(self._pipes[0], os.O_RDWR | os.O_NONBLOCK)
             self._reader = os.open(self._pipes[1], os.O_RDONLY | os.O_NONBLOCK)
         except (TrialError, OSError) as error:
-            shutil.rmtree(place, ignore_errors=True)
+            shutil.rmtree(work_dir, ignore_errors=True)
             raise NoTurn(str(error)) from error
         threading.Thread(target=self._run_engine_until_exit, name="game program", daemon=True).start()
 
     @property
-    def runs(self) -> bool:
-        return not self._over.is_set() and not self._should_stop()
+    def is_running(self) -> bool:
+        return not self._exited.is_set() and not self._should_stop()
 
     def close(self) -> None:
         """Kill the engine without waiting for it to exit. Thread-safe."""
         self._closed.set()
         self._trial.kill()
 
-    def wait(self) -> None:
+    def wait_for_exit(self) -> None:
         """Wait until the engine has exited and its directory has been deleted."""
-        self._over.wait()
+        self._exited.wait()
 
-    def play(self, moves: Sequence[str], player: int) -> tuple[Turn, ...]:
+    def play_model_moves(self, moves: Sequence[str], player: int) -> tuple[Turn, ...]:
         """Return the position after `moves`, then the position after each model move until it is `player`'s turn.
 
         Raises NoTurn, and BadMove. The engine remains usable after BadMove.
         """
-        history, turns = list(moves), [self.turn(moves)]
+        history, turns = list(moves), [self.evaluate_position(moves)]
         while (turn := turns[-1]).moves and turn.player != player:
             if len(turns) > MAX_CONSECUTIVE_MODEL_MOVES:
                 raise NoTurn(f"player {player} did not get a turn within {MAX_CONSECUTIVE_MODEL_MOVES} moves")
             history.append(turn.choice)
             turns[-1] = replace(turn, move=turn.moves[turn.choice])
-            turns.append(self.turn(history))
+            turns.append(self.evaluate_position(history))
         return tuple(turns)
 
-    def turn(self, moves: Sequence[str]) -> Turn:
-        """Return the position after `moves`. Raises the same exceptions as `play`."""
+    def evaluate_position(self, moves: Sequence[str]) -> Turn:
+        """Return the position after `moves`. Raises the same exceptions as `play_model_moves`."""
         with self._lock:
             self._request_in_progress = True
             try:
@@ -134,22 +134,22 @@ class EngineProcess:
                 data = data[os.write(self._writer, data) :]
 
     def _read_response_line(self, until_s: float) -> bytes:
-        while b"\n" not in self._rest:
-            if len(self._rest) > engine_protocol.MAX_BYTES:
+        while b"\n" not in self._unread_output:
+            if len(self._unread_output) > engine_protocol.MAX_BYTES:
                 raise NoTurn(f"the engine printed a line longer than {engine_protocol.MAX_BYTES >> 20} MiB")
             self._wait_until_pipe_ready(until_s, self._reader)
             if data := os.read(self._reader, 65536):
-                self._rest += data
+                self._unread_output += data
             else:
-                self._over.wait(POLL_INTERVAL_S)  # The engine has closed its output, so it is about to exit.
-        line, _, self._rest = self._rest.partition(b"\n")
+                self._exited.wait(POLL_INTERVAL_S)  # The engine has closed its output, so it is about to exit.
+        line, _, self._unread_output = self._unread_output.partition(b"\n")
         return line
 
     def _wait_until_pipe_ready(self, until_s: float, pipe: int) -> None:
         """Wait until a pipe is ready. Raises NoTurn if the engine exits or the deadline passes."""
         ready = False
         while not ready:
-            if self._over.is_set():
+            if self._exited.is_set():
                 raise self._build_engine_exit_error()
             if self._clock() >= until_s:
                 raise NoTurn(f"the engine did not respond within {RESPONSE_TIMEOUT_S:.0f} s")
@@ -174,8 +174,8 @@ class EngineProcess:
             self._report = self._trial.run(interrupted=self._should_stop, pipes=self._pipes)
         except (TrialError, OSError) as error:
             self._error = str(error)
-        shutil.rmtree(self._place, ignore_errors=True)
-        self._over.set()
+        shutil.rmtree(self._work_dir, ignore_errors=True)
+        self._exited.set()
         with self._lock:
             os.close(self._reader)
             os.close(self._writer)

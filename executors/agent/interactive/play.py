@@ -56,7 +56,7 @@ class PlayEnginePool:
         #: Running engines, by model digest.
         self._running: dict[str, _RunningEngine] = {}
         self._starting = asyncio.Lock()
-        self._answers = SingleFlightCache[tuple[str, int, tuple[str, ...]], tuple[Turn, ...]](MAX_CACHED_RESULTS)
+        self._responses = SingleFlightCache[tuple[str, int, tuple[str, ...]], tuple[Turn, ...]](MAX_CACHED_RESULTS)
         self._closed = False
 
     def close(self) -> None:
@@ -72,19 +72,20 @@ class PlayEnginePool:
         continues, and a retry receives its result.
         """
         request_key = model, player, moves
-        if request_key not in self._answers and self._answers.waiting >= MAX_PENDING_REQUESTS:
+        if request_key not in self._responses and self._responses.pending_count >= MAX_PENDING_REQUESTS:
             raise TooManyPlayRequests(f"too many pending move requests on this node (limit {MAX_PENDING_REQUESTS})")
-        turns = await self._answers.get(request_key, partial(self._request_engine_turn, *request_key), within_s)
-        self._answers.discard_result(
-            request_key
-        )  # Do not cache: a different engine may serve the next identical request.
+        turns = await self._responses.get_or_compute(
+            request_key, partial(self._request_engine_turn, *request_key), within_s
+        )
+        # Do not cache the result, because a different engine may serve the next identical request.
+        self._responses.discard_result(request_key)
         return turns
 
     async def _request_engine_turn(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:
         async with self._starting:
             running = await self._get_or_start_engine(model)
         async with running.request_lock:
-            return await asyncio.to_thread(running.program.play, moves, player)
+            return await asyncio.to_thread(running.program.play_model_moves, moves, player)
 
     async def _get_or_start_engine(self, model: str) -> _RunningEngine:
         """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayRequests."""
@@ -99,7 +100,7 @@ class PlayEnginePool:
         existing = self._running.get(model)
         if (
             existing
-            and existing.program.runs
+            and existing.program.is_running
             and (existing.template, existing.params) == (template, stage_program.params)
         ):
             return existing
@@ -122,7 +123,7 @@ class PlayEnginePool:
     async def _free_engine_slot(self, model: str) -> None:
         """Stop this model's old engine and any finished engines. At the limit, also stop the longest-idle engine."""
         now_s = self._resources.clock.boot_s()
-        other_models = [name for name, engine in self._running.items() if name != model and engine.program.runs]
+        other_models = [name for name, engine in self._running.items() if name != model and engine.program.is_running]
         to_stop = [name for name in self._running if name not in other_models]
         if len(other_models) >= MAX_PROGRAMS:
             least_recent = min(other_models, key=lambda name: self._running[name].program.used_s)
@@ -132,4 +133,4 @@ class PlayEnginePool:
         for name in to_stop:
             program = self._running.pop(name).program
             program.close()
-            await asyncio.to_thread(program.wait)
+            await asyncio.to_thread(program.wait_for_exit)

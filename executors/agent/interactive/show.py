@@ -54,8 +54,8 @@ class GameViewCache:
     def __init__(self, resources: NodeResources) -> None:
         self._resources = resources
         self._work_dirs = asyncio.Queue[Path]()
-        for place in range(MAX_PROGRAMS):
-            self._work_dirs.put_nowait(resources.data_dir / "shown" / str(place))
+        for slot in range(MAX_PROGRAMS):
+            self._work_dirs.put_nowait(resources.data_dir / "shown" / str(slot))
         #: Games by (file digest, game number).
         self._games = SingleFlightCache[tuple[str, int], tuple[Position, ...]](MAX_CACHED_RESULTS)
         self._closed = Event()
@@ -64,18 +64,18 @@ class GameViewCache:
         """Stop all running programs."""
         self._closed.set()
 
-    async def positions(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
+    async def read_game_positions(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         """Return the positions of game `number` (starting at 1) in an artifact.
 
         Raises GameDisplayError. Raises TimeoutError after `within_s`; the extraction then continues, and a retry
         receives its result.
         """
         game = digest, number
-        if game not in self._games and self._games.waiting >= MAX_PENDING_REQUESTS:
+        if game not in self._games and self._games.pending_count >= MAX_PENDING_REQUESTS:
             raise TooManyShowRequestsError(
                 f"too many pending requests to show games on this node (limit {MAX_PENDING_REQUESTS})"
             )
-        return await self._games.get(game, partial(self._extract_game, digest, number), within_s)
+        return await self._games.get_or_compute(game, partial(self._extract_game, digest, number), within_s)
 
     async def _extract_game(self, digest: str, number: int) -> tuple[Position, ...]:
         resources = self._resources
@@ -90,7 +90,14 @@ class GameViewCache:
         try:
             # Use a separate thread, because jobs need the agent's disk threads.
             return await asyncio.to_thread(
-                run, work_dir, program, path, stage_program.config, number, stage_program.params, self._closed.is_set
+                run_show_program,
+                work_dir,
+                program,
+                path,
+                stage_program.config,
+                number,
+                stage_program.params,
+                self._closed.is_set,
             )
         except GameDisplayError as error:
             # A project's program is often written for self-play games, whose format differs from that of evaluations.
@@ -117,8 +124,8 @@ def _read_game_text_with_error_note(file: Path, number: int, error: str) -> Posi
     return replace(record, text="; ".join(filter(None, (record.text, note))))
 
 
-def run(
-    place: Path,
+def run_show_program(
+    work_dir: Path,
     program: Template,
     file: Path,
     config: str,
@@ -126,18 +133,18 @@ def run(
     params: Mapping[str, str] = MappingProxyType({}),
     interrupted: Callable[[], bool] = lambda: False,
 ) -> tuple[Position, ...]:
-    """Run a program in the private directory `place` to extract one game. Blocking. Raises GameDisplayError.
+    """Run a program in the private directory `work_dir` to extract one game. Blocking. Raises GameDisplayError.
 
     The program only reads, so it uses the project's files directly instead of a copy.
     """
-    shutil.rmtree(place, ignore_errors=True)
+    shutil.rmtree(work_dir, ignore_errors=True)
     try:
         if program == BUILT_IN and (text := record_text.read_game(file, number)):
             return (text,)
-        place.mkdir(parents=True, mode=0o700)
+        work_dir.mkdir(parents=True, mode=0o700)
         trial_params = {**params, "number": str(number)}
         trial = Trial(
-            place, template_without_tree_copy(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S
+            work_dir, template_without_tree_copy(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S
         )
         report = trial.run(stop_after_s=PROGRAM_TIMEOUT_S, interrupted=interrupted)
         if report.ended_by != "itself":
@@ -152,4 +159,4 @@ def run(
     except (TrialError, InvalidGameRecordError, OSError) as error:
         raise GameDisplayError(str(error)) from error
     finally:
-        shutil.rmtree(place, ignore_errors=True)
+        shutil.rmtree(work_dir, ignore_errors=True)

@@ -13,42 +13,42 @@ V = TypeVar("V")
 class SingleFlightCache(Generic[K, V]):
     """Deduplicates concurrent computations and caches recent results. Use it from a single event loop."""
 
-    def __init__(self, remembered: int) -> None:
-        self._max_cached = remembered
+    def __init__(self, max_cached: int) -> None:
+        self._max_cached = max_cached
         #: Tasks by request, ordered from least to most recently requested.
-        self._answers: dict[K, asyncio.Task[V]] = {}
+        self._tasks: dict[K, asyncio.Task[V]] = {}
 
     @property
-    def waiting(self) -> int:
+    def pending_count(self) -> int:
         """The number of computations in progress."""
-        return sum(not task.done() for task in self._answers.values())
+        return sum(not task.done() for task in self._tasks.values())
 
-    def __contains__(self, question: K) -> bool:
-        return question in self._answers
+    def __contains__(self, request: K) -> bool:
+        return request in self._tasks
 
-    async def get(self, question: K, work: Callable[[], Coroutine[Any, Any, V]], within_s: float) -> V:
-        """Return the result for `question`, calling `work` only if no such computation is running or cached.
+    async def get_or_compute(self, request: K, compute: Callable[[], Coroutine[Any, Any, V]], within_s: float) -> V:
+        """Return the result for `request`, calling `compute` only if no such computation is running or cached.
 
-        Exceptions from `work` are propagated and not cached. Raises TimeoutError after `within_s`, but the computation
-        continues.
+        Exceptions from `compute` are propagated and not cached. Raises TimeoutError after `within_s`, but the
+        computation continues.
         """
-        task = self._answers.pop(question, None) or self._start_shared_task(question, work)
-        self._answers[question] = task
+        task = self._tasks.pop(request, None) or self._start_shared_task(request, compute)
+        self._tasks[request] = task
         try:
             async with asyncio.timeout(within_s):
                 return await asyncio.shield(task)
         finally:
             if task.done() and (task.cancelled() or task.exception() is not None):
-                self.discard_result(question)  # The cause of the failure may be fixed before the next request.
-            finished_keys = [key for key, cached_task in self._answers.items() if cached_task.done()]
+                self.discard_result(request)  # The cause of the failure may be fixed before the next request.
+            finished_keys = [key for key, cached_task in self._tasks.items() if cached_task.done()]
             for expired_key in finished_keys[: max(len(finished_keys) - self._max_cached, 0)]:
-                del self._answers[expired_key]
+                del self._tasks[expired_key]
 
-    def discard_result(self, question: K) -> None:
-        self._answers.pop(question, None)
+    def discard_result(self, request: K) -> None:
+        self._tasks.pop(request, None)
 
-    def _start_shared_task(self, question: K, work: Callable[[], Coroutine[Any, Any, V]]) -> asyncio.Task[V]:
-        task = asyncio.create_task(work(), name=f"answer {question}")
+    def _start_shared_task(self, request: K, compute: Callable[[], Coroutine[Any, Any, V]]) -> asyncio.Task[V]:
+        task = asyncio.create_task(compute(), name=f"answer {request}")
         # Retrieve the exception, or asyncio logs a warning if no caller awaits the task again.
         task.add_done_callback(lambda finished: finished.cancelled() or finished.exception())
         return task

@@ -43,9 +43,9 @@ async def list_orphaned_files(call: CurrentCall, query: Query[OrphanQuery]) -> O
     holder = _find_orphan_holder(call, query.holder or call.services.replica.status().node_id)
     if holder is None:
         return OrphanPage(examined=False)
-    digests = sorted(digest for digest in await holder.orphans() if digest > query.after)
+    digests = sorted(digest for digest in await holder.list_orphans() if digest > query.after)
     with _translate_bucket_errors():
-        page = await holder.describe(digests[:PAGE_FILES])
+        page = await holder.describe_orphans(digests[:PAGE_FILES])
     return OrphanPage(True, page, digests[PAGE_FILES - 1] if len(digests) > PAGE_FILES else "", holder.other_owner)
 
 
@@ -75,7 +75,7 @@ async def purge_orphaned_files(call: CurrentCall, body: Body[OrphanPurge]) -> Pu
     # The node uses its own token, not the caller's, to verify that the files are unregistered.
     caller_authorization.set("")
     with _translate_bucket_errors():
-        return PurgedOrphans(await holder.purge(body.digests))
+        return PurgedOrphans(await holder.purge_orphans(body.digests))
 
 
 @router.post("/sync/bucket/claim", dependencies=[ADMIN], responses=refuses("unreachable"))
@@ -96,7 +96,7 @@ async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBuc
 
 def _find_orphan_holder(call: RequestContext, name: str) -> OrphanHolder | None:
     node = call.services.files.orphans()
-    return node.holders().get(name) if node is not None else None
+    return node.get_scanned_stores().get(name) if node is not None else None
 
 
 @contextmanager

@@ -266,7 +266,12 @@ async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: 
     async with node(tmp_path, options=replace(OPTIONS, storage_every_s=0.05)) as one:
         storage = one.agent.storage
         await wait_until_async(lambda: storage.inventory.listed_at_ms)
-        reconcile, plan, planned, failures = storage.inventory.reconcile, storage.replicator.plan, [], []
+        reconcile, plan, planned, failures = (
+            storage.inventory.reconcile,
+            storage.replicator.replicate_next_batch,
+            [],
+            [],
+        )
 
         async def fails_once() -> None:
             if not failures:
@@ -279,7 +284,7 @@ async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: 
                 planned.append(push_immediately)
             await plan(rules, push_immediately=push_immediately)
 
-        storage.inventory.reconcile, storage.replicator.plan = fails_once, recorded
+        storage.inventory.reconcile, storage.replicator.replicate_next_batch = fails_once, recorded
         await storage.replicate_within(600)
         assert failures
         assert planned[0]

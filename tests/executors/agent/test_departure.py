@@ -68,7 +68,7 @@ def test_a_retry_checks_the_outputs_that_were_already_uploaded(monkeypatch: pyte
 
     unused: Any = None
     monkeypatch.setattr(durable_copies, "upload_to_durable_node", upload)
-    asyncio.run(durable_copies.stage_outputs(unused, unused, ["model", "state"]))
+    asyncio.run(durable_copies.upload_outputs_before_reporting(unused, unused, ["model", "state"]))
     assert uploads == ["model", "state", "model", "state"]
 
 

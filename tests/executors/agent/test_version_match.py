@@ -16,9 +16,9 @@ from executors.agent.version_match import (
     MatchSide,
     MatchStopped,
     build_match_result,
+    draw_unused_opening,
+    list_seat_assignments,
     play_game_to_end,
-    random_unused_opening,
-    seat_assignments,
 )
 from executors.engines.protocol import Turn
 from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
@@ -111,7 +111,7 @@ def count_to(end: int, players: int, asked: list[str]):
 
 @pytest.mark.parametrize("players", [2, 3, 4])
 def test_each_move_is_asked_once_of_the_side_whose_turn_it_is(players: int) -> None:
-    for seats in seat_assignments(players):
+    for seats in list_seat_assignments(players):
         asked: list[str] = []
         winner = play_game_to_end(count_to(9, players, asked), seats, ("1", "1"))
         assert "".join(asked[:-1]) == "".join(seats[n % players] for n in range(2, 9))
@@ -123,13 +123,13 @@ def test_all_openings_of_a_match_are_different_until_there_are_no_more() -> None
     ask, random = count_to(8, 2, []), Random(1)
     with pytest.raises(MatchError) as exhausted:
         while True:
-            random_unused_opening(ask, random, dealt)
+            draw_unused_opening(ask, random, dealt)
     assert len(dealt) > 10
     assert str(len(dealt)) in str(exhausted.value)
 
 
 def test_groups_are_counted_as_evaluations_count_them() -> None:
-    assert build_match_result([["a", "b", "a", "", "b", "b"]], seat_assignments(3)) == {
+    assert build_match_result([["a", "b", "a", "", "b", "b"]], list_seat_assignments(3)) == {
         "counts": {"games": 6, "groups": 1},
         "tally": [
             {"seats_a": 1, "seats_b": 2, "wins_a": 2, "wins_b": 1, "draws": 0},

@@ -27,7 +27,7 @@ def net(tmp_path: Path) -> Path:
 def test_two_models_answer_a_person_until_somebody_has_won(tmp_path: Path, net: Path) -> None:
     program = start(tmp_path, "hex8_3p", net)
     try:
-        *others, now = program.play([], 3)
+        *others, now = program.play_model_moves([], 3)
         assert [turn.player for turn in others] == [1, 2]
         assert now.moves.keys() == {str(column) for column in range(1, 10)}
         assert sum(now.value) == pytest.approx(1, abs=0.03)
@@ -35,21 +35,21 @@ def test_two_models_answer_a_person_until_somebody_has_won(tmp_path: Path, net: 
         moves = [turn.choice for turn in others]
         for wrong in ("10", "x", "\u00b2"):
             with pytest.raises(BadMove, match=repr(wrong)):
-                program.play([*moves, wrong], 3)
+                program.play_model_moves([*moves, wrong], 3)
         with pytest.raises(BadMove, match=r"\b1\b"):
-            program.play(["1"] * 6, 1)
-        end = program.play(["5", "1", "2", "5", "1", "2", "5", "1", "2", "5"], 3)[-1]
+            program.play_model_moves(["1"] * 6, 1)
+        end = program.play_model_moves(["5", "1", "2", "5", "1", "2", "5", "1", "2", "5"], 3)[-1]
         assert end.value == (1, 0, 0)
         with pytest.raises(BadMove, match="'3'"):
-            program.play(["5", "1", "2", "5", "1", "2", "5", "1", "2", "5", "3"], 3)
+            program.play_model_moves(["5", "1", "2", "5", "1", "2", "5", "1", "2", "5", "3"], 3)
     finally:
         program.close()
-        program.wait()
+        program.wait_for_exit()
 
 
 def test_a_model_of_another_engine_says_how_it_can_be_played(tmp_path: Path) -> None:
     for config in ("hex8_3p", "othello"):
         program = start(tmp_path, config, Path(__file__))
         with pytest.raises(NoTurn, match=r"\[play\]"):
-            program.play([], 1)
-        program.wait()
+            program.play_model_moves([], 1)
+        program.wait_for_exit()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from executors.agent.artifacts.cluster_files import metadata_from_state
-from executors.agent.artifacts.orphans import build_state_report
+from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.artifacts import last_copies, replication
 from statemachine.commands import Command
@@ -130,7 +130,7 @@ class Storage:
         counts = {machine.name: len(machine.disk.orphans)} if machine.disk.orphans else {}
         if (self._world.state.peers[machine.name].orphans or {}) != counts:
             self._propose([ReportOrphans(machine.name, counts)])
-        if report := build_state_report(self._world.state, machine.name, machine.disk.orphans.values()):
+        if report := build_orphaned_states_report(self._world.state, machine.name, machine.disk.orphans.values()):
             self._propose([report])
 
     def _held_digests(self, machine: Machine) -> set[str]:

@@ -48,7 +48,7 @@ def url(services: Services, replica: MemoryReplica, tmp_path: Path) -> Iterator[
     resources: Any = SimpleNamespace(
         data_dir=tmp_path, replica=SimpleNamespace(read=read), run_in_disk_pool=call, store=store
     )
-    services.files.read_game = GameViewCache(resources).positions
+    services.files.read_game = GameViewCache(resources).read_game_positions
     outputs = []
     for name, content, games in (("match.pgn", PGN.encode(), 2), ("match.jsonl", JSONL.encode(), 1)):
         blobs.add(content)

@@ -12,7 +12,7 @@ from typing import IO, cast
 
 from msgspec import structs
 
-from executors.agent.artifacts.durable_copies import stage_outputs
+from executors.agent.artifacts.durable_copies import upload_outputs_before_reporting
 from executors.agent.runner.steps.gang import remove_output_rules
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
@@ -119,7 +119,7 @@ async def upload_ephemeral_outputs(runner: JobContext, outcome: JobOutcome) -> N
         with resources.store.blobs.pin_files(digests), contextlib.suppress(JobPreparationCancelled):
             try:
                 await runner.stop_requests.await_interruptible_step(
-                    stage_outputs(resources.store, resources.replica, digests)
+                    upload_outputs_before_reporting(resources.store, resources.replica, digests)
                 )
             except UploadFailed as error:
                 log.warning("event=outputs_not_uploaded job=%s error=%s", runner.job.job, error)

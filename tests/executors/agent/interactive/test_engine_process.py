@@ -34,30 +34,30 @@ def start(tmp_path: Path) -> Iterator[Starts]:
     yield one
     for program in made:
         program.close()
-        program.wait()
+        program.wait_for_exit()
 
 
 def test_model_moves_until_the_humans_turn_or_the_end_of_the_game(tmp_path: Path, start: Starts) -> None:
     program = start(sticks.program(tmp_path))
-    first, now = program.play([], 2)
+    first, now = program.play_model_moves([], 2)
     assert (first.player, first.choice, first.move, now.player) == (1, "1", ((0, 20),), 2)
     with pytest.raises(BadMove, match="take 1 to 3"):
-        program.play(["1", "4"], 2)
-    assert program.play(["1"], 2) == (now,), "nothing has changed"
-    *_, end = program.play(["1", *["3", "1"] * 4, "3"], 2)
+        program.play_model_moves(["1", "4"], 2)
+    assert program.play_model_moves(["1"], 2) == (now,), "nothing has changed"
+    *_, end = program.play_model_moves(["1", *["3", "1"] * 4, "3"], 2)
     assert (end.moves, end.value) == ({}, (1.0, 0.0))
 
 
 def test_idle_engine_exits_and_cleans_up(tmp_path: Path, start: Starts) -> None:
     now_s = 0.0
     program = start(sticks.program(tmp_path), clock=lambda: now_s)
-    assert program.play([], 1)
+    assert program.play_model_moves([], 1)
     now_s = engine_process.IDLE_S + 1
-    program.wait()
-    assert not program.runs
+    program.wait_for_exit()
+    assert not program.is_running
     assert not (tmp_path / "0").exists()
     with pytest.raises(NoTurn):
-        program.play([], 1)
+        program.play_model_moves([], 1)
 
 
 @pytest.mark.parametrize(
@@ -74,20 +74,20 @@ def test_idle_engine_exits_and_cleans_up(tmp_path: Path, start: Starts) -> None:
 def test_unresponsive_engine_is_terminated_with_a_reason(start: Starts, program: str, why: str) -> None:
     started = start(program)
     with pytest.raises(NoTurn, match=why):
-        started.play([], 1)
-    started.wait()
+        started.play_model_moves([], 1)
+    started.wait_for_exit()
 
 
 def test_a_program_that_thinks_for_too_long_is_ended(start: Starts, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine_process, "RESPONSE_TIMEOUT_S", 0.0)
     program = start("import signal; signal.pause()")
     with pytest.raises(NoTurn, match=r"\b0 s"):
-        program.play([], 1)
-    program.wait()
+        program.play_model_moves([], 1)
+    program.wait_for_exit()
 
 
 def test_long_games_are_sent_to_the_engine_in_full(tmp_path: Path, start: Starts) -> None:
     """These games exceed the pipe buffer."""
     program = start("import json; print(json.dumps({'board': [str(len(json.loads(input())['moves']))]}))")
-    (turn,) = program.play(["x" * 90] * 5_000, 1)
+    (turn,) = program.play_model_moves(["x" * 90] * 5_000, 1)
     assert turn.board == ("5000",)

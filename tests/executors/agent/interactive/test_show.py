@@ -51,15 +51,15 @@ async def test_slow_game_keeps_loading_for_a_repeated_request(
         assert go_on.wait(30)
         return GAME
 
-    monkeypatch.setattr(show, "run", run)
+    monkeypatch.setattr(show, "run_show_program", run)
     for number in range(MAX_PENDING_REQUESTS):
         with pytest.raises(TimeoutError):
-            await games.positions("a", number, 0.01)
+            await games.read_game_positions("a", number, 0.01)
     with pytest.raises(TooManyShowRequestsError):
-        await games.positions("a", MAX_PENDING_REQUESTS, 0.01)
+        await games.read_game_positions("a", MAX_PENDING_REQUESTS, 0.01)
     go_on.set()
     for _ in range(2):
-        asked = [games.positions("a", number, 30) for number in range(MAX_PENDING_REQUESTS)]
+        asked = [games.read_game_positions("a", number, 30) for number in range(MAX_PENDING_REQUESTS)]
         assert await asyncio.gather(*asked) == [GAME] * MAX_PENDING_REQUESTS
     assert (len(places), len({*places})) == (MAX_PENDING_REQUESTS, MAX_PROGRAMS), "each was read once, two at a time"
 
@@ -74,7 +74,7 @@ async def test_a_game_that_could_not_be_shown_is_tried_again(
             raise one
         return one
 
-    monkeypatch.setattr(show, "run", run)
+    monkeypatch.setattr(show, "run_show_program", run)
     with pytest.raises(GameDisplayError, match="no board"):
-        await games.positions("a", 1, 30)
-    assert await games.positions("a", 1, 30) == GAME
+        await games.read_game_positions("a", 1, 30)
+    assert await games.read_game_positions("a", 1, 30) == GAME

@@ -29,13 +29,13 @@ def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]: 
     program = EngineProcess(tmp_path / "played", sticks.program(tmp_path), model, CONFIG, {})
 
     async def play(digest: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
-        return await asyncio.to_thread(program.play, moves, player)
+        return await asyncio.to_thread(program.play_model_moves, moves, player)
 
     services.files.play = play
     with served(create_app(services)) as url:
         yield url
     program.close()
-    program.wait()
+    program.wait_for_exit()
 
 
 def play(url: str, words: str, *options: str) -> Any:

@@ -7,7 +7,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from executors.agent.artifacts.cluster_files import metadata_from_state
-from executors.agent.artifacts.orphans import build_state_report
+from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.storage.metadata import ArtifactMetadata
 from ringrift_cluster.cli.commands.orphan_survey import (
     OrphanedFile,
@@ -36,7 +36,7 @@ def orphans_of(lost: StatefulPipeline, restored: StatefulPipeline) -> list[Orpha
 
 
 def report(fleet: StatefulPipeline, orphans: list[ArtifactMetadata]) -> None:
-    fleet.apply(*filter(None, (build_state_report(fleet.state, name, orphans) for name in fleet.names)))
+    fleet.apply(*filter(None, (build_orphaned_states_report(fleet.state, name, orphans) for name in fleet.names)))
 
 
 def register(fleet: StatefulPipeline, orphans: list[OrphanedFile]) -> None:
