@@ -5,7 +5,7 @@ heartbeats. Machines are terminated one at a time, never below `min_nodes`, and 
 the last copy of a file is drained and terminated after the file has been copied; if its node is unreachable, the
 machine is kept. These delays do not apply to machines whose node never joins, to unfit machines (see `trials`), to
 machines that the budget no longer covers, or to queued pilots. A machine that was launched under an earlier cluster ID
-is never terminated. `autoscaler.runner` executes the decision.
+is never terminated. `autoscaler.execution` executes the decision.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ class ScalingPlan(Struct, frozen=True):
     returned: Mapping[str, Machine]
     steps: Mapping[str, Step]
     #: Warnings for the operator.
-    oddities: tuple[str, ...]
+    warnings: tuple[str, ...]
     #: The tokens of machines that no longer exist: the join tokens of pilots, and the tokens of nodes.
     obsolete_tokens: tuple[str, ...]
     #: The dead nodes whose machines no longer exist.
@@ -148,7 +148,7 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         rented=rented,
         returned=rentals.reappeared_machines(new_rentals, state, present),
         steps=steps,
-        oddities=tuple(
+        warnings=tuple(
             instances.inventory_mismatch_warnings(
                 state,
                 rental_terms,

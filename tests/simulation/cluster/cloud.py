@@ -10,10 +10,11 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+from ringrift_cluster.autoscaler.execution import ClusterAccess
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.provider import LaunchRequest, ProviderFailed
-from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
+from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.security.secret_text import hash_secret
 from ringrift_cluster.supervise import TaskReport
 from statemachine.replica import NoLeader, ReplicaError

@@ -196,7 +196,7 @@ def _adapt_product(seed: int) -> Iterator[None]:
         for name, value in THRESHOLDS.items():
             stack.enter_context(patch(name, value))
         stack.enter_context(
-            patch("ringrift_cluster.autoscaler.runner.generate_secret", lambda: secrets.randbytes(32).hex())
+            patch("ringrift_cluster.autoscaler.execution.generate_secret", lambda: secrets.randbytes(32).hex())
         )
         stack.enter_context(patch.object(logging.getLogger("ringrift.scaling"), "disabled", True))
         yield
