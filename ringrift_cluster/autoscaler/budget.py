@@ -23,42 +23,43 @@ class BudgetChecker:
         machines = default_records | dict(rentals.machines)
         totals = rental_costs(replace(rentals, machines=machines), state.now_ms)
         #: The committed hourly cost. It includes queued pilots, because they can start at any time.
-        self.hour = sum(rental.cents for rental in machines.values() if not rental.gone)
+        self.committed_hourly_cents = sum(rental.cents for rental in machines.values() if not rental.gone)
         #: Hourly price of each machine, in cents.
-        self.of = {name: rental.cents for name, rental in machines.items()}
+        self.machine_prices = {name: rental.cents for name, rental in machines.items()}
         self._budget_cents = policy.budget_cents
         #: (period, budget, amount spent) for each daily or monthly budget that is set.
-        self._period_budgets = [
-            (span, budget, cents)
-            for span, budget, cents in (
-                ("24 hours", policy.day_budget_cents, totals.day),
-                ("30 days", policy.month_budget_cents, totals.month),
-            )
-            if budget is not None
-        ]
+        self._period_budgets: list[tuple[str, int, int]] = []
+        if policy.day_budget_cents is not None:
+            self._period_budgets.append(("24 hours", policy.day_budget_cents, totals.day))
+        if policy.month_budget_cents is not None:
+            self._period_budgets.append(("30 days", policy.month_budget_cents, totals.month))
 
-    def limit(self, extra_cents: int) -> str:
+    def describe_budget_blocking_launch(self, extra_cents: int) -> str:
         """Describe the budget that prevents another machine at this hourly price, or return an empty string."""
-        if self.hour + extra_cents > self._budget_cents:
-            return f"{self.hour} of {self._budget_cents} cents per hour are already committed"
-        return self.exceeded_budget(MIN_BUDGET_HOURS * (self.hour + extra_cents))
+        hourly_cents = self.committed_hourly_cents + extra_cents
+        if hourly_cents > self._budget_cents:
+            return f"{self.committed_hourly_cents} of {self._budget_cents} cents per hour are already committed"
+        return self.describe_exceeded_budget(MIN_BUDGET_HOURS * hourly_cents)
 
-    def exceeded_budget(self, cents: int) -> str:
+    def describe_exceeded_budget(self, cents: int) -> str:
         """Describe the daily or monthly budget that has less than `cents` left, or return an empty string."""
-        exceeded = ((span, budget, used) for span, budget, used in self._period_budgets if used + cents > budget)
-        return next((f"{used} of {budget} cents were spent in the last {span}" for span, budget, used in exceeded), "")
+        for period, budget_cents, spent_cents in self._period_budgets:
+            if spent_cents + cents > budget_cents:
+                return f"{spent_cents} of {budget_cents} cents were spent in the last {period}"
+        return ""
 
 
 def is_short_of_money(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
     """Check whether the remaining daily or monthly budget is too small to run all machines for another hour."""
-    costs = BudgetChecker(state, policy, rented, rentals)
-    return bool(costs.exceeded_budget(costs.hour))
+    checker = BudgetChecker(state, policy, rented, rentals)
+    return bool(checker.describe_exceeded_budget(checker.committed_hourly_cents))
 
 
 def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
     """Check whether the machines exceed the hourly budget, or will exceed the daily or monthly one within an hour."""
-    costs = BudgetChecker(state, policy, rented, rentals)
-    return costs.hour > policy.budget_cents or bool(costs.exceeded_budget(costs.hour))
+    checker = BudgetChecker(state, policy, rented, rentals)
+    hourly_cents = checker.committed_hourly_cents
+    return hourly_cents > policy.budget_cents or bool(checker.describe_exceeded_budget(hourly_cents))
 
 
 def sustainable_rate(policy: Autoscaling) -> tuple[int, str]:

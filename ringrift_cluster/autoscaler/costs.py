@@ -44,15 +44,15 @@ def rental_costs(rentals: Rentals, now_ms: int) -> RentalCosts:
     """Return the current hourly rate and the recent total costs of the rented machines."""
     live = [rental for rental in rentals.machines.values() if not rental.gone and not rental.is_queued]
 
-    def within(span_ms: int) -> int:
-        start_ms = now_ms - span_ms
+    def sum_cents_in_period(period_ms: int) -> int:
+        start_ms = now_ms - period_ms
         billed_cent_ms = sum(cost for hour, cost in rentals.cent_ms.items() if (hour + 1) * HOUR_MS > start_ms)
-        return -(
-            -(billed_cent_ms + sum(rental.cents * (now_ms - max(rental.billed_ms, start_ms)) for rental in live))
-            // HOUR_MS
-        )
+        unbilled_cent_ms = sum(rental.cents * (now_ms - max(rental.billed_ms, start_ms)) for rental in live)
+        total_cent_ms = billed_cent_ms + unbilled_cent_ms
+        return -(-total_cent_ms // HOUR_MS)
 
-    return RentalCosts(sum(rental.cents for rental in live), within(DAY_MS), within(MONTH_MS))
+    hourly_cents = sum(rental.cents for rental in live)
+    return RentalCosts(hourly_cents, sum_cents_in_period(DAY_MS), sum_cents_in_period(MONTH_MS))
 
 
 def join_timeout_ms(policy: Autoscaling) -> int:
@@ -80,65 +80,85 @@ def update_rentals(
     """Return the `rentals` setting, updated from the current state and the provider's report."""
     now_ms, inventory = state.now_ms, state.machines()
     hours = Counter({hour: cents for hour, cents in previous.cent_ms.items() if hour * HOUR_MS > now_ms - MONTH_MS})
-    failures, machines = dict(previous.failures), {}
+    failures = dict(previous.failures)
+    machines = {}
     earlier_prefixes = earlier_name_prefixes(state, cluster_id)
     prefixes = (machine_name_prefix(cluster_id), *earlier_prefixes)
     listed_names = (name for name in report.copies if may_be_rented_by_cluster(name, cluster_id, earlier_prefixes))
     for name in sorted({*inventory, *previous.machines, *listed_names}):
         old, machine = previous.machines.get(name), inventory.get(name)
         if machine is None:
-            new = _rental_outside_inventory(name, old, now_ms, prefixes, report)
+            new = _update_rental_outside_inventory(name, old, now_ms, prefixes, report)
         elif machine.rented is not None:
             old = old or Rental(machine.rented.type, machine.rented.cents, machine.rented.since_ms or now_ms)
             if name not in previous.machines and old.type in report.pilot_types:
                 old = replace(old, queued_ms=old.billed_ms)
-            new = _rental_in_inventory(name, old, machine, machine.rented, state, policy, report)
+            new = _update_rental_in_inventory(name, old, machine, machine.rented, state, policy, report)
         else:
             new = None  # An operator has marked the machine as not rented.
-        if old is not None and not old.gone and (new is None or new.gone or _charged_cents(new) != _charged_cents(old)):
-            _accrue_machine_cost(hours, old, now_ms)
-            new = replace(new, billed_ms=now_ms) if new is not None else None
-        if new is not None:
-            machines[name] = new
-            if old is not None and new.node not in (old.node, "awaited"):
-                failures[new.type] = 0 if new.node == "joined" else failures.get(new.type, 0) + 1
+        if old is not None and not old.gone:
+            has_ended = new is None or new.gone
+            has_new_price = new is not None and _get_charged_cents(new) != _get_charged_cents(old)
+            if has_ended or has_new_price:
+                _accrue_machine_cost(hours, old, now_ms)
+                if new is not None:
+                    new = replace(new, billed_ms=now_ms)
+        if new is None:
+            continue
+        machines[name] = new
+        if old is None or new.node == old.node:
+            continue
+        if new.node == "joined":
+            failures[new.type] = 0
+        elif new.node == "failed":
+            failures[new.type] = failures.get(new.type, 0) + 1
     return Rentals(machines, dict(sorted(hours.items())), failures, previous.types)
 
 
-def _rental_outside_inventory(
+def _update_rental_outside_inventory(
     name: str, old: Rental | None, now_ms: int, prefixes: tuple[str, ...], report: ProviderReport
 ) -> Rental | None:
     """Return the rental record of a machine that is not in the inventory, or None if no record is needed."""
     if old is None:
         # The machine's price is unknown. If its name lacks an ID of this cluster, it may belong to another cluster.
-        return Rental("", _hourly_price("", report) if name.startswith(prefixes) else 0, now_ms)
+        cents = _look_up_hourly_price("", report) if name.startswith(prefixes) else 0
+        return Rental("", cents, now_ms)
     if old.gone:
-        return old if old.billed_ms > now_ms - DAY_MS else None
+        is_recent = old.billed_ms > now_ms - DAY_MS
+        return old if is_recent else None
     return None if name in report.gone else old
 
 
-def _hourly_price(machine_type: str, report: ProviderReport) -> int:
+def _look_up_hourly_price(machine_type: str, report: ProviderReport) -> int:
     """Return the current hourly price of a machine type, or the highest price if the type is unknown."""
-    return report.prices.get(machine_type, 0) if machine_type else max(report.prices.values(), default=0)
+    if not machine_type:
+        return max(report.prices.values(), default=0)
+    return report.prices.get(machine_type, 0)
 
 
-def _rental_in_inventory(
+def _update_rental_in_inventory(
     name: str, old: Rental, machine: Machine, rented: Rented, state: State, policy: Autoscaling, report: ProviderReport
 ) -> Rental:
     """Return the updated rental record of a machine that is in the inventory, running or being terminated."""
     if old.queued_ms or old.type in report.pilot_types:
         old = _update_pilot(name, old, state, report)
-    gone, join_status, peer = name in report.gone, old.node, state.peers.get(name)
+    gone = name in report.gone
+    join_status = old.node
+    peer = state.peers.get(name)
     # The node of a requeued pilot is still listed from its previous run.
     if peer is not None and (not old.queued_ms or peer.heard_at_ms > old.queued_ms or is_node_alive(state, name)):
         join_status = "joined"
     elif join_status == "awaited" and not rented.ending:
-        # The launch failed if the join timeout passed, or if the machine was created and vanished before joining.
-        timed_out = not old.is_queued and state.now_ms - (old.started_ms or rented.since_ms) >= join_timeout_ms(policy)
-        join_status = "failed" if timed_out or (gone and machine.provider_id) else join_status
+        waited_ms = state.now_ms - (old.started_ms or rented.since_ms)
+        has_timed_out = not old.is_queued and waited_ms >= join_timeout_ms(policy)
+        has_vanished_after_creation = gone and bool(machine.provider_id)
+        if has_timed_out or has_vanished_after_creation:
+            join_status = "failed"
     # The recorded price never falls, because a lower price may apply only to new machines.
-    price = max(rented.cents, _hourly_price(rented.type, report)) * report.copies.get(name, 1)
-    ending_ms = (old.ending_ms or state.now_ms) if rented.ending else 0
+    price = max(rented.cents, _look_up_hourly_price(rented.type, report)) * report.copies.get(name, 1)
+    ending_ms = 0
+    if rented.ending:
+        ending_ms = old.ending_ms or state.now_ms
     return replace(old, cents=max(old.cents, price), node=join_status, ending_ms=ending_ms, gone=gone)
 
 
@@ -148,13 +168,14 @@ def _update_pilot(name: str, old: Rental, state: State, report: ProviderReport) 
     if name in report.queued and not is_alive:
         if old.is_queued and old.node != "joined":
             return old
-        return replace(old, queued_ms=state.now_ms, started_ms=0, node="awaited" if old.node == "joined" else old.node)
+        join_status = "awaited" if old.node == "joined" else old.node
+        return replace(old, queued_ms=state.now_ms, started_ms=0, node=join_status)
     if not old.started_ms and (is_alive or name in report.copies):
         return replace(old, queued_ms=old.queued_ms or old.billed_ms, started_ms=state.now_ms)
     return old
 
 
-def _charged_cents(rental: Rental) -> int:
+def _get_charged_cents(rental: Rental) -> int:
     """Return the hourly price that a machine currently incurs."""
     return 0 if rental.is_queued else rental.cents
 
@@ -191,17 +212,19 @@ def is_node_alive(state: State, node: str) -> bool:
 def trial_launches_left(rentals: Rentals, machine_type: str, starting: Iterable[Rented]) -> int | None:
     """Return how many more machines of a type may be launched before the first joins; None means no limit."""
     failures = rentals.failures.get(machine_type)
-    return (
-        None
-        if failures == 0
-        else max(MAX_TRIAL_MACHINES - (failures or 0) - sum(rented.type == machine_type for rented in starting), 0)
-    )
+    if failures == 0:
+        # The type's latest node has joined. A type that has never been launched has no entry.
+        return None
+    starting_count = sum(rented.type == machine_type for rented in starting)
+    return max(MAX_TRIAL_MACHINES - (failures or 0) - starting_count, 0)
 
 
 def _accrue_machine_cost(hours: Counter[int], rental: Rental, now_ms: int) -> None:
     """Add a machine's cost since it was last billed to the hourly totals in `hours`."""
+    if not _get_charged_cents(rental):
+        return
     start_ms = max(rental.billed_ms, now_ms - MONTH_MS)
-    for hour in range(start_ms // HOUR_MS, now_ms // HOUR_MS + 1) if _charged_cents(rental) else ():
+    for hour in range(start_ms // HOUR_MS, now_ms // HOUR_MS + 1):
         ran_ms = min(now_ms, (hour + 1) * HOUR_MS) - max(start_ms, hour * HOUR_MS)
         if ran_ms > 0:
             hours[hour] += rental.cents * ran_ms

@@ -44,7 +44,7 @@ class Program(NamedTuple):
         return f"{text} at version {self.version[:12]}" if self.version else text
 
 
-def _program_of_new_job(state: State, work_type: str, template: str, config: str) -> Program:
+def _get_program_for_new_job(state: State, work_type: str, template: str, config: str) -> Program:
     return Program(work_type, template, version_for_new_job(state, state.template(template), config) or "")
 
 
@@ -64,18 +64,18 @@ class WaitingDemand(Struct, frozen=True):
 
 def pending_demands(state: State) -> list[WaitingDemand]:
     """Group the items that are ready to run by program and resource needs, largest group first."""
-    live, unserved = state.index.count_live_jobs, cache(partial(availability.is_artifact_unavailable, state))
+    is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
     counts: Counter[tuple[Program, Needs]] = Counter()
     since_ms: dict[tuple[Program, Needs], int] = {}
-    program_of = cache(partial(_program_of_new_job, state))
+    program_of = cache(partial(_get_program_for_new_job, state))
     for work_type, config, group in state.index.groups():
         last_key = None
         for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS):
             item = state.work[name]
-            if not item.spec.template or item_obstacle(item, state.now_ms, state.work.get, live):
+            if not item.spec.template or item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs):
                 continue
             # A rented machine is not known to be on a gang's network, so it would stay idle.
-            if input_obstacle(item, unserved) or state.resource_needs(item.spec).nodes > 1:
+            if input_obstacle(item, is_unavailable) or state.resource_needs(item.spec).nodes > 1:
                 continue
             last_key = program_of(work_type, item.spec.template, config), state.resource_needs(item.spec)
             counts[last_key] += 1
@@ -107,7 +107,7 @@ class SelfplayDemand:
         if not policy.fill_budget:
             return
         self._max_jobs_per_gpu = cache(max_jobs_per_gpu(state))
-        self._add_configs()
+        self._add_demand_of_configs()
         for node in nodes:
             self.add_node(node)
         self._drop_needs_with_idle_machines(rented)
@@ -124,7 +124,7 @@ class SelfplayDemand:
                 del self.jobs[needs]
                 self.limits.append("more nodes would put self-play ahead of training (selfplay.ahead_games)")
 
-    def _add_configs(self) -> None:
+    def _add_demand_of_configs(self) -> None:
         state = self._state
         configs = {key: config for key, config in state.configs().items() if config.enabled and config.selfplay.stock}
         if not state.controller(SELFPLAY_CONTROLLER).enabled:
@@ -132,17 +132,18 @@ class SelfplayDemand:
             return
         if not configs:
             self.limits.append("no config has self-play enabled")
-        games_per_job, reasons = mean_games_per_job(state), []
+        games_per_job = mean_games_per_job(state)
+        reasons = []
         for key, config in configs.items():
-            jobs = selfplay_job_limit(
-                state, key, config.selfplay, games_per_job.get(key, config.selfplay.games_per_job)
-            )
-            if reason := _selfplay_pause_reason(state, key, config, jobs):
+            job_games = games_per_job.get(key, config.selfplay.games_per_job)
+            jobs = selfplay_job_limit(state, key, config.selfplay, job_games)
+            reason = _explain_selfplay_pause(state, key, config, jobs)
+            if reason:
                 reasons.append(reason)
             else:
                 needs = state.resource_needs(config.selfplay.stage)
                 self.jobs[needs] = self.jobs.get(needs, 0) + jobs
-                program = _program_of_new_job(state, "selfplay", config.selfplay.stage.template, key)
+                program = _get_program_for_new_job(state, "selfplay", config.selfplay.stage.template, key)
                 self.demands.append(WaitingDemand(program, needs, 0))
         self.limits += reasons[:MAX_LISTED_CONFIGS]
 
@@ -153,12 +154,13 @@ class SelfplayDemand:
             node = state.peers.get(name)
             if node is None or node.status is not PeerStatus.ALIVE or node.draining or state.index.live_jobs_of(name):
                 continue
-            for needs in [needs for needs in self.jobs if self.capacity(node, needs)]:
-                del self.jobs[needs]
-                self.limits.append(f"{name} can run self-play but has no job")
+            for needs in list(self.jobs):
+                if self.capacity(node, needs):
+                    del self.jobs[needs]
+                    self.limits.append(f"{name} can run self-play but has no job")
 
 
-def _selfplay_pause_reason(state: State, key: str, config: GameConfig, job_limit: float) -> str:
+def _explain_selfplay_pause(state: State, key: str, config: GameConfig, job_limit: float) -> str:
     """Return the reason why a config cannot use more self-play, or an empty string."""
     if not queries.champion_digest(state, key):
         return f"{key} has no model yet"

@@ -131,15 +131,16 @@ def may_be_launching(machine: Machine | None, call: ProviderCall | None, now_ms:
     """Check whether a `create` call by this leader or its predecessor may still be running for a machine."""
     if call is not None:
         return call.verb == "create" and call.ended_ms is None
-    rented = machine.rented if machine is not None and not machine.provider_id else None
-    return rented is not None and now_ms < rented.since_ms + PROVIDER_CALL_TIMEOUT_MS
+    if machine is None or machine.provider_id or machine.rented is None:
+        return False
+    return now_ms < machine.rented.since_ms + PROVIDER_CALL_TIMEOUT_MS
 
 
 def is_machine_gone(missing: AbsenceRecord, call: ProviderCall | None, late_ms: int) -> bool:
     """Check whether a machine that is missing from the provider's listings can be considered gone."""
-    return (call is not None and call.none_made) or (
-        missing.lists >= MIN_ABSENT_LISTINGS and missing.last_ms - missing.first_ms >= late_ms
-    )
+    if call is not None and call.none_made:
+        return True
+    return missing.lists >= MIN_ABSENT_LISTINGS and missing.last_ms - missing.first_ms >= late_ms
 
 
 def next_machine_step(
@@ -159,26 +160,37 @@ def next_machine_step(
     `hurry` means that the budget is about to run out, so the machine's jobs get a short deadline. If `hurry` or
     `over_budget` is set, game files that cannot be copied do not block the termination of a paid machine.
     """
-    ending = machine.rented is not None and machine.rented.ending
     if call is not None and call.ended_ms is None:
         return None
-    if release := _release_step(state, name, instances, gone=gone):
-        return release
-    if gone and (not ending or (call is not None and call.verb == "destroy")):
+    release_step = _choose_release_step(state, name, instances, gone=gone)
+    if release_step:
+        return release_step
+    is_ending = machine.rented is not None and bool(machine.rented.ending)
+    destroy_call = call if call is not None and call.verb == "destroy" else None
+    if gone and (not is_ending or destroy_call is not None):
         return RemoveMachine()
-    if ending:
-        paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price(state, name))
-        if reason := termination_blocked_reason(state, name, over_budget=paid and (hurry or over_budget), gone=gone):
-            return _next_drain_step(state, name, reason, hurry=hurry)
-        if call is None or call.verb != "destroy" or _is_destroy_retry_due(state, name, call, instances, late_ms):
-            return TerminateMachine(tuple(instances) or (ProviderInstance(name, machine.provider_id, machine.address),))
-        return None
-    if instances and machine.provider_id not in {instance.id or name for instance in instances}:
-        return UpdateMachine(replace(machine, provider_id=instances[0].id or name, address=instances[0].address))
+
+    if is_ending:
+        is_paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price(state, name))
+        may_lose_games = is_paid and (hurry or over_budget)
+        reason = termination_blocked_reason(state, name, over_budget=may_lose_games, gone=gone)
+        if reason:
+            return _choose_drain_step(state, name, reason, hurry=hurry)
+        if destroy_call is not None and not _is_destroy_retry_due(state, name, destroy_call, instances, late_ms):
+            return None
+        if instances:
+            return TerminateMachine(tuple(instances))
+        return TerminateMachine((ProviderInstance(name, machine.provider_id, machine.address),))
+
+    listed_ids = [instance.id or name for instance in instances]
+    if instances and machine.provider_id not in listed_ids:
+        return UpdateMachine(replace(machine, provider_id=listed_ids[0], address=instances[0].address))
     return None
 
 
-def _release_step(state: State, name: str, instances: Sequence[ProviderInstance], *, gone: bool) -> ReleaseNode | None:
+def _choose_release_step(
+    state: State, name: str, instances: Sequence[ProviderInstance], *, gone: bool
+) -> ReleaseNode | None:
     """Return a step that releases an unreachable ephemeral node if the provider proves that its pilot has stopped."""
     peer, rental = state.peers.get(name), state.rentals.machines.get(name)
     if peer is None or rental is None or not (rental.queued_ms and peer.ephemeral):
@@ -187,7 +199,9 @@ def _release_step(state: State, name: str, instances: Sequence[ProviderInstance]
         return None
     if gone:
         return ReleaseNode(peer.incarnation, "its pilot has ended")
-    return ReleaseNode(peer.incarnation, "its pilot was requeued") if is_queued(instances) else None
+    if is_queued(instances):
+        return ReleaseNode(peer.incarnation, "its pilot was requeued")
+    return None
 
 
 def is_queued(instances: Sequence[ProviderInstance]) -> bool:
@@ -200,48 +214,57 @@ def _is_destroy_retry_due(
 ) -> bool:
     """Check whether to call `destroy` again. After a successful call, allow `late_ms` for the listing to catch up."""
     elapsed_ms = state.now_ms - (call.ended_ms or 0)
-    return (
-        elapsed_ms >= DESTROY_RETRY_DELAY_MS
-        if call.failure
-        else elapsed_ms >= late_ms and (bool(instances) or is_node_alive(state, name))
-    )
+    if call.failure:
+        return elapsed_ms >= DESTROY_RETRY_DELAY_MS
+    still_exists = bool(instances) or is_node_alive(state, name)
+    return still_exists and elapsed_ms >= late_ms
 
 
 def termination_blocked_reason(state: State, node: str, *, over_budget: bool = False, gone: bool = False) -> str:
     """Return the reason why a node's machine must not be terminated yet, or an empty string if it may be."""
     if any(voter.node == node for voter in state.voters.voters):
         return f"the node is a voter; run `ringrift-node voters remove {node}` first"
-    if gone or _is_written_off(state, node):
+    if gone or _is_node_given_up_as_lost(state, node):
         return ""
-    alive = is_node_alive(state, node)
-    if alive and (jobs := state.index.live_jobs_of(node)):
-        return f"the node is running {len(jobs)} job{'s' * (len(jobs) != 1)}"
-    if artifacts := scaling_policy.artifacts_blocking_termination(state, node, over_budget=over_budget):
-        return (
-            f"the node has the last copy of "
-            f"{last_copies.describe_last_copies(last_copies.summarize_last_copies(state, node, artifacts))}"
-        )
-    return "the node is not drained yet" if alive and not state.peers[node].draining else ""
+    is_alive = is_node_alive(state, node)
+    job_count = len(state.index.live_jobs_of(node))
+    if is_alive and job_count:
+        noun = "job" if job_count == 1 else "jobs"
+        return f"the node is running {job_count} {noun}"
+    artifacts = scaling_policy.artifacts_blocking_termination(state, node, over_budget=over_budget)
+    if artifacts:
+        summary = last_copies.summarize_last_copies(state, node, artifacts)
+        return f"the node has the last copy of {last_copies.describe_last_copies(summary)}"
+    if is_alive and not state.peers[node].draining:
+        return "the node is not drained yet"
+    return ""
 
 
-def _is_written_off(state: State, node: str) -> bool:
+def _is_node_given_up_as_lost(state: State, node: str) -> bool:
     """Check whether a node was removed, or is dead and was already unreachable when its termination was requested.
 
     A node that becomes unreachable while its files are being copied may only be partitioned from the network, so its
     last copies still block the termination.
     """
-    peer, rental = state.peers.get(node), state.rentals.machines.get(node)
-    termination_ms = (rental and rental.ending_ms) or state.now_ms
-    return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= termination_ms)
+    peer = state.peers.get(node)
+    if peer is None:
+        return True
+    rental = state.rentals.machines.get(node)
+    termination_ms = state.now_ms
+    if rental is not None and rental.ending_ms:
+        termination_ms = rental.ending_ms
+    return peer.status is PeerStatus.DEAD and peer.heard_at_ms <= termination_ms
 
 
-def _next_drain_step(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | None:
+def _choose_drain_step(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | None:
     """Return a step that drains a node or sets a deadline for its jobs, or None if neither is still needed."""
     peer = state.peers.get(name)
     if peer is None:
         return None
     needs_deadline = hurry and not peer.drain_deadline_ms and bool(state.index.live_jobs_of(name))
-    return DrainNode(reason, DRAIN_DEADLINE_MS if hurry else 0) if needs_deadline or not peer.draining else None
+    if peer.draining and not needs_deadline:
+        return None
+    return DrainNode(reason, DRAIN_DEADLINE_MS if hurry else 0)
 
 
 def inventory_mismatch_warnings(
@@ -254,33 +277,34 @@ def inventory_mismatch_warnings(
     rentals: Rentals,
 ) -> Iterator[str]:
     """Yield the number of queued pilots, and warnings about differences between the list and the inventory."""
-    if queued := [duplicates[0] for name, duplicates in present.items() if name in rented and is_queued(duplicates)]:
+    queued = [duplicates[0] for name, duplicates in present.items() if name in rented and is_queued(duplicates)]
+    if queued:
         reasons = ", ".join(sorted({instance.reason for instance in queued if instance.reason}))
-        yield f"queued pilots: {len(queued)}{f' ({reasons})' if reasons else ''}"
-    if untracked := sorted(unknown):
+        detail = f" ({reasons})" if reasons else ""
+        yield f"queued pilots: {len(queued)}{detail}"
+    untracked = sorted(unknown)
+    if untracked:
         yield (
             f"the provider lists machines that are not in this cluster's inventory: {', '.join(untracked)}; "
             f"if no other cluster uses {untracked[0]}, run `ringrift-node fleet terminate {untracked[0]}`"
         )
-    if foreign := sorted(name for name in present if name.startswith(STEM) and name not in {*rented, *untracked}):
+    known_names = {*rented, *untracked}
+    foreign = sorted(name for name in present if name.startswith(STEM) and name not in known_names)
+    if foreign:
         yield f"the provider also lists machines with the name prefix of another cluster: {', '.join(foreign)}"
     for name, duplicates in present.items():
         if len(duplicates) > 1 and name in rented:
-            yield (
-                f"the provider lists {len(duplicates)} machines named {name} "
-                f"({', '.join(instance.id for instance in duplicates)}), and each is billed"
-            )
-    if unlisted := sorted(name for name, missing in hidden.items() if is_machine_gone(missing, None, late_ms)):
+            ids = ", ".join(instance.id for instance in duplicates)
+            yield f"the provider lists {len(duplicates)} machines named {name} ({ids}), and each is billed"
+    unlisted = sorted(name for name, absence in hidden.items() if is_machine_gone(absence, None, late_ms))
+    if unlisted:
         yield (
             f"the provider does not list these machines, although their nodes are up: {', '.join(unlisted)}; "
             "check that the provider command lists the same machines on every voter"
         )
     for name, rental in rentals.machines.items():
-        if (
-            name in rented
-            and rental.ending_ms
-            and state.now_ms - rental.ending_ms > late_ms
-            and not termination_blocked_reason(state, name)
-        ):
-            minutes = (state.now_ms - rental.ending_ms) // 60_000
-            yield f"{name} still exists {minutes} min after its termination was requested"
+        if name not in rented or not rental.ending_ms:
+            continue
+        elapsed_ms = state.now_ms - rental.ending_ms
+        if elapsed_ms > late_ms and not termination_blocked_reason(state, name):
+            yield f"{name} still exists {elapsed_ms // 60_000} min after its termination was requested"

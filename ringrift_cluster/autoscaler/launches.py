@@ -21,7 +21,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 
 
-class Capacity:
+class NodeCapacityForecast:
     """The nodes that exist or are expected, compared with the work that needs nodes."""
 
     def __init__(
@@ -40,49 +40,53 @@ class Capacity:
         self._pending_per_node = policy.pending_per_node
         self._wanted_nodes = -(-self.items // policy.pending_per_node)
         #: The demands that no node can run.
-        self.unrunnable = [demand for demand in demands if not any(self._runs(node, demand) for node in healthy_nodes)]
+        self.unrunnable = [
+            demand for demand in demands if not any(self._can_node_run(node, demand) for node in healthy_nodes)
+        ]
         self.selfplay = SelfplayDemand(state, policy, healthy_nodes, rented)
 
     @property
-    def shortfall(self) -> int:
+    def missing_node_count(self) -> int:
         """The number of additional nodes that the pending items justify."""
         return self._wanted_nodes - self.node_count
 
     @property
     def unmet_demands(self) -> list[WaitingDemand]:
         """The demands that need another node, starting with those that no node can run."""
-        others = [demand for demand in self._demands if demand not in self.unrunnable] if self.shortfall > 0 else []
-        return [*self.unrunnable, *others]
+        demands = list(self.unrunnable)
+        if self.missing_node_count > 0:
+            demands += [demand for demand in self._demands if demand not in self.unrunnable]
+        return demands
 
-    def has_backlog_for(self, offer: MachineOffer) -> bool:
+    def has_backlog_for_machine_type(self, offer: MachineOffer) -> bool:
         """Check whether the items that a type can run justify another node, without counting any other items."""
         node = offer.idle_node()
-        items = sum(demand.items for demand in self._demands if self._runs(node, demand))
+        items = sum(demand.items for demand in self._demands if self._can_node_run(node, demand))
         return items > self.node_count * self._pending_per_node
 
-    def expect(self, offer: MachineOffer | None) -> None:
+    def add_expected_machine(self, offer: MachineOffer | None) -> None:
         """Count a machine that has yet to join. `offer` is None if the provider does not currently offer its type."""
         self.node_count += 1
         if offer is not None:
             node = offer.idle_node()
-            self.unrunnable = [demand for demand in self.unrunnable if not self._runs(node, demand)]
+            self.unrunnable = [demand for demand in self.unrunnable if not self._can_node_run(node, demand)]
             self.selfplay.add_node(node)
 
-    def has_use_for(self, offer: MachineOffer | None) -> bool:
+    def has_work_for_machine_type(self, offer: MachineOffer | None) -> bool:
         """Check whether another machine of this type would get work. An unknown type is assumed to run anything."""
         if offer is None:
             return bool(self.unmet_demands or self.selfplay.jobs)
         node = offer.idle_node()
-        return any(self._runs(node, demand) for demand in self.unmet_demands) or any(
-            self.selfplay.capacity(node, needs) for needs in self.selfplay.jobs
-        )
+        if any(self._can_node_run(node, demand) for demand in self.unmet_demands):
+            return True
+        return any(self.selfplay.capacity(node, needs) for needs in self.selfplay.jobs)
 
-    def _runs(self, node: Peer, demand: WaitingDemand) -> bool:
+    def _can_node_run(self, node: Peer, demand: WaitingDemand) -> bool:
         return can_run(self._state, node, demand.work_type, demand.needs)
 
 
 def expect_starting_machines(
-    capacity: Capacity, offers: Sequence[MachineOffer], starting: Mapping[str, Rented], rentals: Rentals
+    capacity: NodeCapacityForecast, offers: Sequence[MachineOffer], starting: Mapping[str, Rented], rentals: Rentals
 ) -> list[str]:
     """Add the starting machines to `capacity`, and return the queued pilots for which there is no work.
 
@@ -93,9 +97,9 @@ def expect_starting_machines(
     unneeded = []
     for name in sorted(starting, key=lambda name: (queued_ms.get(name, 0), name)):
         offer = offers_by_type.get(starting[name].type)
-        if name in queued_ms and not capacity.has_use_for(offer):
+        if name in queued_ms and not capacity.has_work_for_machine_type(offer):
             unneeded.append(name)
-        capacity.expect(offer)
+        capacity.add_expected_machine(offer)
     return unneeded
 
 
@@ -103,7 +107,7 @@ def choose_launches(
     state: State,
     policy: Autoscaling,
     offers: Sequence[MachineOffer],
-    capacity: Capacity,
+    capacity: NodeCapacityForecast,
     rented: Mapping[str, Rented],
     starting: Mapping[str, Rented],
     rentals: Rentals,
@@ -117,22 +121,27 @@ def choose_launches(
     chosen: list[MachineOffer] = []
     reasons = [summary]
     if capacity.unmet_demands or capacity.selfplay.jobs:
-        if obstacle := _launch_obstacle(state, policy, offers, capacity, rented):
+        obstacle = _describe_launch_obstacle(state, policy, offers, capacity, rented)
+        if obstacle:
             reasons.append(obstacle)
         else:
-            if capacity.shortfall <= 0 and capacity.unrunnable:
+            if capacity.missing_node_count <= 0 and capacity.unrunnable:
                 reasons = [f"no node can run {capacity.unrunnable[0].work_type}"]
-            step = _LaunchStep(state, policy, offers, capacity, rented, starting, rentals, trials)
-            step.add_for_pending_items()
-            step.add_for_selfplay()
-            chosen = step.chosen
-            reasons += step.reasons
+            planner = _LaunchPlanner(state, policy, offers, capacity, rented, starting, rentals, trials)
+            planner.add_machines_for_pending_items()
+            planner.add_machines_for_selfplay()
+            chosen = planner.chosen
+            reasons += planner.reasons
     # Several demands can reach the same limit.
     return tuple(chosen), "; ".join(dict.fromkeys([*reasons, *capacity.selfplay.limits]))
 
 
-def _launch_obstacle(
-    state: State, policy: Autoscaling, offers: Sequence[MachineOffer], capacity: Capacity, rented: Mapping[str, Rented]
+def _describe_launch_obstacle(
+    state: State,
+    policy: Autoscaling,
+    offers: Sequence[MachineOffer],
+    capacity: NodeCapacityForecast,
+    rented: Mapping[str, Rented],
 ) -> str:
     """Return the reason why no machine of any type can be launched now, or an empty string."""
     if any(state.now_ms - rental.since_ms < policy.up_pause_ms for rental in rented.values()):
@@ -146,7 +155,7 @@ def _launch_obstacle(
     return ""
 
 
-class _LaunchStep:
+class _LaunchPlanner:
     """Collects the machines of one launch step, within the budgets and the limits of each machine type."""
 
     def __init__(
@@ -154,7 +163,7 @@ class _LaunchStep:
         state: State,
         policy: Autoscaling,
         offers: Sequence[MachineOffer],
-        capacity: Capacity,
+        capacity: NodeCapacityForecast,
         rented: Mapping[str, Rented],
         starting: Mapping[str, Rented],
         rentals: Rentals,
@@ -183,69 +192,72 @@ class _LaunchStep:
             types = ", ".join(self._suspended)
             self.reasons.append(f"launches of {types} are suspended because the last machines never joined")
 
-    def add_for_pending_items(self) -> None:
+    def add_machines_for_pending_items(self) -> None:
         """Add the cheapest machines that can run the pending items."""
-        count = min(max(self._capacity.shortfall, 1), self._max_machines)
+        count = min(max(self._capacity.missing_node_count, 1), self._max_machines)
         for demand in self._capacity.unmet_demands:
-            offers = self._suitable_offers([demand])
+            offers = self._list_suitable_offers([demand])
             if demand not in self._capacity.unrunnable:
                 offers = [offer for offer in offers if self._would_relieve_backlog(offer)]
-            for _ in range(-(-demand.items // self._policy.pending_per_node)):
+            machines_for_demand = -(-demand.items // self._policy.pending_per_node)
+            for _ in range(machines_for_demand):
                 if len(self.chosen) == count:
                     return
-                offer = next(self._within_type_limits(offers), None)
-                if offer is None or not self._add(offer, [demand]):
+                offer = next(self._iter_offers_within_type_limits(offers), None)
+                if offer is None or not self._try_add_machine(offer, [demand]):
                     break
 
     def _would_relieve_backlog(self, offer: MachineOffer) -> bool:
         """Check that a type is not launched because of a backlog for which its machines have proved too small."""
         record = self._records.get(offer.type)
         has_proved_too_small = record is not None and any(report.was_too_small for report in record.reports)
-        return not has_proved_too_small or self._capacity.has_backlog_for(offer)
+        return not has_proved_too_small or self._capacity.has_backlog_for_machine_type(offer)
 
-    def add_for_selfplay(self) -> None:
+    def add_machines_for_selfplay(self) -> None:
         """Add the machines with the lowest price per self-play job, up to the rate that the budgets can sustain."""
         selfplay = self._capacity.selfplay
         # Kinds of self-play take turns, across steps too, so that the first kind does not use the whole budget.
         while selfplay.jobs and len(self.chosen) < self._max_machines:
             kinds = list(selfplay.jobs)
             first = self._capacity.node_count % len(kinds)
-            if not any(self._add_selfplay_machine(needs) for needs in [*kinds[first:], *kinds[:first]]):
+            rotated_kinds = kinds[first:] + kinds[:first]
+            if not any(self._add_selfplay_machine(needs) for needs in rotated_kinds):
                 return
 
     def _add_selfplay_machine(self, needs: Needs) -> bool:
         """Add one machine for self-play with these needs, and return whether that was possible."""
         rate, budget_name = sustainable_rate(self._policy)
         demands = [demand for demand in self._capacity.selfplay.demands if demand.needs == needs]
-        offers = self._suitable_offers(demands)
+        offers = self._list_suitable_offers(demands)
         jobs = {offer.type: self._capacity.selfplay.capacity(offer.idle_node(), needs) for offer in offers}
-        offers = sorted(
-            (offer for offer in offers if jobs[offer.type]), key=lambda offer: offer.cents / jobs[offer.type]
-        )
-        for offer in self._within_type_limits(offers):
-            if not offer.cents or self._budget.hour + offer.cents <= rate:
-                if not self._add(offer, demands):
+        offers = [offer for offer in offers if jobs[offer.type]]
+        offers.sort(key=lambda offer: offer.cents / jobs[offer.type])
+        for offer in self._iter_offers_within_type_limits(offers):
+            if not offer.cents or self._budget.committed_hourly_cents + offer.cents <= rate:
+                if not self._try_add_machine(offer, demands):
                     return False
                 self.reasons.append("fill_budget is set and self-play can use more nodes")
                 return True
             self.reasons.append(
                 f"the budget is filled: {budget_name} sustains {rate} cents per hour, "
-                f"of which {self._budget.hour} are committed"
+                f"of which {self._budget.committed_hourly_cents} are committed"
             )
         return False
 
-    def _suitable_offers(self, demands: Sequence[WaitingDemand]) -> list[MachineOffer]:
+    def _list_suitable_offers(self, demands: Sequence[WaitingDemand]) -> list[MachineOffer]:
         """Return the types that can run any of the demands, which differ only in their programs, cheapest first."""
         work_type, needs = demands[0].work_type, demands[0].needs
-        offers = [
-            offer
-            for offer in self._offers
-            if offer.type not in self._suspended and can_run(self._state, offer.idle_node(), work_type, needs)
-        ]
-        failing = [offer for offer in offers if not self._select_allowed_demands(offer, demands)]
-        offers = [offer for offer in offers if offer not in failing]
+        offers = []
+        has_suspended_type = bool(self._suspended)
+        for offer in self._offers:
+            if offer.type in self._suspended or not can_run(self._state, offer.idle_node(), work_type, needs):
+                continue
+            if self._select_allowed_demands(offer, demands):
+                offers.append(offer)
+            else:
+                has_suspended_type = True
         if not offers:
-            other = "other " if self._suspended or failing else ""
+            other = "other " if has_suspended_type else ""
             self.reasons.append(f"the provider has no {other}machine type that runs {work_type}")
         if any(not offer.facts.gpus for offer in offers):
             # Pilots are often free, so the price does not keep CPU work from occupying a shared cluster's GPUs.
@@ -256,7 +268,7 @@ class _LaunchStep:
         """Return the demands for whose programs a type is still launched."""
         return [demand for demand in demands if not is_suspended_for(self._records.get(offer.type), demand.program)]
 
-    def _within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
+    def _iter_offers_within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
         """Yield the types of which the provider allows another machine, and record why the others are skipped."""
         for offer in offers:
             if offer.is_pilot and not self._state.cluster.supports(PILOTS):
@@ -268,9 +280,10 @@ class _LaunchStep:
             else:
                 yield offer
 
-    def _add(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> bool:
+    def _try_add_machine(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> bool:
         """Add a machine unless its type is still untested or a budget is exhausted. Return whether it was added."""
-        if (launches_left := self._launches_left[offer.type]) == 0:
+        launches_left = self._launches_left[offer.type]
+        if launches_left == 0:
             self.reasons.append(f"no more {offer.type} machines are launched until one has joined the cluster")
             return False
         record, starting = self._records.get(offer.type), self._starting[offer.type]
@@ -280,12 +293,14 @@ class _LaunchStep:
         ):
             self.reasons.append(f"no more {offer.type} machines are launched until the latest ones have run a job")
             return False
-        if offer.cents and (limit := self._budget.limit(offer.cents)):
-            self.reasons.append(f"the budget does not cover {offer.type} at {offer.cents} cents per hour: {limit}")
-            return False
+        if offer.cents:
+            limit = self._budget.describe_budget_blocking_launch(offer.cents)
+            if limit:
+                self.reasons.append(f"the budget does not cover {offer.type} at {offer.cents} cents per hour: {limit}")
+                return False
         self.chosen.append(offer)
-        self._capacity.expect(offer)
-        self._budget.hour += offer.cents
+        self._capacity.add_expected_machine(offer)
+        self._budget.committed_hourly_cents += offer.cents
         self._existing[offer.type] += 1
         self._queued[offer.type] += 1
         self._starting[offer.type] += 1

@@ -114,12 +114,12 @@ def _find_blocked_work(
     """Return a work type that no live node can run, and for which the type is offered but has proved too small."""
     judged_node = limit_offer_to_reports(offer, record).idle_node()
     nodes = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE]
-    work_types = (
-        demand.work_type
-        for demand in demands
-        if can_run(state, offer.idle_node(), demand.work_type, demand.needs)
-        and not any(can_run(state, node, demand.work_type, demand.needs) for node in (judged_node, *nodes))
-    )
+    work_types = []
+    for demand in demands:
+        if not can_run(state, offer.idle_node(), demand.work_type, demand.needs):
+            continue
+        if not any(can_run(state, node, demand.work_type, demand.needs) for node in (judged_node, *nodes)):
+            work_types.append(demand.work_type)
     return min(work_types, default="")
 
 
@@ -154,8 +154,8 @@ def has_trial_left(
 ) -> bool:
     """Check whether another machine may be launched for some work, while `starting` machines have yet to join."""
     on_trial = machines_on_trial(trials, machine_type)
-    reports, failures = (record.reports, record.failures) if record is not None else ((), ())
-    has_failed = any(failure.program == str(demand.program) for failure in failures)
+    reports = record.reports if record is not None else ()
+    has_failed = record is not None and any(failure.program == str(demand.program) for failure in record.failures)
     was_too_small = bool(reports) and not can_run(state, node_of_size(reports[-1].size), demand.work_type, demand.needs)
     if has_failed or was_too_small:
         # The machine that failed or was too small has used one of the trials.

@@ -31,10 +31,10 @@ class MachineOffer(Struct, frozen=True):
 
     def idle_node(self) -> Peer:
         """Return a hypothetical idle node on a machine of this type."""
-        return _idle_node(self.facts)
+        return _build_idle_node(self.facts)
 
 
-def _idle_node(facts: PeerFacts) -> Peer:
+def _build_idle_node(facts: PeerFacts) -> Peer:
     return Peer("", 0, "", "follower", "", facts, PeerStatus.ALIVE, 0, 0)
 
 
@@ -54,7 +54,7 @@ def size_of(facts: PeerFacts) -> MachineSize:
 def node_of_size(size: MachineSize) -> Peer:
     """Return a hypothetical idle, healthy node with these resources."""
     gpus = tuple(Gpu(uuid=f"gpu{n}", memory_bytes=size.gpu_memory_bytes) for n in range(size.gpus))
-    return _idle_node(
+    return _build_idle_node(
         PeerFacts(
             cpu_slots=size.cpu_slots,
             ram_bytes=size.ram_bytes,

@@ -17,7 +17,7 @@ from msgspec import Struct
 from ringrift_cluster.autoscaler.budget import BudgetChecker, is_over_budget
 from ringrift_cluster.autoscaler.costs import RentalCosts, is_node_alive, machines_yet_to_join
 from ringrift_cluster.autoscaler.demand import pending_demands
-from ringrift_cluster.autoscaler.launches import Capacity, choose_launches, expect_starting_machines
+from ringrift_cluster.autoscaler.launches import NodeCapacityForecast, choose_launches, expect_starting_machines
 from ringrift_cluster.autoscaler.machine_types import limit_offer_to_reports
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.trials import Trial
@@ -73,14 +73,14 @@ def decide_scaling(
     expected = machines_yet_to_join(memory.rentals, state, rented)
     own = {name: rental for name, rental in rented.items() if not name.startswith(memory.earlier_prefixes)}
     starting = {name: rental for name, rental in own.items() if name in expected and not rental.ending}
-    capacity = Capacity(state, policy, pending_demands(state), nodes, rented)
+    capacity = NodeCapacityForecast(state, policy, pending_demands(state), nodes, rented)
     unneeded = expect_starting_machines(capacity, offers, starting, memory.rentals)
     if state.cluster.paused:
         unneeded = [name for name in starting if name in memory.listed_as_queued]
     unneeded_since_ms = {name: memory.unneeded_since_ms.get(name, state.now_ms) for name in unneeded}
     to_terminate = {
         name: reason
-        for name, reason in _failed_or_unaffordable(state, policy, rented, memory)
+        for name, reason in _find_failed_or_unaffordable_machines(state, policy, rented, memory)
         if name in own and not rented[name].ending
     }
     for name, since_ms in unneeded_since_ms.items():
@@ -111,7 +111,7 @@ def _counts_as_capacity(peer: Peer) -> bool:
     return available and bool(facts.cpu_slots or facts.gpus)
 
 
-def _failed_or_unaffordable(
+def _find_failed_or_unaffordable_machines(
     state: State, policy: Autoscaling, rented: Mapping[str, Rented], memory: ScalingMemory
 ) -> Iterator[tuple[str, str]]:
     """Yield (machine, reason) for machines that did not join in time, are unfit, or exceed the budgets."""
@@ -125,12 +125,17 @@ def _failed_or_unaffordable(
             failed.add(name)
             yield name, f"the machine does not run the work that {trial.type} is offered for: {trial.verdict.reason}"
     queued = {name for name, rental in records.items() if rental.is_queued}
-    costs = BudgetChecker(state, policy, rented, memory.rentals)
-    remaining = [name for name, entry in rented.items() if not entry.ending and costs.of[name] and name not in failed]
-    for name in sorted(
-        remaining, key=lambda name: (name not in queued, len(state.index.live_jobs_of(name)), -costs.of[name], name)
-    ):
-        budget_message = costs.exceeded_budget(sum(costs.of[entry] for entry in remaining))
+    checker = BudgetChecker(state, policy, rented, memory.rentals)
+    prices = checker.machine_prices
+    remaining = [name for name, terms in rented.items() if not terms.ending and prices[name] and name not in failed]
+
+    def rank_for_termination(name: str) -> tuple[bool, int, int, str]:
+        """Rank queued pilots first, then the machines with the fewest jobs, then the most expensive."""
+        return name not in queued, len(state.index.live_jobs_of(name)), -prices[name], name
+
+    for name in sorted(remaining, key=rank_for_termination):
+        hourly_cents = sum(prices[other] for other in remaining)
+        budget_message = checker.describe_exceeded_budget(hourly_cents)
         if budget_message and not _must_keep_machine(state, name, over_budget=True):
             remaining.remove(name)
             yield name, f"{budget_message}, and the remaining budget does not cover all machines for another hour"
@@ -151,19 +156,22 @@ def _choose_idle_machine(
     over_budget = is_over_budget(state, policy, rented, memory.rentals)
     for name, rental in rented.items():
         idle_ms = state.now_ms - memory.idle_since_ms.get(name, state.now_ms)
-        peer = state.peers.get(name)
-        missed = (state.now_ms - peer.heard_at_ms) // state.timing.heartbeat_ms if peer is not None else None
         if rental.ending or name in expected or name.startswith(memory.earlier_prefixes) or idle_ms < policy.idle_ms:
             continue
-        if missed is not None and missed < policy.failed_checks:
-            continue
-        remaining_nodes = sum(peer.status is PeerStatus.ALIVE and peer.peer != name for peer in nodes)
+        peer = state.peers.get(name)
+        node_status = "its node was removed"
+        if peer is not None:
+            missed_count = (state.now_ms - peer.heard_at_ms) // state.timing.heartbeat_ms
+            if missed_count < policy.failed_checks:
+                continue
+            noun = "heartbeat" if missed_count == 1 else "heartbeats"
+            node_status = f"missed {missed_count} {noun}"
+        remaining_nodes = sum(node.status is PeerStatus.ALIVE and node.peer != name for node in nodes)
         # Terminating the machine of a dead node does not reduce the number of schedulable nodes.
-        spare = remaining_nodes >= policy.min_nodes or all(peer.peer != name for peer in nodes)
-        if spare and not _must_keep_machine(state, name, over_budget=over_budget and rental.cents > 0):
-            node_status = (
-                "its node was removed" if missed is None else f"missed {missed} heartbeat{'s' * (missed != 1)}"
-            )
+        counts_as_capacity = any(node.peer == name for node in nodes)
+        if counts_as_capacity and remaining_nodes < policy.min_nodes:
+            continue
+        if not _must_keep_machine(state, name, over_budget=over_budget and rental.cents > 0):
             idle.append((idle_ms, name, f"{name} has been idle for {idle_ms // 60_000} min and {node_status}"))
     if not idle:
         return {}
@@ -186,15 +194,21 @@ def idle_start_times(
     A new leader has no previous values and derives them from the finish times of past jobs.
     """
     names = rented.keys() - machines_yet_to_join(rentals, state, rented)
-    last_active_ms = {
-        name: max(rented[name].since_ms, state.peers[name].joined_at_ms if name in state.peers else 0) for name in names
-    }
+    last_active_ms = {}
+    for name in names:
+        joined_at_ms = state.peers[name].joined_at_ms if name in state.peers else 0
+        last_active_ms[name] = max(rented[name].since_ms, joined_at_ms)
     if names - previous.keys():
         for job in state.jobs.values():
             if job.peer in last_active_ms:
                 last_active_ms[job.peer] = max(last_active_ms[job.peer], job.finished_at_ms)
-    live = state.index.live_jobs_of
-    return {name: state.now_ms if live(name) else previous.get(name, last_active_ms[name]) for name in names}
+    idle_since_ms = {}
+    for name in names:
+        if state.index.live_jobs_of(name):
+            idle_since_ms[name] = state.now_ms
+        else:
+            idle_since_ms[name] = previous.get(name, last_active_ms[name])
+    return idle_since_ms
 
 
 def artifacts_blocking_termination(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
@@ -209,9 +223,10 @@ def artifacts_blocking_termination(state: State, node: str, *, over_budget: bool
     rental = state.rentals.machines.get(node)
     # If the termination was just requested, its time is not recorded until after this pass.
     termination_ms = (rental.ending_ms or state.now_ms) if rental is not None else 0
-    copying = is_node_alive(state, node)
-    return [
-        artifact
-        for artifact in artifacts
-        if artifact.kind != "games" or (copying and max(termination_ms, artifact.created_at_ms) > expired_ms)
-    ]
+    is_alive = is_node_alive(state, node)
+    blocking = []
+    for artifact in artifacts:
+        may_still_be_copied = is_alive and max(termination_ms, artifact.created_at_ms) > expired_ms
+        if artifact.kind != "games" or may_still_be_copied:
+            blocking.append(artifact)
+    return blocking

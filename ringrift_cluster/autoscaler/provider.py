@@ -53,6 +53,12 @@ class MachineType(Struct, frozen=True):
     max_queued: Annotated[int, Meta(ge=0)] = 0
     max_running: Annotated[int, Meta(ge=0)] = 0
 
+    def to_offer(self) -> MachineOffer:
+        facts = build_peer_facts(self.cpu_slots, self.ram_gb, self.gpus, self.gpu_memory_gb, self.labels)
+        cents = cents_rounded_up(self.price_per_hour)
+        exact_price = convert_price_to_setting_fields(self.price_per_hour).get("price_per_hour", "")
+        return MachineOffer(self.type, cents, facts, self.max_queued, self.max_running, price_per_hour=exact_price)
+
 
 class ListedMachine(Struct, frozen=True):
     """A machine in the provider's output. Machines without a name do not belong to this cluster."""
@@ -67,10 +73,11 @@ class ListedMachine(Struct, frozen=True):
     reason: Any = None
 
     def to_provider_instance(self) -> ProviderInstance:
-        name, number = ("" if value is None else str(value) for value in (self.name, self.id))
+        name = "" if self.name is None else str(self.name)
+        provider_id = "" if self.id is None else str(self.id)
         is_queued = self.state == "queued"
         reason = self.reason[:MAX_REASON_CHARS] if is_queued and isinstance(self.reason, str) else ""
-        return ProviderInstance(name, number, self.address or "", is_queued, reason)
+        return ProviderInstance(name, provider_id, self.address or "", is_queued, reason)
 
 
 class LaunchRequest(Struct, frozen=True):
@@ -93,48 +100,28 @@ class Provider:
         self._command = [part.replace("{python}", sys.executable) for part in command]
 
     async def types(self) -> list[MachineOffer]:
-        machine_types = await self._ask("types", None, list[MachineType], QUERY_TIMEOUT_S)
+        machine_types = await self._run_subcommand("types", None, list[MachineType], QUERY_TIMEOUT_S)
         # If a type is listed more than once, assume its highest price.
-        by_name = {
-            machine_type.type: machine_type
-            for machine_type in sorted(machine_types, key=lambda machine_type: machine_type.price_per_hour)
-        }
-        return [
-            MachineOffer(
-                machine_type.type,
-                cents_rounded_up(machine_type.price_per_hour),
-                build_peer_facts(
-                    machine_type.cpu_slots,
-                    machine_type.ram_gb,
-                    machine_type.gpus,
-                    machine_type.gpu_memory_gb,
-                    machine_type.labels,
-                ),
-                machine_type.max_queued,
-                machine_type.max_running,
-                price_per_hour=convert_price_to_setting_fields(machine_type.price_per_hour).get("price_per_hour", ""),
-            )
-            for machine_type in by_name.values()
-        ]
+        cheapest_first = sorted(machine_types, key=lambda machine_type: machine_type.price_per_hour)
+        types_by_name = {machine_type.type: machine_type for machine_type in cheapest_first}
+        return [machine_type.to_offer() for machine_type in types_by_name.values()]
 
     async def list(self) -> list[ProviderInstance]:
-        return [
-            machine.to_provider_instance()
-            for machine in await self._ask("list", None, list[ListedMachine], QUERY_TIMEOUT_S)
-        ]
+        machines = await self._run_subcommand("list", None, list[ListedMachine], QUERY_TIMEOUT_S)
+        return [machine.to_provider_instance() for machine in machines]
 
     async def create(self, request: LaunchRequest) -> ProviderInstance:
-        """Launch a machine. Raises SoldOut if the provider confirms that it created nothing."""
-        machine: ListedMachine = await self._ask("create", request, ListedMachine, CREATE_TIMEOUT_S)
+        """Launch a machine. Raises MachineTypeUnavailable if the provider confirms that it created nothing."""
+        machine: ListedMachine = await self._run_subcommand("create", request, ListedMachine, CREATE_TIMEOUT_S)
         if machine.sold_out:
             raise MachineTypeUnavailable(machine.sold_out)
         return machine.to_provider_instance()
 
     async def destroy(self, machine: ProviderInstance) -> None:
         request = {"name": machine.name, "id": machine.id, "address": machine.address}
-        await self._ask("destroy", request, None, CREATE_TIMEOUT_S)
+        await self._run_subcommand("destroy", request, None, CREATE_TIMEOUT_S)
 
-    async def _ask(self, verb: str, request: object, output_type: Any, timeout_s: float) -> Any:
+    async def _run_subcommand(self, verb: str, request: object, output_type: Any, timeout_s: float) -> Any:
         """Run a subcommand and decode its output as `output_type`, or ignore it if that is None.
 
         Raises ProviderFailed.

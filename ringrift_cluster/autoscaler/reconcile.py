@@ -23,7 +23,7 @@ from statemachine.state import State
 
 #: A pilot's join token is named with this prefix and the pilot's name.
 PILOT_TOKEN_PREFIX = "pilot-"  # noqa: S105 - a name, not a secret
-#: The node of a machine that the provider no longer lists is retired once it has also been silent for this long.
+#: The node of a machine that the provider no longer lists is retired once it has also been unreachable for this long.
 VANISHED_AFTER_MS = 1_800_000
 
 
@@ -79,6 +79,7 @@ class ScalingPlan(Struct, frozen=True):
 
 
 def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingState, view: ProviderView) -> ScalingPlan:
+    """Compute the actions of one round, and the leader's in-memory state for the next round."""
     machines = state.machines()
     rented = {name: machine for name, machine in machines.items() if machine.rented is not None}
     rental_terms = {name: machine.rented for name, machine in rented.items() if machine.rented is not None}
@@ -86,7 +87,11 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
     pilots = {name for name, rental in known.rentals.machines.items() if rental.queued_ms}
     pilots |= {name for name, terms in rental_terms.items() if terms.type in view.pilot_types}
     queued = {name for name in pilots if instances.is_queued(present.get(name, ()))}
-    missing, hidden, gone = known.missing, known.hidden, set[str]()
+    earlier_prefixes = earlier_name_prefixes(state, view.cluster_id)
+    prefixes = (machine_name_prefix(view.cluster_id), *earlier_prefixes)
+
+    missing, hidden = known.missing, known.hidden
+    gone = set()
     if view.listed is not None:
         unlisted = {*rented, *untracked_machines(known.rentals, machines)} - present.keys()
         alive = {name for name in unlisted if rentals.is_node_alive(state, name)}
@@ -100,32 +105,32 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         for name in lost:
             # Unlike a cloud, a batch scheduler lists every job from the moment at which it has accepted the job.
             is_accepted_pilot = name in pilots and name in rented and bool(rented[name].provider_id)
-            if instances.is_machine_gone(
-                missing[name], view.calls.get(name), 0 if is_accepted_pilot else policy.late_ms
-            ):
+            late_ms = 0 if is_accepted_pilot else policy.late_ms
+            if instances.is_machine_gone(missing[name], view.calls.get(name), late_ms):
                 gone.add(name)
-    hurry = budget.is_short_of_money(state, policy, rental_terms, known.rentals)
-    over_budget = budget.is_over_budget(state, policy, rental_terms, known.rentals)
-    earlier_prefixes = earlier_name_prefixes(state, view.cluster_id)
+
+    is_short_of_money = budget.is_short_of_money(state, policy, rental_terms, known.rentals)
+    is_over_budget = budget.is_over_budget(state, policy, rental_terms, known.rentals)
     steps = {}
     for name, machine in rented.items():
-        listed_instances, call = present.get(name, ()), view.calls.get(name)
+        listed_instances = present.get(name, ())
         step = instances.next_machine_step(
             state,
             name,
             machine,
             listed_instances,
-            call,
+            view.calls.get(name),
             gone=name in gone,
             late_ms=policy.late_ms,
-            hurry=hurry,
-            over_budget=over_budget,
+            hurry=is_short_of_money,
+            over_budget=is_over_budget,
         )
         is_listed_by_name = any(instance.name == name for instance in listed_instances)
         if name.startswith(earlier_prefixes) and is_listed_by_name and not rental_terms[name].ending:
             step = instances.DisownMachine()
         if step is not None:
             steps[name] = step
+
     removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveMachine)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
     report = rentals.ProviderReport(copies, removed, view.prices, view.pilot_types, queued)
@@ -140,28 +145,24 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         idle_since_ms, view.ended_at_ms, new_rentals, known.unneeded_since_ms, queued, trials, earlier_prefixes
     )
     decision = scaling_policy.decide_scaling(state, policy, view.offers, memory)
-    prefixes = (machine_name_prefix(view.cluster_id), *earlier_prefixes)
-    vanished = _vanished_nodes(state, prefixes, new_rentals, present) if view.listed is not None else set()
+    vanished = set()
+    warnings: tuple[str, ...] = ()
+    if view.listed is not None:
+        vanished = _vanished_nodes(state, prefixes, new_rentals, present)
+        untracked = untracked_machines(new_rentals, machines)
+        warnings = tuple(
+            instances.inventory_mismatch_warnings(
+                state, rental_terms, present, untracked, hidden, policy.late_ms, new_rentals
+            )
+        )
     return ScalingPlan(
         decision=replace(decision, spent=rentals.rental_costs(new_rentals, state.now_ms)),
         known=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms, decision.unneeded_since_ms),
         rented=rented,
         returned=rentals.reappeared_machines(new_rentals, state, present),
         steps=steps,
-        warnings=tuple(
-            instances.inventory_mismatch_warnings(
-                state,
-                rental_terms,
-                present,
-                untracked_machines(new_rentals, machines),
-                hidden,
-                policy.late_ms,
-                new_rentals,
-            )
-        )
-        if view.listed is not None
-        else (),
-        obsolete_tokens=(*_obsolete_pilot_tokens(state, prefixes), *_tokens_of_nodes(state, vanished)),
+        warnings=warnings,
+        obsolete_tokens=(*_list_obsolete_pilot_tokens(state, prefixes), *_list_valid_node_tokens(state, vanished)),
         obsolete_nodes=tuple(sorted(vanished & state.peers.keys())),
     )
 
@@ -173,23 +174,25 @@ def _vanished_nodes(
 
     A node counts even if only its token remains, which would otherwise stay valid on a disk that others can rent.
     """
-    existing = {*listed_names, *state.machines(), *(name for name, row in records.machines.items() if not row.gone)}
+    existing = {*listed_names, *state.machines()}
+    existing.update(name for name, rental in records.machines.items() if not rental.gone)
     existing.update(voter.node for voter in state.voters.voters)
-    names = {*state.peers, *(token.peer for token in state.tokens.values() if token.bought_with and not token.ended)}
-    silent_since_ms = state.now_ms - VANISHED_AFTER_MS
+    names = set(state.peers)
+    names.update(token.peer for token in state.tokens.values() if token.bought_with and not token.ended)
+    cutoff_ms = state.now_ms - VANISHED_AFTER_MS
 
     def has_vanished(name: str) -> bool:
         peer = state.peers.get(name)
-        return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= silent_since_ms)
+        return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= cutoff_ms)
 
     return {name for name in names - existing if name.startswith(name_prefixes) and has_vanished(name)}
 
 
-def _tokens_of_nodes(state: State, nodes: Collection[str]) -> list[str]:
+def _list_valid_node_tokens(state: State, nodes: Collection[str]) -> list[str]:
     return sorted(name for name, token in state.tokens.items() if token.peer in nodes and not token.ended)
 
 
-def _obsolete_pilot_tokens(state: State, name_prefixes: tuple[str, ...]) -> tuple[str, ...]:
+def _list_obsolete_pilot_tokens(state: State, name_prefixes: tuple[str, ...]) -> tuple[str, ...]:
     """Return the valid join tokens of pilots that are no longer in the inventory."""
     prefixes = tuple(PILOT_TOKEN_PREFIX + prefix for prefix in name_prefixes)
     machines = state.machines()

@@ -8,7 +8,6 @@ and `machine_types` draws the conclusions about their types.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from itertools import takewhile
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -74,10 +73,12 @@ def assess_machines(
     rentals: Rentals,
 ) -> dict[str, Trial]:
     """Assess the machines in `rented`. A machine that is ending is assessed a last time when its record changes."""
-    offered_demands = {
-        offer.type: [demand for demand in demands if can_run(state, offer.idle_node(), demand.work_type, demand.needs)]
-        for offer in offers
-    }
+    offered_demands = {}
+    for offer in offers:
+        node = offer.idle_node()
+        offered_demands[offer.type] = [
+            demand for demand in demands if can_run(state, node, demand.work_type, demand.needs)
+        ]
     trials = {}
     for name, terms in rented.items():
         rental, old = rentals.machines.get(name), previous.machines.get(name)
@@ -89,11 +90,13 @@ def assess_machines(
         is_draining = peer is not None and peer.draining
         # A drained node and the nodes of a paused cluster are not expected to run anything.
         is_excused = state.cluster.paused or is_draining
-        machine = _Machine(state, name, terms, rental, offered_demands.get(terms.type, []))
-        verdict = None if is_excused else machine.reach_verdict(join_timeout_ms(policy))
+        machine = _RentedMachineAssessor(state, name, terms, rental, offered_demands.get(terms.type, []))
+        verdict = None if is_excused else machine.judge_if_unfit(join_timeout_ms(policy))
         if machine.has_worked or verdict or not (machine.is_ending or is_draining):
             size = size_of(peer.facts) if peer is not None else None
-            trials[name] = Trial(terms.type, terms.since_ms, size, machine.has_worked, machine.is_doubtful(), verdict)
+            trials[name] = Trial(
+                terms.type, terms.since_ms, size, machine.has_worked, machine.shows_warning_signs(), verdict
+            )
     return trials
 
 
@@ -104,7 +107,7 @@ def machines_on_trial(trials: Mapping[str, Trial], machine_type: str) -> list[Tr
     ]
 
 
-class _Machine:
+class _RentedMachineAssessor:
     """The evidence about one machine. `demands` is the waiting work that its type is offered for."""
 
     def __init__(
@@ -122,17 +125,19 @@ class _Machine:
         )
         self.is_ending = bool(rental.ending_ms or rental.gone)
 
-    def is_doubtful(self) -> bool:
-        return not self.has_worked and (self._has_wasted_job or self._is_late() or any(self._obstacles()))
+    def shows_warning_signs(self) -> bool:
+        return not self.has_worked and (
+            self._has_wasted_job or self._has_ready_timeout_passed() or any(self._iter_placement_obstacles())
+        )
 
-    def reach_verdict(self, timeout_ms: int) -> Verdict | None:
+    def judge_if_unfit(self, timeout_ms: int) -> Verdict | None:
         """Return the verdict if the machine is unfit, or is ending without having worked although work waits."""
         ends_unused = self.is_ending and not self.has_worked
         is_overdue = self._unused_ms >= timeout_ms
-        if not (ends_unused or is_overdue or (not self.has_worked and self._is_late())):
+        if not (ends_unused or is_overdue or (not self.has_worked and self._has_ready_timeout_passed())):
             return None
-        failed_jobs = self._failed_jobs()
-        failing_programs = self._wanted_programs(failed_jobs)
+        failed_jobs = self._list_recent_failed_jobs()
+        failing_programs = self._select_programs_still_needed(failed_jobs)
         if failing_programs:
             failing_ms = self._state.now_ms - min(job.granted_at_ms for job in failed_jobs)
             # A job that has just started gets the time to prove itself.
@@ -143,15 +148,22 @@ class _Machine:
                 return self._build_verdict(reason, failing_programs)
         if self._live_jobs:
             return None
-        if obstacles := list(self._obstacles()):
-            programs = self._programs_that_fit([demand for demand, _ in obstacles])
-            # A verdict about the size alone would hide the failing jobs, and the type would be launched for them again.
-            return self._build_verdict(obstacles[0][1], programs) if programs or not failing_programs else None
+        obstacles = list(self._iter_placement_obstacles())
+        if obstacles:
+            programs = self._select_programs_that_fit([demand for demand, _ in obstacles])
+            if failing_programs and not programs:
+                # A verdict about the size alone would hide the failing jobs, and the type would be launched for them
+                # again.
+                return None
+            _, first_reason = obstacles[0]
+            return self._build_verdict(first_reason, programs)
         if ends_unused and self._demands:
-            return self._build_verdict("it ended before it had run a job", self._programs_that_fit(self._demands))
+            return self._build_verdict(
+                "it ended before it had run a job", self._select_programs_that_fit(self._demands)
+            )
         return None
 
-    def _is_late(self) -> bool:
+    def _has_ready_timeout_passed(self) -> bool:
         """Check whether the node has had `READY_TIMEOUT_MS` since it joined, or since it became unreachable."""
         peer = self._peer
         if peer is None:
@@ -159,7 +171,7 @@ class _Machine:
         since_ms = peer.joined_at_ms if peer.status is PeerStatus.ALIVE else peer.heard_at_ms
         return self._state.now_ms - since_ms >= READY_TIMEOUT_MS
 
-    def _obstacles(self) -> Iterator[tuple[WaitingDemand, str]]:
+    def _iter_placement_obstacles(self) -> Iterator[tuple[WaitingDemand, str]]:
         """Yield each demand that the node could not accept even if it were idle, with the reason."""
         peer = self._peer
         if peer is None:
@@ -177,29 +189,37 @@ class _Machine:
             if obstacle := placement_obstacle(peer, demand.work_type, demand.needs, (), self._state.limits, required):
                 yield demand, obstacle.detail
 
-    def _programs_that_fit(self, demands: Sequence[WaitingDemand]) -> set[Program]:
+    def _select_programs_that_fit(self, demands: Sequence[WaitingDemand]) -> set[Program]:
         """Return the programs of the demands for which the machine is large enough."""
-        node = node_of_size(size_of(self._peer.facts)) if self._peer is not None else None
-        return {
-            demand.program
-            for demand in demands
-            if node is None or can_run(self._state, node, demand.work_type, demand.needs)
-        }
+        if self._peer is None:
+            return {demand.program for demand in demands}
+        node = node_of_size(size_of(self._peer.facts))
+        return {demand.program for demand in demands if can_run(self._state, node, demand.work_type, demand.needs)}
 
-    def _failed_jobs(self) -> list[Job]:
+    def _list_recent_failed_jobs(self) -> list[Job]:
         """Return the jobs that were wasted since the last useful job, latest first, unless the failures have ceased."""
         now_ms = self._state.now_ms
-        jobs = takewhile(
-            lambda job: job.finished_at_ms >= now_ms - self._unused_ms, wasted_jobs(self._state, self._name)
-        )
-        failed_jobs = [job for job in jobs if not _waited_for_gang(job)]
-        return failed_jobs if failed_jobs and now_ms - failed_jobs[0].finished_at_ms < RECENT_FAILURE_MS else []
+        last_useful_ms = now_ms - self._unused_ms
+        failed_jobs = []
+        for job in wasted_jobs(self._state, self._name):
+            if job.finished_at_ms < last_useful_ms:
+                break
+            if not _was_held_at_gang_barrier(job):
+                failed_jobs.append(job)
+        if failed_jobs and now_ms - failed_jobs[0].finished_at_ms >= RECENT_FAILURE_MS:
+            return []
+        return failed_jobs
 
-    def _wanted_programs(self, jobs: Sequence[Job]) -> set[Program]:
+    def _select_programs_still_needed(self, jobs: Sequence[Job]) -> set[Program]:
         """Return the programs of those jobs whose item is unfinished, or for which other items are waiting."""
         state = self._state
-        programs = {program_of_job(state, job) for job in jobs} & {demand.program for demand in self._demands}
-        return programs | {program_of_job(state, job) for job in jobs if state.work[job.work].status in OPEN_WORK}
+        waiting_programs = {demand.program for demand in self._demands}
+        programs = set()
+        for job in jobs:
+            program = program_of_job(state, job)
+            if program in waiting_programs or state.work[job.work].status in OPEN_WORK:
+                programs.add(program)
+        return programs
 
     def _build_verdict(self, reason: str, programs: Collection[Program]) -> Verdict:
         return Verdict(
@@ -211,6 +231,6 @@ def program_of_job(state: State, job: Job) -> Program:
     return Program(job.work_type, state.work[job.work].spec.template, job.version or "")
 
 
-def _waited_for_gang(job: Job) -> bool:
+def _was_held_at_gang_barrier(job: Job) -> bool:
     """Check whether a job reached its gang's start barrier and was held there by another member."""
     return bool(job.gang and job.gang.ready and not job.started_at_ms)
