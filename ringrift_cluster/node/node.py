@@ -25,7 +25,8 @@ from executors.agent.concurrency import run_until_first_done
 from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services
 from ringrift_cluster.api.unjoined import serve_while_waiting
-from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
+from ringrift_cluster.autoscaler.execution import ClusterAccess
+from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.cross_site import accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector

@@ -52,7 +52,10 @@ EXCLUDED_STATUSES = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
 
 def run_populations(state: State) -> list[Command]:
     """For each population, start the round that is due, or end the round whose matches have finished."""
-    return [command for population in state.populations.values() for command in _advance_population(state, population)]
+    commands: list[Command] = []
+    for population in state.populations.values():
+        commands += _advance_population(state, population)
+    return commands
 
 
 def member_branches(state: State, population: Population) -> list[Branch]:
@@ -61,36 +64,31 @@ def member_branches(state: State, population: Population) -> list[Branch]:
 
 def _advance_population(state: State, population: Population) -> list[Command]:
     members = member_branches(state, population)
-    running = [entry for entry in members if entry.status is BranchStatus.RUNNING]
+    running = [member for member in members if member.status is BranchStatus.RUNNING]
     last_round = population.rounds[-1].number if population.rounds else 0
-    # After all members have ended, a final round determines the strongest.
-    due_round = ROUNDS * total_machine_ms(state, members) // population.spec.machine_ms if running else ROUNDS
-    if running and due_round >= ROUNDS:
-        reason = f"the population has used its machine-time budget of {population.spec.machine_ms / HOUR_MS:g} h"
-        return [EndBranch(entry.branch, str(BranchStatus.COMPLETED), reason) for entry in running]
-    plans = (state.plans.get(population.round_plan_name(number)) for number in range(last_round + 1, due_round + 1))
-    plan = next(((number, entry) for number, entry in enumerate(plans, last_round + 1) if entry is not None), None)
-    if plan is not None:
-        number, matches = plan
-        is_finished = matches.status is not PlanStatus.RUNNING
-        return (
-            [EndRound(population.spec.population, _evaluate_round(state, population, number, matches))]
-            if is_finished
-            else []
-        )
+    if running:
+        due_round = ROUNDS * total_machine_ms(state, members) // population.spec.machine_ms
+        if due_round >= ROUNDS:
+            reason = f"the population has used its machine-time budget of {population.spec.machine_ms / HOUR_MS:g} h"
+            return [EndBranch(member.branch, str(BranchStatus.COMPLETED), reason) for member in running]
+    else:
+        # After all members have ended, a final round determines the strongest.
+        due_round = ROUNDS
     if due_round <= last_round:
         return []
-    return [
-        _start_round(
-            state,
-            population,
-            due_round,
-            running or [entry for entry in members if entry.status is BranchStatus.COMPLETED],
-        )
-    ]
+
+    for number in range(last_round + 1, due_round + 1):
+        plan = state.plans.get(population.round_plan_name(number))
+        if plan is None:
+            continue
+        if plan.status is PlanStatus.RUNNING:
+            return []
+        return [EndRound(population.spec.population, _evaluate_round(state, population, number, plan))]
+    participants = running or [member for member in members if member.status is BranchStatus.COMPLETED]
+    return [_start_round(state, population, due_round, participants)]
 
 
-def _failed_members(state: State, population: Population) -> list[Branch]:
+def _list_failed_members(state: State, population: Population) -> list[Branch]:
     """Return the members whose jobs failed, possibly because of their settings."""
     return [member for member in member_branches(state, population) if member.status is BranchStatus.FAILED]
 
@@ -105,17 +103,25 @@ def _start_round(state: State, population: Population, number: int, members: lis
     """Start the matches of a round, or end the round immediately if all members have the same champion."""
     parent = population.spec.parent
     config = state.configs()[parent]
-    champions = {one.branch: queries.champion_digest(state, one.branch) for one in members}
-    available = [one for one in members if is_available(state, champions[one.branch])]
-    players = tuple(rated_player_name(one, config) for one in dict.fromkeys(champions[one.branch] for one in available))
-    if len(players) < 2:
-        champion_trainers = [one for one in available if _is_own_champion(state, one, champions[one.branch])]
-        return EndRound(
-            population.spec.population,
-            _build_round_result(state, population, number, {}, _failed_members(state, population), champion_trainers),
-        )
+    champions = []
+    champion_trainers = []
+    for member in members:
+        champion = queries.champion_digest(state, member.branch)
+        if not is_available(state, champion):
+            continue
+        if champion not in champions:
+            champions.append(champion)
+        if _is_own_champion(state, member, champion):
+            champion_trainers.append(member)
+    if len(champions) < 2:
+        failed = _list_failed_members(state, population)
+        result = _build_round_result(state, population, number, {}, failed, champion_trainers)
+        return EndRound(population.spec.population, result)
+
+    players = tuple(rated_player_name(champion, config) for champion in champions)
     group_size = games_per_group(config)
-    games = max(games_of_round(len(players)) // (len(players) - 1) // group_size, 1) * group_size
+    games_per_opponent = games_of_round(len(players)) // (len(players) - 1)
+    games = max(games_per_opponent // group_size, 1) * group_size
     # Outrank gating matches, which are queued continuously. A weak member wastes machine time until the round ends.
     priority = min(config.gate.stage.priority + 1, MAX_PRIORITY)
     note = "decides which population member is replaced by a copy of the strongest"
@@ -135,22 +141,36 @@ def _evaluate_round(state: State, population: Population, number: int, plan: Pla
         return Round(number)
     # Use only this round's matches, because the games that promoted a model overestimate its strength.
     table = ConfigResults("", tuple(plan_results(state, plan.spec.plan).values()), {})
-    rated = {one.participant: _RatedMember(one.elo, one.stderr) for one in rankings(table)}
-    mean = sum(one.elo for one in rated.values()) / len(rated)
-    members = [one for one in member_branches(state, population) if one.status not in EXCLUDED_STATUSES]
-    member_players = [(one, player) for one in members if (player := _member_player(state, one, rated))]
+    ratings = {rating.participant: _RatedMember(rating.elo, rating.stderr) for rating in rankings(table)}
+    mean_elo = sum(rating.elo for rating in ratings.values()) / len(ratings)
+    trainers = []
+    inheritors = []
+    for member in member_branches(state, population):
+        if member.status in EXCLUDED_STATUSES:
+            continue
+        player = _find_player_of_member(state, member, ratings)
+        if not player:
+            continue
+        if _is_own_champion(state, member, participant_model_digest(player)):
+            trainers.append((member, player))
+        else:
+            inheritors.append((member, player))
     # If members share a champion, prefer the member that trained it, because its settings produced that model.
-    member_players.sort(key=lambda one: not _is_own_champion(state, one[0], participant_model_digest(one[1])))
-    elo = {one.branch: (round(rated[player].elo - mean), round(rated[player].stderr)) for one, player in member_players}
-    failed = _failed_members(state, population)
-    selection = choose_member_replacement(rated, always=bool(failed))
+    member_players = trainers + inheritors
+    elo = {}
+    for member, player in member_players:
+        rating = ratings[player]
+        elo[member.branch] = round(rating.elo - mean_elo), round(rating.stderr)
+
+    failed = _list_failed_members(state, population)
+    selection = choose_member_replacement(ratings, always=bool(failed))
     # Unplayed matches may split the members into two groups that cannot be compared.
-    if selection is None or any(not one.player for one in plan.forfeits):
+    has_unplayed_match = any(not forfeit.player for forfeit in plan.forfeits)
+    if selection is None or has_unplayed_match:
         return Round(number, elo)
-    weak = failed or [one for one, player in member_players if player == selection.weakest]
-    return _build_round_result(
-        state, population, number, elo, weak, [one for one, player in member_players if player == selection.strongest]
-    )
+    weak = failed or [member for member, player in member_players if player == selection.weakest]
+    strong = [member for member, player in member_players if player == selection.strongest]
+    return _build_round_result(state, population, number, elo, weak, strong)
 
 
 def _is_own_champion(state: State, member: Branch, champion: str) -> bool:
@@ -175,21 +195,22 @@ def _build_round_result(
     if not weak or not strong or number == ROUNDS:
         return Round(number, elo)
     # Replace the weak member that has trained for the longest time since it was started or last replaced.
-    weakest, strongest = min(weak, key=lambda member: max(member.since, member.seq)), strong[0]
-    changes = _mutated_overrides(state, population, strongest, Random(f"{population.spec.seed} {number}"))
+    weakest = min(weak, key=lambda member: max(member.since, member.seq))
+    strongest = strong[0]
+    changes = _mutate_overrides(state, population, strongest, Random(f"{population.spec.seed} {number}"))
     return Round(number, elo, weakest.branch, strongest.branch, changes)
 
 
-def _member_player(state: State, member: Branch, rated: Mapping[str, object]) -> str:
+def _find_player_of_member(state: State, member: Branch, ratings: Mapping[str, object]) -> str:
     """Return the player that represented a member in a round. The member may have promoted a newer champion since."""
-    own_champions = (
-        digest for digest in queries.champion_history(state, member.branch) if state.models[digest].seq > member.since
-    )
-    players = {participant_model_digest(player): player for player in rated}
-    return next((players[digest] for digest in (*own_champions, member.model) if digest in players), "")
+    players = {participant_model_digest(player): player for player in ratings}
+    for digest in queries.champion_history(state, member.branch):
+        if state.models[digest].seq > member.since and digest in players:
+            return players[digest]
+    return players.get(member.model, "")
 
 
-def _mutated_overrides(state: State, population: Population, strongest: Branch, rng: Random) -> dict[str, str]:
+def _mutate_overrides(state: State, population: Population, strongest: Branch, rng: Random) -> dict[str, str]:
     """Return the strongest member's overrides, with each varied setting mutated by one step."""
     parent = population.spec.parent
     config = state.settings[f"config/{parent}"].value
@@ -207,7 +228,9 @@ def _mutated_overrides(state: State, population: Population, strongest: Branch, 
 
 def _mutate_value(path: str, text: str, value: str, rng: Random) -> str:
     """Mutate a JSON-encoded setting and preserve its JSON type. Job parameters are encoded as strings."""
-    old = msgspec.json.decode(value)
-    is_text = isinstance(old, str)
-    new = mutate_setting_value(parse_setting_range(path, text), old if is_text else value, rng)
-    return msgspec.json.encode(new).decode() if is_text else new
+    setting = parse_setting_range(path, text)
+    decoded_value = msgspec.json.decode(value)
+    if not isinstance(decoded_value, str):
+        return mutate_setting_value(setting, value, rng)
+    new_value = mutate_setting_value(setting, decoded_value, rng)
+    return msgspec.json.encode(new_value).decode()

@@ -50,12 +50,13 @@ def release_quarantined_nodes(state: State) -> list[Command]:
     """
     if state.cluster.supports(FAIR_QUARANTINE):
         return []
-    kinds: dict[str, list[Peer]] = defaultdict(list)
+    peers_by_class: dict[str, list[Peer]] = defaultdict(list)
     for peer in state.peers.values():
-        if kind := quarantine.hardware_class(peer):
-            kinds[kind].append(peer)
+        hardware_class = quarantine.hardware_class(peer)
+        if hardware_class:
+            peers_by_class[hardware_class].append(peer)
     commands: list[Command] = []
-    for peers in kinds.values():
+    for peers in peers_by_class.values():
         quarantined = [peer.peer for peer in peers if peer.held_until_ms]
         if 2 * len(quarantined) > len(peers):
             commands += [

@@ -20,9 +20,10 @@ from typing import Any
 from unittest import mock
 
 from ringrift_cluster.autoscaler.costs import RentalCosts, rental_costs
+from ringrift_cluster.autoscaler.execution import ClusterAccess
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, ProviderFailed, ProviderInstance
-from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
+from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.supervise import TaskReport
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
