@@ -115,13 +115,19 @@ def decide_ab_test(record: PlanScoreboard, sample: ScoreSample, games: int) -> A
         if games < spec.games:
             return AbTestVerdict(False, "", f"{games} of {spec.games} games played")
         estimate = estimate_elo_difference(sample, spec.error_milli / 1000)
-        winner = a if estimate.low > 0 else b if estimate.high < 0 else ""
-        return AbTestVerdict(True, winner, "" if winner else "no significant difference was found")
-    if games < min(MIN_GAMES, spec.games):
-        return AbTestVerdict(False, "", f"{games} of at least {min(MIN_GAMES, spec.games)} games played")
-    ratio, (lower, upper) = test.llr(sample), test.bounds
+        if estimate.low > 0:
+            return AbTestVerdict(True, a, "")
+        if estimate.high < 0:
+            return AbTestVerdict(True, b, "")
+        return AbTestVerdict(True, "", "no significant difference was found")
+    min_games = min(MIN_GAMES, spec.games)
+    if games < min_games:
+        return AbTestVerdict(False, "", f"{games} of at least {min_games} games played")
+    ratio = test.llr(sample)
+    lower, upper = test.bounds
     if ratio >= upper:
-        return AbTestVerdict(True, a if test.one_sided_llr(sample) >= upper else b, "")
+        winner = a if test.one_sided_llr(sample) >= upper else b
+        return AbTestVerdict(True, winner, "")
     if ratio <= lower:
         if test.two_sided:
             return AbTestVerdict(True, "", f"neither player is stronger by {spec.elo} Elo")

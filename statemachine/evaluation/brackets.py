@@ -11,77 +11,91 @@ from statemachine.evaluation.meetings import NOBODY, MatchState, PlanScoreboard,
 Side = str | None
 
 
-def bracket_order(players: tuple[str, ...]) -> list[str]:
+def arrange_players_in_bracket(players: tuple[str, ...]) -> list[str]:
     """Return the players in bracket order, padded with byes to a power of two."""
     order = [0]
     while len(order) < len(players):
         last = 2 * len(order) - 1
-        order = [seed for upper in order for seed in (upper, last - upper)]
+        next_order = []
+        for seed in order:
+            next_order += [seed, last - seed]
+        order = next_order
     return [players[seed] if seed < len(players) else NOBODY for seed in order]
 
 
-class _Bracket:
+class _EliminationBracket:
     """The matches of a bracket, in dependency order."""
 
     def __init__(self, record: PlanScoreboard) -> None:
         self.record = record
         self.meetings: list[MatchState] = []
         #: The round in which each eliminated player was knocked out.
-        self.out: dict[str, int] = {}
+        self.elimination_rounds: dict[str, int] = {}
         self.rounds = 0
 
-    def play(self, part: str, sides: list[Side], *, last: bool) -> tuple[list[Side], list[Side]]:
+    def add_round(
+        self, round_name: str, sides: list[Side], *, eliminates_losers: bool
+    ) -> tuple[list[Side], list[Side]]:
         """Pair adjacent players and return the round's winners and losers, with None for undecided matches.
 
-        If `last` is true, the losers are eliminated.
+        `sides` has None for each player that depends on an undecided match.
         """
         self.rounds += 1
         winners: list[Side] = []
         losers: list[Side] = []
         for table, (a, b) in enumerate(zip(sides[::2], sides[1::2], strict=True), 1):
-            name = f"{part}.{table}" if len(sides) > 2 else part
+            name = f"{round_name}.{table}" if len(sides) > 2 else round_name
             meeting = self.record.meeting(name, self.rounds, a, b)
             if a != NOBODY or b != NOBODY:
                 self.meetings.append(meeting)
-            winners.append(meeting.winner if meeting.over else None)
-            losers.append(meeting.loser if meeting.over else None)
-            if last and losers[-1]:
-                self.out[losers[-1]] = self.rounds
+            winner = loser = None
+            if meeting.over:
+                winner, loser = meeting.winner, meeting.loser
+            winners.append(winner)
+            losers.append(loser)
+            if eliminates_losers and loser:
+                self.elimination_rounds[loser] = self.rounds
         return winners, losers
 
-    def reading(self, winner: Side) -> PlanState:
-        reached = {player: self.out.get(player, self.rounds + 1) for player in self.record.spec.players}
+    def build_plan_state(self, winner: Side) -> PlanState:
+        reached = {player: self.elimination_rounds.get(player, self.rounds + 1) for player in self.record.spec.players}
         table = self.record.table(self.meetings, reached)
         return PlanState(tuple(self.meetings), table, winner is not None, winner or "")
 
 
 def read_single_elimination(record: PlanScoreboard) -> PlanState:
-    bracket = _Bracket(record)
-    sides: list[Side] = [*bracket_order(record.spec.players)]
+    bracket = _EliminationBracket(record)
+    sides: list[Side] = [*arrange_players_in_bracket(record.spec.players)]
     while len(sides) > 1:
-        sides, _ = bracket.play(str(bracket.rounds + 1), sides, last=True)
-    return bracket.reading(sides[0])
+        sides, _ = bracket.add_round(str(bracket.rounds + 1), sides, eliminates_losers=True)
+    return bracket.build_plan_state(sides[0])
 
 
 def read_double_elimination(record: PlanScoreboard) -> PlanState:
     """Compute the bracket. Upper-bracket losers drop to the lower bracket, whose winner must win the final twice."""
-    bracket = _Bracket(record)
-    upper, upper_losers = bracket.play("upper-1", [*bracket_order(record.spec.players)], last=False)
-    lower, upper_rounds, lower_rounds = upper_losers, 1, 0
+    bracket = _EliminationBracket(record)
+    upper, upper_losers = bracket.add_round(
+        "upper-1", [*arrange_players_in_bracket(record.spec.players)], eliminates_losers=False
+    )
+    lower = upper_losers
+    upper_rounds, lower_rounds = 1, 0
     while len(upper) > 1:
         lower_rounds += 1
-        lower, _ = bracket.play(f"lower-{lower_rounds}", lower, last=True)
+        lower, _ = bracket.add_round(f"lower-{lower_rounds}", lower, eliminates_losers=True)
         upper_rounds += 1
-        upper, upper_losers = bracket.play(f"upper-{upper_rounds}", upper, last=False)
+        upper, upper_losers = bracket.add_round(f"upper-{upper_rounds}", upper, eliminates_losers=False)
         # Reverse the order in alternate rounds to avoid immediate rematches.
-        upper_losers = upper_losers[::-1] if upper_rounds % 2 else upper_losers
+        if upper_rounds % 2:
+            upper_losers.reverse()
         lower_rounds += 1
-        sides = [side for pair in zip(lower, upper_losers, strict=True) for side in pair]
-        lower, _ = bracket.play(f"lower-{lower_rounds}", sides, last=True)
+        sides: list[Side] = []
+        for survivor, newcomer in zip(lower, upper_losers, strict=True):
+            sides += [survivor, newcomer]
+        lower, _ = bracket.add_round(f"lower-{lower_rounds}", sides, eliminates_losers=True)
     (first,), (second,) = upper, lower
-    (winner,), (loser,) = bracket.play("final-1", [first, second], last=False)
+    (winner,), (loser,) = bracket.add_round("final-1", [first, second], eliminates_losers=False)
     if winner is not None and winner == second:
-        (winner,), (loser,) = bracket.play("final-2", [first, second], last=False)
+        (winner,), (loser,) = bracket.add_round("final-2", [first, second], eliminates_losers=False)
     if loser:
-        bracket.out[loser] = bracket.rounds
-    return bracket.reading(winner)
+        bracket.elimination_rounds[loser] = bracket.rounds
+    return bracket.build_plan_state(winner)

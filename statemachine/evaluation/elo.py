@@ -62,9 +62,12 @@ def config_results(state: State, config: str) -> ConfigResults:
         standings.clear()
         standings.update(ordered)
         rows = tuple([row for row in standings.values() if row.tally])
-        keys = (game, *index.branches.get(game, ()))
-        models = {digest: state.models[digest] for key in keys for _, digest in index.models.get(key, ())}
-        table = index.rated[game] = ConfigResults(game, rows, models, promotion_match_results(state, models.values()))
+        models = {}
+        for key in (game, *index.branches.get(game, ())):
+            for _, digest in index.models.get(key, ()):
+                models[digest] = state.models[digest]
+        table = ConfigResults(game, rows, models, promotion_match_results(state, models.values()))
+        index.rated[game] = table
     return table if config == game else replace(table, config=config)
 
 
@@ -75,10 +78,10 @@ def promotion_match_results(state: State, models: Iterable[Model]) -> dict[str, 
         gauntlet = promoting_gauntlet(state, model)
         if gauntlet is not None:
             opponent = gauntlet.spec.opponent
-            candidate = f"{model.digest}@{opponent.partition('@')[2]}"
-            results[pair_key(state.index.root_config(model.config), candidate, opponent)] = MatchResult(
-                candidate, opponent, gauntlet.tally, gauntlet.histogram
-            )
+            _, _, harness = opponent.partition("@")
+            candidate = f"{model.digest}@{harness}"
+            key = pair_key(state.index.root_config(model.config), candidate, opponent)
+            results[key] = MatchResult(candidate, opponent, gauntlet.tally, gauntlet.histogram)
     return results
 
 
@@ -92,8 +95,10 @@ def without_promoting_games(standing: PairStanding, promoting: Mapping[str, Matc
         return standing
     remainder = add_match_to_standing(standing, games, -1)
     # Below feature level 2, a match that is voided after the verdict remains in its gauntlet's totals.
-    is_consistent = all(min(t.wins_a, t.wins_b, t.draws) >= 0 for t in remainder.tally)
-    return remainder if is_consistent and total_games(remainder.tally) >= IMPARTIAL_GAMES else standing
+    is_consistent = all(min(tally.wins_a, tally.wins_b, tally.draws) >= 0 for tally in remainder.tally)
+    if is_consistent and total_games(remainder.tally) >= IMPARTIAL_GAMES:
+        return remainder
+    return standing
 
 
 class _PairGames(Struct, frozen=True):
@@ -109,19 +114,18 @@ class _PairGames(Struct, frozen=True):
 def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
     """Rate the players of one config, strongest first. If the table names no config, include branch models too."""
     standings = [without_promoting_games(entry, table.promoting) for entry in table.standings]
-    names = sorted({n for entry in standings for n in (entry.a, entry.b)})
+    totals = _sum_player_results(standings)
+    names = sorted(totals)
     indices = {name: k for k, name in enumerate(names)}
-    meetings = list(_pair_game_counts(standings, indices))
-    theta, errors, anchored = fit_elo_ratings(
-        len(names), meetings, {indices[n]: e for n, e in pinned.items() if n in indices}
-    )
-    totals = _player_totals(standings)
+    meetings = list(_iter_pair_games(standings, indices))
+    pinned_by_index = {indices[name]: elo for name, elo in pinned.items() if name in indices}
+    theta, errors, anchored = fit_elo_ratings(len(names), meetings, pinned_by_index)
     rows = []
     for name, k in indices.items():
         wins, losses, draws = totals[name]
-        digest = _participant_model_digest(name)
-        entry = table.models.get(digest)
-        if entry is not None and entry.config != table.config != "":
+        digest = _parse_model_digest(name)
+        model = table.models.get(digest)
+        if model is not None and table.config and model.config != table.config:
             continue
         rows.append(
             Ranking(
@@ -134,11 +138,11 @@ def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list
                 draws=draws,
                 anchored=anchored[k],
                 model=digest,
-                generation=entry.generation if entry else -1,
-                status=str(entry.status) if entry else "baseline",
+                generation=model.generation if model else -1,
+                status=str(model.status) if model else "baseline",
             )
         )
-    return sorted(rows, key=lambda r: (-r.elo, r.participant))
+    return sorted(rows, key=lambda row: (-row.elo, row.participant))
 
 
 def target_reached_reason(state: State, key: str) -> str:
@@ -150,15 +154,19 @@ def target_reached_reason(state: State, key: str) -> str:
         elo = recorded_rating(state, key)
     else:
         table = config_results(state, key)
-        elo = _cached_rating(champion, tuple(without_promoting_games(row, table.promoting) for row in table.standings))
-    reached = elo is not None and elo >= config.target_elo
-    return f"its champion's Elo rating of {elo} has reached `target_elo` ({config.target_elo})" if reached else ""
+        standings = tuple(without_promoting_games(standing, table.promoting) for standing in table.standings)
+        elo = _fit_rating_with_cache(champion, standings)
+    if elo is None or elo < config.target_elo:
+        return ""
+    return f"its champion's Elo rating of {elo} has reached `target_elo` ({config.target_elo})"
 
 
 def recorded_rating(state: State, key: str) -> int | None:
     """Return the champion's rating as the leader last recorded it."""
     totals = state.totals.get(key)
-    return None if totals is None or totals.champion_elo is UNSET else totals.champion_elo
+    if totals is None or totals.champion_elo is UNSET:
+        return None
+    return totals.champion_elo
 
 
 def anchored_rating(model: str, table: ConfigResults) -> int | None:
@@ -168,7 +176,7 @@ def anchored_rating(model: str, table: ConfigResults) -> int | None:
 
 
 @lru_cache(256)
-def _cached_rating(model: str, standings: tuple[PairStanding, ...]) -> int | None:
+def _fit_rating_with_cache(model: str, standings: tuple[PairStanding, ...]) -> int | None:
     return anchored_rating(model, ConfigResults("", standings, {}))
 
 
@@ -179,7 +187,7 @@ def fit_elo_ratings(
     elo = [0.0] * n
     errors = [0.0] * n
     anchored = [False] * n
-    for component in _connected_components(n, meetings):
+    for component in _find_connected_components(n, meetings):
         members = set(component)
         component_meetings = [m for m in meetings if m.i in members]
         fixed = {k: pinned[k] / SCALE for k in component if k in pinned}
@@ -188,10 +196,11 @@ def fit_elo_ratings(
             # Only rating differences are determined, so fix one player and then shift the set to its target mean.
             fixed = {component[0]: 0.0}
         theta, factors = _fit_by_newton_method(component, component_meetings, fixed)
-        variance = _variances(factors)
+        variance = _compute_variances(factors)
+        shift = 0.0
         if centred:
-            variance = _variances_about_mean(variance, factors, component)
-        shift = UNANCHORED_ELO - SCALE * sum(theta.values()) / len(component) if centred else 0.0
+            variance = _convert_to_variances_about_mean(variance, factors, component)
+            shift = UNANCHORED_ELO - SCALE * sum(theta.values()) / len(component)
         for k in component:
             elo[k] = pinned[k] if k in pinned else SCALE * theta[k] + shift
             errors[k] = SCALE * math.sqrt(max(variance.get(k, 0.0), 0.0))
@@ -207,24 +216,32 @@ def most_informative_pair(standings: Iterable[PairStanding], players: Sequence[s
     errors by w |C d|^2 / (1 + w d'C d), where C is the covariance matrix of the ratings.
     """
     indices = {name: k for k, name in enumerate(players)}
-    meetings = [*_pair_game_counts((row for row in standings if row.a in indices and row.b in indices), indices)]
+    relevant_standings = [standing for standing in standings if standing.a in indices and standing.b in indices]
+    meetings = list(_iter_pair_games(relevant_standings, indices))
     meetings += [_PairGames(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
-    fixed = {indices[name]: elo / SCALE for name, elo in PINNED.items() if name in indices} or {0: 0.0}
+    fixed = {indices[name]: elo / SCALE for name, elo in PINNED.items() if name in indices}
+    if not fixed:
+        fixed = {0: 0.0}
     theta, factors = _fit_by_newton_method([*indices.values()], meetings, fixed)
     free = [k for k in indices.values() if k not in fixed]
-    zero = dict.fromkeys(indices.values(), 0.0)
-    columns = [
-        zero | _solve_factorized(factors, dict.fromkeys(free, 0.0) | {k: 1.0}) if k in free else zero for k in zero
-    ]
+    # The columns of the covariance matrix. Players with fixed ratings have no variance.
+    columns = []
+    for k in indices.values():
+        column = dict.fromkeys(indices.values(), 0.0)
+        if k not in fixed:
+            unit_vector = dict.fromkeys(free, 0.0)
+            unit_vector[k] = 1.0
+            column.update(_solve_factorized_system(factors, unit_vector))
+        columns.append(column)
 
-    def gain(pair: tuple[int, int]) -> float:
+    def compute_variance_reduction(pair: tuple[int, int]) -> float:
         i, j = pair
         p = 1 / (1 + math.exp(theta[j] - theta[i]))
         change = [x - y for x, y in zip(columns[i].values(), columns[j].values(), strict=True)]
         weight = games * p * (1 - p)
         return weight * sum(x * x for x in change) / (1 + weight * (change[i] - change[j]))
 
-    i, j = max(combinations(indices.values(), 2), key=gain)
+    i, j = max(combinations(indices.values(), 2), key=compute_variance_reduction)
     return players[i], players[j]
 
 
@@ -234,7 +251,7 @@ def expected_score(elo: float, part: float = 0.5) -> float:
     return odds / (odds + 1 - part)
 
 
-def _pair_game_counts(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_PairGames]:
+def _iter_pair_games(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_PairGames]:
     for standing in standings:
         i, j = indices[standing.a], indices[standing.b]
         for t in standing.tally:
@@ -243,32 +260,33 @@ def _pair_game_counts(standings: Iterable[PairStanding], indices: Mapping[str, i
         yield _PairGames(i, j, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0)
 
 
-def _player_totals(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]]:
+def _sum_player_results(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]]:
+    """Return the wins, losses and draws of each player."""
     totals: dict[str, tuple[int, int, int]] = {}
-    for row in standings:
-        won, drawn, lost = wins_draws_losses(row.tally)
-        for name, wins, losses in ((row.a, won, lost), (row.b, lost, won)):
-            w, v, d = totals.get(name, (0, 0, 0))
-            totals[name] = (w + wins, v + losses, d + drawn)
+    for standing in standings:
+        won, drawn, lost = wins_draws_losses(standing.tally)
+        for name, wins, losses in ((standing.a, won, lost), (standing.b, lost, won)):
+            total_wins, total_losses, total_draws = totals.get(name, (0, 0, 0))
+            totals[name] = (total_wins + wins, total_losses + losses, total_draws + drawn)
     return totals
 
 
-def _connected_components(n: int, meetings: Iterable[_PairGames]) -> list[list[int]]:
+def _find_connected_components(n: int, meetings: Iterable[_PairGames]) -> list[list[int]]:
     """Return the connected components of the graph of games, each with its players in ascending order."""
     root = list(range(n))
 
-    def find(k: int) -> int:
+    def find_root(k: int) -> int:
         while root[k] != k:
             root[k] = root[root[k]]
             k = root[k]
         return k
 
     for m in meetings:
-        a, b = find(m.i), find(m.j)
+        a, b = find_root(m.i), find_root(m.j)
         root[max(a, b)] = min(a, b)
     components: dict[int, list[int]] = {}
     for k in range(n):
-        components.setdefault(find(k), []).append(k)
+        components.setdefault(find_root(k), []).append(k)
     return list(components.values())
 
 
@@ -280,15 +298,16 @@ def _fit_by_newton_method(
     A player with only one opponent does not affect any other rating. Most models are such leaves: they played only the
     current champion and were rejected. Leaves are rated relative to their opponents after the other players are fitted.
     """
-    leaves = _peel_leaves(meetings, fixed)
+    leaves = _remove_players_with_one_opponent(meetings, fixed)
     leaf_players = {k for k, _, _ in leaves}
     core = [m for m in meetings if m.i not in leaf_players and m.j not in leaf_players]
-    theta, factors = _fit_core([k for k in component if k not in leaf_players], core, fixed)
+    theta, factors = _fit_strengths_jointly([k for k in component if k not in leaf_players], core, fixed)
     leaf_factors = []
     for k, opponent, games in reversed(leaves):
         distance, weight = _fit_strength_gap(games)
         theta[k] = theta[opponent] + distance
-        leaf_factors.append((k, weight, [] if opponent in fixed else [(opponent, -1.0)]))
+        multipliers = [] if opponent in fixed else [(opponent, -1.0)]
+        leaf_factors.append((k, weight, multipliers))
     return theta, [*reversed(leaf_factors), *factors]
 
 
@@ -297,7 +316,9 @@ def _fit_by_newton_method(
 _Games = list[tuple[float, float, float]]
 
 
-def _peel_leaves(meetings: Iterable[_PairGames], fixed: Collection[int]) -> list[tuple[int, int, _Games]]:
+def _remove_players_with_one_opponent(
+    meetings: Iterable[_PairGames], fixed: Collection[int]
+) -> list[tuple[int, int, _Games]]:
     """Repeatedly remove players that have only one opponent, and return each with its opponent and their games."""
     opponents: dict[int, dict[int, _Games]] = {}
     for m in meetings:
@@ -316,7 +337,8 @@ def _peel_leaves(meetings: Iterable[_PairGames], fixed: Collection[int]) -> list
 
 def _fit_strength_gap(games: _Games) -> tuple[float, float]:
     """Return a player's advantage over one opponent in log strength, and the Fisher information of that estimate."""
-    won, played = sum([entry[0] for entry in games]), sum([entry[1] for entry in games])
+    won = sum([points for points, _, _ in games])
+    played = sum([count for _, count, _ in games])
     distance = math.log(won / (played - won))
     for _ in range(MAX_STEPS):
         slope = weight = 0.0
@@ -331,7 +353,7 @@ def _fit_strength_gap(games: _Games) -> tuple[float, float]:
     return distance, weight
 
 
-def _fit_core(
+def _fit_strengths_jointly(
     players: list[int], meetings: Sequence[_PairGames], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
     start = sum(fixed.values()) / len(fixed)
@@ -352,8 +374,8 @@ def _fit_core(
             if m.i in gradient and m.j in gradient:
                 for k, other in ((m.i, m.j), (m.j, m.i)):
                     information[k][other] = information[k].get(other, 0.0) - weight
-        factors = _factorize(information)
-        step = _solve_factorized(factors, gradient)
+        factors = _factorize_sparse_matrix(information)
+        step = _solve_factorized_system(factors, gradient)
         longest = max((abs(s) for s in step.values()), default=0.0)
         scale = min(1.0, STEP_LIMIT / longest) if longest else 1.0
         for k, s in step.items():
@@ -367,7 +389,7 @@ def _fit_core(
 _Factor = tuple[int, float, list[tuple[int, float]]]
 
 
-def _factorize(rows: dict[int, dict[int, float]]) -> list[_Factor]:
+def _factorize_sparse_matrix(rows: dict[int, dict[int, float]]) -> list[_Factor]:
     """Factorize a sparse symmetric positive definite matrix by Gaussian elimination. This consumes `rows`.
 
     The row with the fewest entries is eliminated first. Most models have played only one or two champions, so there is
@@ -393,7 +415,7 @@ def _factorize(rows: dict[int, dict[int, float]]) -> list[_Factor]:
     return factors
 
 
-def _solve_factorized(factors: Sequence[_Factor], right: Mapping[int, float]) -> dict[int, float]:
+def _solve_factorized_system(factors: Sequence[_Factor], right: Mapping[int, float]) -> dict[int, float]:
     """Solve the factorized system for one right-hand side."""
     solution = dict(right)
     for k, _, multipliers in factors:
@@ -404,7 +426,7 @@ def _solve_factorized(factors: Sequence[_Factor], right: Mapping[int, float]) ->
     return solution
 
 
-def _variances(factors: Sequence[_Factor]) -> dict[int, float]:
+def _compute_variances(factors: Sequence[_Factor]) -> dict[int, float]:
     """Return the diagonal of the inverse matrix, using Takahashi's recursion.
 
     Rows are processed in reverse elimination order. Each row needs only the entries between rows that were eliminated
@@ -423,19 +445,19 @@ def _variances(factors: Sequence[_Factor]) -> dict[int, float]:
     return {k: row[k] for k, row in inverse.items()}
 
 
-def _variances_about_mean(
+def _convert_to_variances_about_mean(
     variances: Mapping[int, float], factors: Sequence[_Factor], component: Sequence[int]
 ) -> dict[int, float]:
     """Convert variances relative to the fixed player into variances relative to the component's mean.
 
     For covariance matrix C, the result is C[k, k] - 2 mean(C[k]) + mean(C), regardless of which player was fixed.
     """
-    covariance_with_mean = _solve_factorized(factors, dict.fromkeys(variances, 1 / len(component)))
+    covariance_with_mean = _solve_factorized_system(factors, dict.fromkeys(variances, 1 / len(component)))
     mean_variance = sum(covariance_with_mean.values()) / len(component)
     return {k: variances.get(k, 0.0) - 2 * covariance_with_mean.get(k, 0.0) + mean_variance for k in component}
 
 
-def _participant_model_digest(participant: str) -> str:
+def _parse_model_digest(participant: str) -> str:
     """Return the digest of a participant's model, or "" for a baseline or for heuristic weights."""
     return "" if participant.endswith(f"@{HEURISTIC}") else participant_model_digest(participant)
 
@@ -445,11 +467,9 @@ def best_ranking_per_model(ranks: Iterable[Ranking]) -> list[Ranking]:
 
     A model that plays with a different engine is a separate participant, whose rating may not be comparable to others.
     """
-    by_model = {
-        _participant_model_digest(row.participant): row
-        for row in sorted(ranks, key=lambda row: (row.anchored, row.games))
-    }
-    return [row for digest, row in by_model.items() if digest]
+    preferred_last = sorted(ranks, key=lambda ranking: (ranking.anchored, ranking.games))
+    by_model = {_parse_model_digest(ranking.participant): ranking for ranking in preferred_last}
+    return [ranking for digest, ranking in by_model.items() if digest]
 
 
 def find_champion_ranking(ranks: Iterable[Ranking]) -> Ranking | None:

@@ -78,10 +78,8 @@ def update_gauntlet_totals(txn: Txn, name: str, result: MatchResult, sign: int =
     if participant_model_digest(candidate_result.a) != spec.candidate:
         raise Refused(Code.INVALID, f"gauntlet {name!r} tests {spec.candidate[:12]}, which did not play in this match")
     if candidate_result.b == spec.opponent:
-        tally, histogram = (
-            sum_tallies(gauntlet.tally, candidate_result.tally, sign),
-            sum_histograms(gauntlet.histogram, candidate_result.histogram, sign),
-        )
+        tally = sum_tallies(gauntlet.tally, candidate_result.tally, sign)
+        histogram = sum_histograms(gauntlet.histogram, candidate_result.histogram, sign)
         gauntlet = replace(gauntlet, tally=tally, histogram=histogram)
     else:
         games = gauntlet.baseline_games.get(candidate_result.b, 0) + sign * total_games(candidate_result.tally)
@@ -113,7 +111,8 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
                 Code.EVIDENCE,
                 f"too few games for a verdict: {games} played, at least {gauntlet.spec.floor_games} required",
             )
-        if verdict is GauntletStatus.ACCEPTED and not cmd.evidence.llr_milli >= cmd.evidence.upper_milli > 0:
+        has_reached_bound = 0 < cmd.evidence.upper_milli <= cmd.evidence.llr_milli
+        if verdict is GauntletStatus.ACCEPTED and not has_reached_bound:
             raise Refused(
                 Code.EVIDENCE,
                 f"cannot accept the model: llr_milli ({cmd.evidence.llr_milli}) has not reached a positive upper bound",

@@ -32,10 +32,10 @@ def logistic_llr(sample: ScoreSample, elo0: float, elo1: float) -> float:
     """Return the LLR of "stronger by `elo1`" against "stronger by `elo0`", in logistic Elo."""
     if not sample.count:
         return 0.0
-    scores, counts = _regularized_counts(sample)
+    scores, counts = _split_scores_and_counts(sample)
     means = [min(max(sample.expected_score(elo), SCORE_MARGIN), 1 - SCORE_MARGIN) for elo in (elo0, elo1)]
-    null, alternative = (_fit_zero_mean([score - mean for score in scores], counts) for mean in means)
-    ratio = _log_ratio(counts, null, alternative)
+    null, alternative = (_fit_distribution_with_zero_mean([score - mean for score in scores], counts) for mean in means)
+    ratio = _sum_log_likelihood_ratio(counts, null, alternative)
     if not sample.doubt:
         return ratio
     # The score at equal strength was measured, so its variance adds to that of the sample's mean.
@@ -48,23 +48,28 @@ def normalized_llr(sample: ScoreSample, elo0: float, elo1: float) -> float:
     """Return the LLR of "stronger by `elo1`" against "stronger by `elo0`", in normalized Elo."""
     if not sample.count:
         return 0.0
-    scores, counts = _regularized_counts(sample)
+    scores, counts = _split_scores_and_counts(sample)
     equal_score = sample.expected_score(0)
     advantages = [score - equal_score for score in scores]
     t_value_per_elo = math.sqrt(sample.group_games) / NORMALIZED_ELO_SCALE
-    null, alternative = (_fit_t_value(advantages, counts, elo * t_value_per_elo) for elo in (elo0, elo1))
-    return _log_ratio(counts, null, alternative)
+    null, alternative = (
+        _fit_distribution_with_t_value(advantages, counts, elo * t_value_per_elo) for elo in (elo0, elo1)
+    )
+    return _sum_log_likelihood_ratio(counts, null, alternative)
 
 
-def _regularized_counts(sample: ScoreSample) -> tuple[list[float], list[float]]:
-    return [score for score, _ in sample.scores], [count or EMPTY_BIN_COUNT for _, count in sample.scores]
+def _split_scores_and_counts(sample: ScoreSample) -> tuple[list[float], list[float]]:
+    """Return the scores and their counts, in which 0 is replaced by `EMPTY_BIN_COUNT`."""
+    scores = [score for score, _ in sample.scores]
+    counts = [count or EMPTY_BIN_COUNT for _, count in sample.scores]
+    return scores, counts
 
 
-def _log_ratio(counts: Sequence[float], null: Sequence[float], alternative: Sequence[float]) -> float:
+def _sum_log_likelihood_ratio(counts: Sequence[float], null: Sequence[float], alternative: Sequence[float]) -> float:
     return sum(n * math.log(p1 / p0) for n, p0, p1 in zip(counts, null, alternative, strict=True))
 
 
-def _fit_zero_mean(values: Sequence[float], counts: Sequence[float]) -> list[float]:
+def _fit_distribution_with_zero_mean(values: Sequence[float], counts: Sequence[float]) -> list[float]:
     """Return the most likely distribution under which `values`, which must have both signs, have the mean 0."""
     low, high = -1 / max(values), -1 / min(values)
     multiplier = 0.0
@@ -72,9 +77,14 @@ def _fit_zero_mean(values: Sequence[float], counts: Sequence[float]) -> list[flo
         terms = [value / (1 + multiplier * value) for value in values]
         slope = sum(n * term for n, term in zip(counts, terms, strict=True))
         step = slope / sum(n * term * term for n, term in zip(counts, terms, strict=True))
-        low, high = (multiplier, high) if slope > 0 else (low, multiplier)
+        if slope > 0:
+            low = multiplier
+        else:
+            high = multiplier
         # Use Newton's step unless it leaves the interval that contains the root.
-        estimate = multiplier + step if low < multiplier + step < high else (low + high) / 2
+        estimate = multiplier + step
+        if not low < estimate < high:
+            estimate = (low + high) / 2
         if abs(step) * max(map(abs, terms)) < TOLERANCE or not low < estimate < high:
             break
         multiplier = estimate
@@ -82,7 +92,7 @@ def _fit_zero_mean(values: Sequence[float], counts: Sequence[float]) -> list[flo
     return [n / total / (1 + multiplier * value) for n, value in zip(counts, values, strict=True)]
 
 
-def _fit_t_value(values: Sequence[float], counts: Sequence[float], t_value: float) -> list[float]:
+def _fit_distribution_with_t_value(values: Sequence[float], counts: Sequence[float], t_value: float) -> list[float]:
     """Return the most likely distribution under which the mean of `values` is `t_value` standard deviations.
 
     The constraint is not linear, so each iteration solves its linearization at the previous distribution.
@@ -95,7 +105,7 @@ def _fit_t_value(values: Sequence[float], counts: Sequence[float], t_value: floa
         scale = t_value / (2 * math.sqrt(variance))
         residuals = [value - scale * (variance + (value - mean) ** 2) for value in values]
         if min(residuals) < 0 < max(residuals):
-            fitted = _fit_zero_mean(residuals, counts)
+            fitted = _fit_distribution_with_zero_mean(residuals, counts)
         else:
             # The linearization has no solution this far from the constraint, so move toward the extreme score.
             extreme = max(values) if t_value > 0 else min(values)

@@ -72,21 +72,25 @@ def check_match(txn: Txn, config: str, result: MatchResult) -> None:
 def check_participant(txn: Txn, config: str, participant: str) -> None:
     """Refuse a participant whose model is unknown or belongs to another config."""
     digest = participant_model_digest(participant)
-    model = txn.models.get(digest) or _heuristic_weights(txn, digest) if digest else None
-    if digest and model is None:
+    if not digest:
+        return
+    model = txn.models.get(digest) or _find_heuristic_weights(txn, digest)
+    if model is None:
         raise Refused(Code.NOT_FOUND, f"participant {participant[:20]} refers to a model that is not registered")
-    game_of = txn.state.index.root_config
-    if model is not None and game_of(model.config) != game_of(config):
+    index = txn.state.index
+    if index.root_config(model.config) != index.root_config(config):
         raise Refused(
             Code.INVALID,
             f"participant {participant[:20]} belongs to config {model.config}, but the match is for {config}",
         )
 
 
-def _heuristic_weights(txn: Txn, digest: str) -> Artifact | None:
+def _find_heuristic_weights(txn: Txn, digest: str) -> Artifact | None:
     """Return the artifact with this digest if it contains heuristic weights."""
-    artifact = txn.artifacts.get(digest) if txn.cluster.supports(HEURISTIC_PLAYERS) else None
-    return artifact if artifact is not None and artifact.kind == HEURISTIC else None
+    artifact = txn.artifacts.get(digest)
+    if txn.cluster.supports(HEURISTIC_PLAYERS) and artifact is not None and artifact.kind == HEURISTIC:
+        return artifact
+    return None
 
 
 def subtract_match(txn: Txn, match: Match, reason: str) -> None:

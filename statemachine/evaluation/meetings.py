@@ -8,6 +8,7 @@ the plan advances, so every match terminates.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 
 from msgspec import Struct
 
@@ -87,6 +88,34 @@ def sole_leader(table: Iterable[StandingsRow]) -> str:
     return leaders[0] if len(leaders) == 1 else ""
 
 
+@dataclass(slots=True)
+class _PlayerMatchTotals:
+    """One player's results, summed over the matches of a plan."""
+
+    won: int = 0
+    drawn: int = 0
+    lost: int = 0
+    game_points: int = 0
+    games: int = 0
+    #: The opponents in the finished matches.
+    opponents: list[str] = field(default_factory=list)
+
+    def add_match(self, match: MatchState, player: str, opponent: str | None, half_points: int) -> None:
+        self.game_points += half_points
+        self.games += match.games
+        if not match.over:
+            return
+        if match.winner == player:
+            self.won += 1
+        elif match.winner or match.note:
+            # An unplayed match without a winner counts as a loss for both players.
+            self.lost += 1
+        else:
+            self.drawn += 1
+        if opponent:
+            self.opponents.append(opponent)
+
+
 class PlanScoreboard:
     """Computes the state of a plan's matches from the recorded results and forfeits."""
 
@@ -96,7 +125,7 @@ class PlanScoreboard:
         self.results = results
         self.seeds = {player: seed for seed, player in enumerate(plan.spec.players)}
         #: The forfeit reason of each player that has withdrawn.
-        self.out = {row.player: row.reason or NOT_PLAYED for row in plan.forfeits if row.player}
+        self._withdrawn = {row.player: row.reason or NOT_PLAYED for row in plan.forfeits if row.player}
         self._unplayed = {row.meeting: row.reason or NOT_PLAYED for row in plan.forfeits if not row.player}
 
     def meeting(self, name: str, number: int, a: str | None, b: str | None) -> MatchState:
@@ -106,28 +135,33 @@ class PlanScoreboard:
         if NOBODY in (a, b):
             return MatchState(name, number, a, b, over=True, winner=a or b, note="no opponent")
         won, drawn, lost = self.score(name, a, b)
-        points_a, points_b, games = 2 * won + drawn, 2 * lost + drawn, won + lost + drawn
-        required_games, decisive = self.spec.games, self.spec.format in BRACKETS
+        points_a = 2 * won + drawn
+        points_b = 2 * lost + drawn
+        games = won + lost + drawn
+        required_games = self.spec.games
+        needs_winner = self.spec.format in BRACKETS
 
-        def ended(winner: str, note: str = "") -> MatchState:
+        def finish_match(winner: str, note: str = "") -> MatchState:
             return MatchState(name, number, a, b, points_a, points_b, games, 0, True, winner, note)
 
-        def first() -> str:
-            return min(a, b, key=self.seeds.__getitem__) if decisive else ""
+        def choose_default_winner() -> str:
+            return min(a, b, key=self.seeds.__getitem__) if needs_winner else ""
 
         if games >= required_games:
             if points_a != points_b:
-                return ended(a if points_a > points_b else b)
-            if not decisive:
-                return ended("")
+                return finish_match(a if points_a > points_b else b)
+            if not needs_winner:
+                return finish_match("")
             if games >= 2 * required_games:
-                return ended(first(), "tied on points; the player listed first advances")
+                return finish_match(choose_default_winner(), "tied on points; the player listed first advances")
             required_games = games + TIE_GAMES
-        withdrawn = [player for player in (a, b) if player in self.out]
-        if len(withdrawn) == 1:
-            return ended(b if withdrawn[0] == a else a, self.out[withdrawn[0]])
-        if withdrawn or name in self._unplayed:
-            return ended(first(), self.out[a] if withdrawn else self._unplayed[name])
+        if a in self._withdrawn:
+            winner = choose_default_winner() if b in self._withdrawn else b
+            return finish_match(winner, self._withdrawn[a])
+        if b in self._withdrawn:
+            return finish_match(a, self._withdrawn[b])
+        if name in self._unplayed:
+            return finish_match(choose_default_winner(), self._unplayed[name])
         return MatchState(name, number, a, b, points_a, points_b, games, required_games - games)
 
     def sums(self, name: str, a: str, b: str) -> PairStanding | None:
@@ -151,47 +185,46 @@ class PlanScoreboard:
         self, meetings: Iterable[MatchState], reached: Mapping[str, int] | None = None
     ) -> tuple[StandingsRow, ...]:
         """Return the standings, best first. In a bracket, `reached` (each player's last round) sets the places."""
-        counts = {player: [0, 0, 0, 0, 0] for player in self.spec.players}
-        opponents_played: dict[str, list[str]] = {player: [] for player in counts}
+        totals = {player: _PlayerMatchTotals() for player in self.spec.players}
         for meeting in meetings:
             if reached is not None and NOBODY in (meeting.a, meeting.b):
                 continue
-            for player, opponent, half_points in (
-                (meeting.a, meeting.b, meeting.points_a),
-                (meeting.b, meeting.a, meeting.points_b),
-            ):
-                if not player:
-                    continue
-                count = counts[player]
-                count[3] += half_points
-                count[4] += meeting.games
-                if meeting.over:
-                    # An unplayed match without a winner counts as a loss for both players.
-                    is_loss = bool(meeting.winner or meeting.note)
-                    count[0 if meeting.winner == player else 2 if is_loss else 1] += 1
-                    opponents_played[player] += [opponent] if opponent else []
-        points = {player: 2 * count[0] + count[1] for player, count in counts.items()}
-        opponents = {
-            player: sum(points[opponent] for opponent in others) for player, others in opponents_played.items()
-        }
+            if meeting.a:
+                totals[meeting.a].add_match(meeting, meeting.a, meeting.b, meeting.points_a)
+            if meeting.b:
+                totals[meeting.b].add_match(meeting, meeting.b, meeting.a, meeting.points_b)
+        points = {player: 2 * total.won + total.drawn for player, total in totals.items()}
 
-        def rank(player: str) -> tuple[int, ...]:
-            if reached is not None:
-                return (reached[player],)
-            return points[player], opponents[player], counts[player][3]
+        opponent_points = {}
+        ranks: dict[str, tuple[int, ...]] = {}
+        for player, total in totals.items():
+            opponent_points[player] = sum(points[opponent] for opponent in total.opponents)
+            if reached is None:
+                ranks[player] = points[player], opponent_points[player], total.game_points
+            else:
+                ranks[player] = (reached[player],)
 
-        order = sorted(counts, key=lambda player: (rank(player), -self.seeds[player]), reverse=True)
-        lines = []
+        order = sorted(totals, key=lambda player: (ranks[player], -self.seeds[player]), reverse=True)
+        rows = []
         place = 0
-        for number, player in enumerate(order, 1):
-            if number == 1 or rank(player) != rank(order[number - 2]):
-                place = number
-            won, drawn, lost, game_points, games = counts[player]
-            note = self.out.get(player, "")
-            player_points = points[player]
-            lines.append(
+        previous_rank = None
+        for position, player in enumerate(order, 1):
+            if ranks[player] != previous_rank:
+                place = position
+            previous_rank = ranks[player]
+            total = totals[player]
+            rows.append(
                 StandingsRow(
-                    player, place, won, drawn, lost, player_points, opponents[player], game_points, games, note
+                    player=player,
+                    place=place,
+                    won=total.won,
+                    drawn=total.drawn,
+                    lost=total.lost,
+                    points=points[player],
+                    opponents=opponent_points[player],
+                    game_points=total.game_points,
+                    games=total.games,
+                    note=self._withdrawn.get(player, ""),
                 )
             )
-        return tuple(lines)
+        return tuple(rows)

@@ -10,35 +10,34 @@ Pair = tuple[str, str]
 def minimize_rematches(pairs: Sequence[Pair], have_played: Callable[[str, str], bool]) -> list[Pair]:
     """Return the pairs with opponents reassigned to minimize the number of rematches."""
     players = [player for pair in pairs for player in pair]
-    matching = _Matching(players, have_played)
+    matching = _BlossomMatcher(players, have_played)
     for a, b in pairs:
         if not have_played(a, b):
-            matching.pair(a, b)
+            matching.pair_players(a, b)
     partners = matching.partners
     for player in players:
         if player not in partners:
             matching.find_partner(player)
     unmatched = [player for player in players if player not in partners]
-    partners |= dict(
-        [*zip(unmatched[::2], unmatched[1::2], strict=True), *zip(unmatched[1::2], unmatched[::2], strict=True)]
-    )
+    for a, b in zip(unmatched[::2], unmatched[1::2], strict=True):
+        matching.pair_players(a, b)
     places = {player: place for place, player in enumerate(players)}
     return [(first, partners[first]) for first in players if places[first] < places[partners[first]]]
 
 
-class _Matching:
+class _BlossomMatcher:
     """A partial matching of players that have not played each other."""
 
-    def __init__(self, players: Sequence[str], met: Callable[[str, str], bool]) -> None:
+    def __init__(self, players: Sequence[str], have_played: Callable[[str, str], bool]) -> None:
         self.partners: dict[str, str] = {}
         self._players = players
-        self._met = met
+        self._have_played = have_played
         #: The predecessor of each player in the current augmenting-path search.
         self._before: dict[str, str] = {}
         #: The base of each player's blossom. A blossom is an odd cycle that is treated as a single player.
         self._base: dict[str, str] = {}
 
-    def pair(self, a: str, b: str) -> None:
+    def pair_players(self, a: str, b: str) -> None:
         self.partners[a], self.partners[b] = b, a
 
     def find_partner(self, player: str) -> None:
@@ -48,7 +47,7 @@ class _Matching:
         queue = [player]
         for current in queue:
             for neighbor in self._players:
-                if self._met(current, neighbor) or self._base[current] == self._base[neighbor]:
+                if self._have_played(current, neighbor) or self._base[current] == self._base[neighbor]:
                     continue
                 if neighbor in reached:
                     for inner in self._contract_blossom(current, neighbor):
@@ -68,12 +67,12 @@ class _Matching:
         while last is not None:
             predecessor = self._before[last]
             former_partner = self.partners.get(predecessor)
-            self.pair(predecessor, last)
+            self.pair_players(predecessor, last)
             last = former_partner
 
     def _contract_blossom(self, a: str, b: str) -> list[str]:
         """Contract the blossom formed by the edge between `a` and `b`, and return its members."""
-        common_base = self._common_base(a, b)
+        common_base = self._find_common_base(a, b)
         blossom_bases: set[str] = set()
         for current, neighbor in ((a, b), (b, a)):
             while self._base[current] != common_base:
@@ -85,7 +84,7 @@ class _Matching:
         self._base.update(dict.fromkeys(members, common_base))
         return members
 
-    def _common_base(self, a: str, b: str) -> str:
+    def _find_common_base(self, a: str, b: str) -> str:
         """Return the base of the lowest common ancestor of `a` and `b` in the search tree."""
         ancestors = {self._base[a]}
         while (base := self._base[a]) in self.partners:

@@ -43,7 +43,7 @@ MAX_FORFEITS = 512
 
 @handles(StartPlan2)
 def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
-    """Start a plan whose options are stored in the row beside the plain `StartPlan`."""
+    """Start a plan whose options are stored in its row, in addition to the plain `StartPlan`."""
     spec = StartPlan(*(getattr(cmd, name) for name in StartPlan.__struct_fields__))
     if unknown_players := cmd.options.keys() - set(cmd.players):
         raise Refused(Code.INVALID, f"{min(unknown_players)[:20]} has options but is not a player in plan {cmd.plan!r}")
@@ -92,7 +92,7 @@ def start(
     return {"plan": cmd.plan, "status": PlanStatus.RUNNING}
 
 
-def _require_running(txn: Txn, name: str) -> Plan:
+def _require_running_plan(txn: Txn, name: str) -> Plan:
     plan = txn.plans.require(name)
     if plan.status is not PlanStatus.RUNNING:
         raise Refused(Code.ILLEGAL_TRANSITION, f"plan {name!r} is already {plan.status}")
@@ -111,12 +111,8 @@ def _validate_result(txn: Txn, plan: Plan, meeting: str, result: MatchResult) ->
     standings = txn.state.index.meetings.get(spec.plan, {})
     a, b = sorted((result.a, result.b))
     existing = standings.get((meeting, a, b))
-    if (
-        existing is not None
-        and existing.histogram
-        and result.histogram
-        and len(existing.histogram) != len(result.histogram)
-    ):
+    has_histograms = existing is not None and bool(existing.histogram and result.histogram)
+    if existing is not None and has_histograms and len(existing.histogram) != len(result.histogram):
         raise Refused(
             Code.INVALID,
             f"match {meeting} of plan {spec.plan!r} has a game group size of {len(existing.histogram) // 2}, "
@@ -132,12 +128,10 @@ def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | Un
     """
     plan = txn.plans.get(spec.gauntlet)
     meeting = spec.params.get(MEETING, "")
-    if (
-        plan is None
-        or plan.status is not PlanStatus.RUNNING
-        or not meeting
-        or not _validate_result(txn, plan, meeting, result)
-    ):
+    if plan is None or plan.status is not PlanStatus.RUNNING or not meeting:
+        return UNSET
+    is_match_open = _validate_result(txn, plan, meeting, result)
+    if not is_match_open:
         return UNSET
     return InPlan(spec.gauntlet, meeting)
 
@@ -147,7 +141,7 @@ def record_external_result(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
     """Record a result for a plan's match that was played outside the work queue."""
     plan = txn.plans.require(cmd.plan)
     if cmd.match not in txn.matches.rows:
-        _require_running(txn, cmd.plan)
+        _require_running_plan(txn, cmd.plan)
         if not _validate_result(txn, plan, cmd.meeting, cmd.result):
             raise Refused(Code.ILLEGAL_TRANSITION, f"match {cmd.meeting} of plan {cmd.plan!r} has already finished")
     in_plan = InPlan(cmd.plan, cmd.meeting)
@@ -157,10 +151,15 @@ def record_external_result(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
 @handles(ForfeitMatch)
 def record_forfeit(txn: Txn, cmd: ForfeitMatch) -> bool:
     """Record that a match cannot be played. Return False if the forfeit is already recorded."""
-    plan = _require_running(txn, cmd.plan)
+    plan = _require_running_plan(txn, cmd.plan)
     if cmd.player and cmd.player not in plan.spec.players:
         raise Refused(Code.INVALID, f"{cmd.player[:20]} is not a player in plan {cmd.plan!r}")
-    if any((f.player, f.player or f.meeting) == (cmd.player, cmd.player or cmd.meeting) for f in plan.forfeits):
+    if cmd.player:
+        # A player forfeits only once, for all remaining matches.
+        is_recorded = any(forfeit.player == cmd.player for forfeit in plan.forfeits)
+    else:
+        is_recorded = any(not forfeit.player and forfeit.meeting == cmd.meeting for forfeit in plan.forfeits)
+    if is_recorded:
         return False
     if len(plan.forfeits) >= MAX_FORFEITS:
         raise Refused(
@@ -181,7 +180,7 @@ def end_plan(txn: Txn, cmd: EndPlan) -> str:
     status = PlanStatus(cmd.status)
     if txn.plans.require(cmd.plan).status is status:
         return status
-    _require_running(txn, cmd.plan)
+    _require_running_plan(txn, cmd.plan)
     standings = txn.state.index.meetings.get(cmd.plan, {}).values()
     games = sum(total_games(standing.tally) for standing in standings)
     if status is PlanStatus.COMPLETED and games != cmd.games:

@@ -17,7 +17,7 @@ from statemachine.types import Format
 #: Name of the single match in an A/B test.
 TEST = "test"
 
-_READ: Mapping[Format, Callable[[PlanScoreboard], PlanState]] = {
+_STATE_FUNCTIONS: Mapping[Format, Callable[[PlanScoreboard], PlanState]] = {
     Format.ROUND_ROBIN: rounds.read_round_robin,
     Format.SINGLE_ELIMINATION: brackets.read_single_elimination,
     Format.DOUBLE_ELIMINATION: brackets.read_double_elimination,
@@ -34,8 +34,8 @@ def read(plan: Plan, results: Results) -> PlanState:
     """Return a plan's matches, its standings, and whether it is finished."""
     record = PlanScoreboard(plan, results)
     if plan.spec.format in TESTS:
-        return _ab_test_state(record)
-    return _READ[plan.spec.format](record)
+        return _compute_ab_test_state(record)
+    return _STATE_FUNCTIONS[plan.spec.format](record)
 
 
 def playable_matches(plan: Plan, results: Results) -> list[MatchState]:
@@ -45,7 +45,7 @@ def playable_matches(plan: Plan, results: Results) -> list[MatchState]:
     return [meeting for meeting in read(plan, results).meetings if meeting.missing]
 
 
-def _ab_test_state(record: PlanScoreboard) -> PlanState:
+def _compute_ab_test_state(record: PlanScoreboard) -> PlanState:
     a, b = record.spec.players
     meeting = record.meeting(TEST, 1, a, b)
     if meeting.note:

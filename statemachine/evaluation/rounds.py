@@ -34,7 +34,10 @@ def playable_round_robin_matches(record: PlanScoreboard) -> Iterator[MatchState]
     players = record.spec.players
     busy: set[str] = set()
     for name, number, a, b in round_robin(players):
-        if record.has_required_games(name, a, b) or (meeting := record.meeting(name, number, a, b)).over:
+        if record.has_required_games(name, a, b):
+            continue
+        meeting = record.meeting(name, number, a, b)
+        if meeting.over:
             continue
         if a not in busy and b not in busy:
             yield meeting
@@ -58,10 +61,12 @@ def swiss_round_count(players: int) -> int:
 def compute_swiss_state(record: PlanScoreboard) -> PlanState:
     """Compute a Swiss tournament, in which each round pairs players with similar scores that have not yet met."""
     players = record.spec.players
-    rounds = min(record.spec.rounds or swiss_round_count(len(players)), len(players) - 1 + len(players) % 2)
+    # Each player can meet every other player once, and also have one bye if the number of players is odd.
+    max_rounds = len(players) - 1 + len(players) % 2
+    rounds = min(record.spec.rounds or swiss_round_count(len(players)), max_rounds)
     meetings: list[MatchState] = []
     for number in range(1, rounds + 1):
-        pairs = _pair_round(record, number, meetings)
+        pairs = _pair_swiss_round(record, number, meetings)
         meetings += [record.meeting(f"{number}.{table}", number, a, b) for table, (a, b) in enumerate(pairs, 1)]
         if not all(meeting.over for meeting in meetings[-len(pairs) :]):
             return PlanState(tuple(meetings), record.table(meetings), over=False)
@@ -69,27 +74,27 @@ def compute_swiss_state(record: PlanScoreboard) -> PlanState:
     return PlanState(tuple(meetings), table, over=True, winner=sole_leader(table))
 
 
-def _pair_round(record: PlanScoreboard, number: int, previous_meetings: list[MatchState]) -> list[Pair]:
+def _pair_swiss_round(record: PlanScoreboard, number: int, previous_meetings: list[MatchState]) -> list[Pair]:
     """Return the pairings for round `number`, avoiding rematches where possible."""
     pair_counts = Counter(frozenset((meeting.a, meeting.b)) for meeting in previous_meetings)
     pairs = _pair_by_score(record.table(previous_meetings), pair_counts)
     if not any(pair_counts[frozenset(pair)] for pair in pairs):
         return pairs
     improved_pairs = minimize_rematches(pairs, lambda a, b: a == b or pair_counts[frozenset((a, b))] > 0)
-    replaced_matches = (
-        (f"{number}.{table}", *pair) for table, pair in enumerate(pairs, 1) if pair not in improved_pairs
-    )
     # Release 0.2.0 paired such rounds differently, so a round that has already started keeps its original pairings.
-    return pairs if any(record.sums(*match) is not None for match in replaced_matches) else improved_pairs
+    for table, (a, b) in enumerate(pairs, 1):
+        is_replaced = (a, b) not in improved_pairs
+        if is_replaced and record.sums(f"{number}.{table}", a, b) is not None:
+            return pairs
+    return improved_pairs
 
 
 def _pair_by_score(table: tuple[StandingsRow, ...], pair_counts: Counter[frozenset[str | None]]) -> list[Pair]:
     """Pair players with similar scores. Any bye goes to the lowest-ranked of the players with the fewest byes."""
     bye_player = NOBODY
     if len(table) % 2:
-        bye_player = min(
-            (line.player for line in reversed(table)), key=lambda player: pair_counts[frozenset((player, NOBODY))]
-        )
+        lowest_first = [line.player for line in reversed(table)]
+        bye_player = min(lowest_first, key=lambda player: pair_counts[frozenset((player, NOBODY))])
     pairs: list[Pair] = []
     remaining: list[str] = []
     for _, lines in groupby(table, lambda line: line.points):
@@ -110,7 +115,9 @@ def _pair_by_score(table: tuple[StandingsRow, ...], pair_counts: Counter[frozens
     for place, (a, b) in enumerate(pairs):
         if pair_counts[frozenset((a, b))]:
             _swap_opponents(pairs, place, pair_counts)
-    return [*pairs, (bye_player, NOBODY)] if bye_player else pairs
+    if bye_player:
+        pairs.append((bye_player, NOBODY))
+    return pairs
 
 
 def _swap_opponents(pairs: list[Pair], place: int, pair_counts: Counter[frozenset[str | None]]) -> None:

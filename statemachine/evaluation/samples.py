@@ -54,7 +54,9 @@ class ScoreSample(Struct, frozen=True):
 
     def expected_score(self, elo: float) -> float:
         """Return the expected score from these seats for a side that is `elo` points stronger."""
-        return sum(expected_score(elo, part) * n for part, n in self.seats) / sum(n for _, n in self.seats)
+        total_score = sum(expected_score(elo, seat_fraction) * games for seat_fraction, games in self.seats)
+        game_count = sum(games for _, games in self.seats)
+        return total_score / game_count
 
 
 def build_sample(tally: Sequence[Tally], histogram: Sequence[int]) -> ScoreSample:

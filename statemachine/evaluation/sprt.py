@@ -62,7 +62,10 @@ class Sprt(Struct, frozen=True):
 
     def llr(self, sample: ScoreSample) -> float:
         """Return the LLR that is compared with the bounds."""
-        return max(map(self.one_sided_llr, (sample, sample.from_opponent_view()) if self.two_sided else (sample,)))
+        ratio = self.one_sided_llr(sample)
+        if self.two_sided:
+            ratio = max(ratio, self.one_sided_llr(sample.from_opponent_view()))
+        return ratio
 
     def expected_remaining_games(self, sample: ScoreSample) -> int:
         """Estimate the games until a decision, if the true difference lies midway between the hypotheses.
@@ -76,7 +79,8 @@ class Sprt(Struct, frozen=True):
             mean, group_games = sample.mean, sample.group_games
             squares = group_games**2 * sum(count * (score - mean) ** 2 for score, count in sample.scores)
             llr_variance *= (sample.count * group_games + PRIOR_GAMES) / (4 * squares + PRIOR_GAMES)
-        ratio, (lower, upper) = self.llr(sample), self.bounds
+        ratio = self.llr(sample)
+        lower, upper = self.bounds
         return max(round((upper - ratio) * (ratio - lower) / llr_variance), 0)
 
 
@@ -134,8 +138,10 @@ def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtS
     """
     spec = gauntlet.spec
     games = total_games(gauntlet.tally)
-    test, sample = gauntlet_sprt(gauntlet), gauntlet_sample(gauntlet, equal)
-    ratio, (lower, upper) = test.llr(sample), test.bounds
+    test = gauntlet_sprt(gauntlet)
+    sample = gauntlet_sample(gauntlet, equal)
+    ratio = test.llr(sample)
+    lower, upper = test.bounds
     verdict = ""
     if games >= spec.floor_games:
         if ratio >= upper:

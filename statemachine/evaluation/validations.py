@@ -46,11 +46,12 @@ def candidates_with_failed_evaluation(state: State, config: str, limit: int) -> 
             continue
         if model.status is not ModelStatus.CANDIDATE:
             break
-        if (failure := failed_tests_of(model)) is not None:
+        failure = failed_tests_of(model)
+        if failure is not None:
             yield UntestedCandidate(failure.at_ms, digest, failure.reason)
-        elif (validation := failed_validation(state, config, digest)) is not None and not _has_gauntlet_games(
-            state, digest
-        ):
+            continue
+        validation = failed_validation(state, config, digest)
+        if validation is not None and not _has_gauntlet_games(state, digest):
             yield UntestedCandidate(validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}")
 
 
@@ -63,8 +64,11 @@ def failed_validation(state: State, config: str, digest: str) -> Work | None:
     """Return a candidate model's last finished validation if it failed. A retry may already be in progress."""
     if state.models[digest].status is not ModelStatus.CANDIDATE:
         return None
-    finished = [item for item in validation_items(state, config, digest)[0] if item.finished_at_ms]
-    return finished[-1] if finished and finished[-1].status is WorkStatus.FAILED else None
+    items, _ = validation_items(state, config, digest)
+    finished = [item for item in items if item.finished_at_ms]
+    if finished and finished[-1].status is WorkStatus.FAILED:
+        return finished[-1]
+    return None
 
 
 #: ID prefix of calibration evaluations, in which the opponent plays against itself.

@@ -71,8 +71,8 @@ def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
 
 def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     key, parent = spec.branch, spec.parent
-    _config_with_overrides(txn, spec)
-    for problem in _branch_spec_errors(txn, spec):
+    _apply_and_validate_overrides(txn, spec)
+    for problem in _iter_branch_spec_errors(txn, spec):
         raise Refused(Code.INVALID, f"branch {key!r}: {problem}")
     champion = "" if spec.anew else txn.state.index.champions.get(parent, "")
     if not champion and not spec.anew:
@@ -88,16 +88,15 @@ def _start_branch(txn: Txn, spec: BranchSpec) -> None:
     )
     if not spec.anew:
         initial_totals = replace(initial_totals, generations=totals.generations)
-    if txn.cluster.supports(BRANCH_POSITION_COUNTS) and (
-        positions := totals.positions + (totals.positions_before or 0)
-    ):
+    positions = totals.positions + (totals.positions_before or 0)
+    if txn.cluster.supports(BRANCH_POSITION_COUNTS) and positions:
         initial_totals = replace(initial_totals, positions_before=positions)
     txn.totals.put(key, initial_totals)
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
 
 
-def _branch_spec_errors(txn: Txn, spec: BranchSpec) -> Iterator[str]:
+def _iter_branch_spec_errors(txn: Txn, spec: BranchSpec) -> Iterator[str]:
     """Yield an error message for each problem with a branch's name or code version."""
     if not spec.branch.startswith(f"{spec.parent}."):
         yield f"its name must begin with {spec.parent}."
@@ -109,7 +108,7 @@ def _branch_spec_errors(txn: Txn, spec: BranchSpec) -> Iterator[str]:
         yield f"code version {spec.version[:12]} is not listed by any project"
 
 
-def _config_with_overrides(txn: Txn, spec: BranchSpec) -> str:
+def _apply_and_validate_overrides(txn: Txn, spec: BranchSpec) -> str:
     """Return the parent's config text with the branch's overrides applied. Raise Refused if they are invalid."""
     config = txn.settings.require(f"config/{spec.parent}").value
     try:
@@ -146,21 +145,24 @@ def end_branch(txn: Txn, cmd: EndBranch) -> str:
 def _cancel_open_work(txn: Txn, branch: Branch, reason: str) -> None:
     """Cancel a branch's unfinished work items and mark its running gauntlets as superseded."""
     index, key = txn.state.index, branch.branch
-    pending = (name for configs in index.classes.values() if key in configs for _, _, name in configs[key].queue)
-    jobs = (txn.jobs.require(name) for names in index.live_jobs.values() for name in names)
-    # The members of a gang may still be exiting after their item has completed.
-    running = (job.work for job in jobs if job.config == key and txn.work.require(job.work).status in LIVE_WORK)
+    open_items: set[str] = set()
+    for groups in index.classes.values():
+        if key in groups:
+            open_items.update(name for _, _, name in groups[key].queue)
+    for job_names in index.live_jobs.values():
+        for name in job_names:
+            job = txn.jobs.require(name)
+            # The members of a gang may still be exiting after their item has completed.
+            if job.config == key and txn.work.require(job.work).status in LIVE_WORK:
+                open_items.add(job.work)
     # Sort for determinism: the indexes have the same entries on every replica, but not in the same order.
-    for name in sorted({*pending, *running}):
-        work_queue.cancel_work_item(
-            txn,
-            CancelWork(
-                work=name, reason=stored_texts.BRANCH_WORK_CANCELLED.render(txn, branch=key, reason=reason)[:256]
-            ),
-        )
+    for name in sorted(open_items):
+        item_reason = stored_texts.BRANCH_WORK_CANCELLED.render(txn, branch=key, reason=reason)
+        work_queue.cancel_work_item(txn, CancelWork(work=name, reason=item_reason[:256]))
     open_gauntlets = [txn.gauntlets.require(name) for name in index.open_tests.get(key, ())]
     evidence = Evidence(kind="gauntlet", note=stored_texts.BRANCH_GAUNTLET_SUPERSEDED.render(txn))
-    for name in [gauntlet.spec.gauntlet for gauntlet in open_gauntlets if gauntlet.status is GauntletStatus.RUNNING]:
+    running_names = [gauntlet.spec.gauntlet for gauntlet in open_gauntlets if gauntlet.status is GauntletStatus.RUNNING]
+    for name in running_names:
         gauntlets.conclude_gauntlet(txn, ConcludeGauntlet(name, str(GauntletStatus.SUPERSEDED), evidence))
 
 
@@ -182,7 +184,8 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
             f"cannot take over branch {key}: its code version {version[:12]} is no longer listed; upload the same "
             "files again with `ringrift-node workload update`",
         )
-    champion, previous_champion = (txn.state.index.champions.get(config, "") for config in (key, parent))
+    champion = txn.state.index.champions.get(key, "")
+    previous_champion = txn.state.index.champions.get(parent, "")
     if branch.status is BranchStatus.RUNNING:
         _cancel_open_work(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
     replaced = dict(_apply_branch_settings(txn, branch, cmd.by))
@@ -209,13 +212,12 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
 def _apply_branch_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tuple[str, int]]]:
     """Update the settings of the parent and its project. Yield each changed name with its old text and new version."""
     spec = branch.spec
-    new_texts = {f"config/{spec.parent}": _config_with_overrides(txn, spec)} if spec.changes else {}
-    projects = txn.state.projects().items()
-    new_texts |= {
-        f"project/{p}": settings_codec.encode(v.with_selected_version(spec.version))
-        for p, v in projects
-        if v.find(spec.version)
-    }
+    new_texts = {}
+    if spec.changes:
+        new_texts[f"config/{spec.parent}"] = _apply_and_validate_overrides(txn, spec)
+    for project_name, project in txn.state.projects().items():
+        if project.find(spec.version):
+            new_texts[f"project/{project_name}"] = settings_codec.encode(project.with_selected_version(spec.version))
     for name, text in new_texts.items():
         setting = txn.settings.require(name)
         version = cluster_control.change_setting(txn, ChangeSetting(name, text, setting.version, by))["version"]
@@ -225,10 +227,8 @@ def _apply_branch_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[
 
 def _move_champion_to_parent(txn: Txn, digest: str, previous_champion: str, parent: str, note: str) -> None:
     """Make a branch's champion the newest model and the champion of the parent config."""
-    totals, evidence = (
-        usage.config_totals(txn, parent),
-        txn.models.require(digest).evidence or Evidence(kind="operator"),
-    )
+    totals = usage.config_totals(txn, parent)
+    evidence = txn.models.require(digest).evidence or Evidence(kind="operator")
     generation = totals.generations + 1
     txn.totals.put(parent, replace(totals, generations=generation))
     txn.models.change(digest, config=parent, generation=generation, seq=txn.next_seq(), status=ModelStatus.CANDIDATE)
@@ -245,7 +245,7 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     takeover, parent = branch.taken_over, branch.spec.parent
     if takeover is None:
         raise Refused(Code.ILLEGAL_TRANSITION, f"{parent} has not taken over branch {branch.branch!r}")
-    checked = txn.cluster.supports(CHECKED_TAKEOVERS)
+    is_checked = txn.cluster.supports(CHECKED_TAKEOVERS)
     for name, (text, version) in takeover.settings.items():
         if txn.settings.require(name).version != version:
             raise Refused(
@@ -253,17 +253,22 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
                 f"{name} has changed since branch {branch.branch} was taken over; restore the setting manually",
             )
         restored_version = cluster_control.change_setting(txn, ChangeSetting(name, text, version, cmd.by))["version"]
-        if checked:
-            _renumber_earlier_take_over(txn, name, version - 1, restored_version)
+        if is_checked:
+            _update_setting_version_in_takeovers(txn, name, version - 1, restored_version)
     previous = txn.state.index.champions.get(parent, "")
-    roll_back = "" != takeover.before != takeover.champion == previous
-    champion_to_restore = (
-        _champion_to_restore(txn, parent, takeover.before) if roll_back and checked else takeover.before
-    )
-    if roll_back := roll_back and bool(champion_to_restore):
+    # The parent returns to its earlier champion only if the take-over replaced it and no model was promoted since.
+    has_replaced_champion = takeover.before not in ("", takeover.champion)
+    champion_to_restore = ""
+    if has_replaced_champion and previous == takeover.champion:
+        champion_to_restore = takeover.before
+        if is_checked:
+            champion_to_restore = _choose_champion_to_restore(txn, parent, takeover.before)
+    if champion_to_restore:
         model_registry.rollback(txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason))
-    champion_deleted = checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
-    if takeover.model is not None and (roll_back or previous != takeover.champion) and not champion_deleted:
+
+    champion_deleted = is_checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
+    is_still_parent_champion = previous == takeover.champion and not champion_to_restore
+    if takeover.model is not None and not is_still_parent_champion and not champion_deleted:
         if txn.cluster.supports(LATE_TAKEOVER_UNDO):
             model_registry.demote_champion(txn, branch.branch, txn.state.index.champions[branch.branch])
         # Return the champion to the branch, in its state before the take-over.
@@ -272,19 +277,19 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     reason = ""
     if champion_deleted:
         reason = f"the branch cannot resume because its champion {takeover.champion[:12]} has been deleted"
-    elif _have_states_expired(txn, parent, takeover):
+    elif _have_training_states_expired(txn, parent, takeover):
         reason = "the branch cannot resume because its training states have expired"
     if takeover.status is BranchStatus.RUNNING and reason:
         txn.branches.change(branch.branch, status=BranchStatus.CANCELLED, reason=reason)
         txn.emit("BranchEnded", branch.branch, config=parent, status=BranchStatus.CANCELLED, reason=reason)
     elif takeover.status is BranchStatus.RUNNING:
-        _mark_running(txn, branch.branch)
+        _mark_branch_running(txn, branch.branch)
     txn.emit("BranchTakenBack", branch.branch, config=parent, reason=cmd.reason)
-    champion = champion_to_restore if roll_back else previous
+    champion = champion_to_restore or previous
     return {"branch": branch.branch, "champion": champion, "previous": previous, "settings": sorted(takeover.settings)}
 
 
-def _have_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoRecord) -> bool:
+def _have_training_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoRecord) -> bool:
     """Return whether a branch trains with state, and retention no longer keeps the states that it had."""
     state = txn.state
     if not txn.cluster.supports(LATE_TAKEOVER_UNDO) or txn.now_ms < takeover.at_ms + state.retention.work_ms:
@@ -293,7 +298,7 @@ def _have_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoRecord) ->
     return template is not None and template.state
 
 
-def _renumber_earlier_take_over(txn: Txn, setting: str, old_version: int, new_version: int) -> None:
+def _update_setting_version_in_takeovers(txn: Txn, setting: str, old_version: int, new_version: int) -> None:
     """Keep an earlier take-over reversible after its setting text was restored under a new version number."""
     for key, branch in sorted(txn.branches.rows.items()):
         takeover = branch.taken_over
@@ -302,14 +307,14 @@ def _renumber_earlier_take_over(txn: Txn, setting: str, old_version: int, new_ve
             txn.branches.change(key, taken_over=replace(takeover, settings=settings))
 
 
-def _champion_to_restore(txn: Txn, parent: str, replaced: str) -> str:
+def _choose_champion_to_restore(txn: Txn, parent: str, replaced: str) -> str:
     """Return the champion to restore: the replaced champion, unless it has since been returned to its own branch."""
     if txn.models.require(replaced).config == parent:
         return replaced
     return next(iter(queries.champion_history(txn.state, parent)[1:]), "")
 
 
-def _mark_running(txn: Txn, branch: str) -> None:
+def _mark_branch_running(txn: Txn, branch: str) -> None:
     """Mark a branch as running and reset its start time, so that earlier failures do not count."""
     txn.branches.change(branch, status=BranchStatus.RUNNING, reason="", started_at_ms=txn.now_ms, finished_at_ms=0)
 
@@ -324,12 +329,12 @@ def restart_branch(txn: Txn, branch: str, like: str, changes: Mapping[str, str])
         if not is_active or (member.spec.parent, member.spec.group) != group:
             raise Refused(Code.CONFLICT, f"branch {member.branch!r} is not running in the same group as {branch!r}")
     spec = replace(target.spec, changes=dict(changes))
-    _config_with_overrides(txn, spec)
+    _apply_and_validate_overrides(txn, spec)
     index, reason = txn.state.index, stored_texts.BRANCH_RESTARTED.render(txn, source=like)
     _cancel_open_work(txn, target, reason)
     for _, digest in index.candidates.get(branch, ()):
         model_registry.reject_candidate(txn, digest, Evidence(kind="operator", note=reason))
     model_registry.demote_champion(txn, branch, index.champions.get(branch, ""))
     txn.branches.change(branch, spec=spec, model=index.champions.get(like, ""), since=txn.next_seq())
-    _mark_running(txn, branch)
+    _mark_branch_running(txn, branch)
     txn.emit("BranchRestarted", branch, config=spec.parent, like=like, changes=", ".join(changes.values()))

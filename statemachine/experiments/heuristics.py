@@ -25,10 +25,7 @@ def selfplay_weights_digest(state: State, config: str) -> str:
     """Return the digest of the heuristic weights for a config's self-play, or "" for the built-in weights."""
     for _, digest in reversed(state.index.artifacts.get((HEURISTIC, config), ())):
         test = state.plans.get(weights_test_name(digest))
-        if (
-            test is not None
-            and test.winner == weights_player_name(digest)
-            and not availability.is_artifact_unavailable(state, digest)
-        ):
+        has_won = test is not None and test.winner == weights_player_name(digest)
+        if has_won and not availability.is_artifact_unavailable(state, digest):
             return digest
     return ""

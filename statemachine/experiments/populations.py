@@ -50,12 +50,12 @@ def end_round(txn: Txn, cmd: EndRound) -> bool:
     if new_round.weakest:
         branches.restart_branch(txn, new_round.weakest, new_round.strongest, new_round.changes)
     txn.populations.change(cmd.population, rounds=(*population.rounds, new_round))
-    branch_names = {"weakest": new_round.weakest, "strongest": new_round.strongest}
     txn.emit(
         "PopulationRoundEnded",
         cmd.population,
         config=population.spec.parent,
         round=str(new_round.number),
-        **branch_names,
+        weakest=new_round.weakest,
+        strongest=new_round.strongest,
     )
     return True

@@ -74,7 +74,7 @@ def is_search_evaluation(txn: Txn, item: str) -> bool:
 
 @handles(StartSearch2)
 def start_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
-    """Start a search whose options are stored in the row beside the plain `StartSearch`."""
+    """Start a search whose options are stored in its row, in addition to the plain `StartSearch`."""
     if len(cmd.names) not in (0, len(cmd.space)):
         raise Refused(Code.INVALID, f"search {cmd.search!r} has {len(cmd.names)} names for {len(cmd.space)} parameters")
     if cmd.confirmations == 1 or (cmd.confirmations and cmd.evaluation is None):
@@ -92,11 +92,9 @@ def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations
     existing = txn.searches.get(cmd.search)
     if existing is not None:
         # A search that started below feature level 4 has no confirmations, although the same request now has.
-        if (existing.spec, existing.names or (), confirmation_count(existing) or confirmations) == (
-            cmd,
-            names,
-            confirmations,
-        ):
+        existing_confirmations = confirmation_count(existing) or confirmations
+        existing_names = existing.names or ()
+        if existing.spec == cmd and existing_names == names and existing_confirmations == confirmations:
             return {"search": cmd.search, "status": existing.status, "repeat": True}
         raise Refused(
             Code.CONFLICT, f"search {cmd.search!r} already exists with different parameters; choose another ID"
@@ -144,24 +142,23 @@ def validate_dimension(dimension: Dimension) -> str:
     if dimension.choices:
         if dimension != Dimension(name=dimension.name, choices=dimension.choices):
             return "has choices, so it cannot also have bounds, log, integer or start"
-        return (
-            ""
-            if len(set(dimension.choices)) == len(dimension.choices) > 1
-            else "needs at least two choices, without duplicates"
-        )
+        has_duplicates = len(set(dimension.choices)) < len(dimension.choices)
+        if has_duplicates or len(dimension.choices) < 2:
+            return "needs at least two choices, without duplicates"
+        return ""
     low, high = Decimal(dimension.low), Decimal(dimension.high)
     if low >= high:
         return f"has the bounds {dimension.low} and {dimension.high}; low must be less than high"
     if dimension.log and low <= 0:
         return f"is logarithmic, so low must be greater than 0, got {dimension.low}"
-    if dimension.integer and not low.to_integral_value() == low != high == high.to_integral_value():
+    if dimension.integer and (low != low.to_integral_value() or high != high.to_integral_value()):
         return f"is an integer, so its bounds must be integers, got {dimension.low} and {dimension.high}"
     if dimension.start and not low <= Decimal(dimension.start) <= high:
         return f"starts at {dimension.start}, which is outside the range {dimension.low} to {dimension.high}"
     return ""
 
 
-def _require_running(txn: Txn, search: str) -> Search:
+def _require_running_search(txn: Txn, search: str) -> Search:
     row = txn.searches.require(search)
     if row.status is not SearchStatus.RUNNING:
         raise Refused(Code.ILLEGAL_TRANSITION, f"search {search!r} is {row.status}: {row.reason}")
@@ -171,7 +168,7 @@ def _require_running(txn: Txn, search: str) -> Search:
 @handles(BeginGeneration)
 def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
     """Store the next generation's candidates and cancel the previous generation's unfinished evaluations."""
-    search = _require_running(txn, cmd.search)
+    search = _require_running_search(txn, cmd.search)
     if cmd.generation != search.generation + 1:
         raise Refused(
             Code.CONFLICT,
@@ -194,7 +191,7 @@ def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
         "SearchGenerationBegun",
         cmd.search,
         generation=str(cmd.generation),
-        best=search.best.value if search.best else "",
+        best=_get_best_value(search),
     )
     return cmd.generation
 
@@ -202,26 +199,25 @@ def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
 @handles(TellCandidate)
 def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     """Record a candidate's objective value or failure. Repeating the same value has no effect."""
-    search = _require_running(txn, cmd.search)
+    search = _require_running_search(txn, cmd.search)
     name = f"candidate {cmd.candidate} of generation {cmd.generation} of search {cmd.search!r}"
     if cmd.generation != search.generation or cmd.candidate >= len(search.values):
-        valid_range = f"generation {search.generation} has candidates 0 to {len(search.values) - 1}"
-        raise Refused(
-            Code.CONFLICT,
-            f"{name} is not being evaluated: {valid_range if search.values else 'there are no candidates yet'}",
-        )
+        detail = "there are no candidates yet"
+        if search.values:
+            detail = f"generation {search.generation} has candidates 0 to {len(search.values) - 1}"
+        raise Refused(Code.CONFLICT, f"{name} is not being evaluated: {detail}")
     if bool(cmd.value) == bool(cmd.failure):
         raise Refused(Code.INVALID, f"{name} needs either a value or a failure")
     value = cmd.value or FAILED
     recorded_value = search.values[cmd.candidate]
     if recorded_value:
         if recorded_value == value:
-            return {"search": cmd.search, "best": search.best.value if search.best else "", "repeat": True}
+            return {"search": cmd.search, "best": _get_best_value(search), "repeat": True}
         raise Refused(Code.CONFLICT, f"{name} already has the value {recorded_value}")
     values = (*search.values[: cmd.candidate], value, *search.values[cmd.candidate + 1 :])
     if cmd.failure:
         txn.searches.change(cmd.search, values=values, failures=search.failures + 1, reason=cmd.failure)
-        return {"search": cmd.search, "best": search.best.value if search.best else ""}
+        return {"search": cmd.search, "best": _get_best_value(search)}
     best = search.best
     if best is None or is_better(search.spec, value, best.value):
         best = BestSearchCandidate(value, search.candidates[cmd.candidate], cmd.generation, cmd.source)
@@ -232,7 +228,7 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
 @handles(ConfirmSearch)
 def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
     """Record the values of the new evaluations of the best candidate."""
-    search = _require_running(txn, cmd.search)
+    search = _require_running_search(txn, cmd.search)
     if not is_confirmation_due(search):
         raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
     txn.searches.change(cmd.search, confirmation=Confirmation(confirmation_count(search), cmd.values))
@@ -240,7 +236,8 @@ def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
 
 def parameters_by_name(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:
     """Return a candidate's parameter values, keyed by parameter name."""
-    return dict(zip(search.names or (dimension.name for dimension in search.spec.space), candidate, strict=True))
+    names = search.names or [dimension.name for dimension in search.spec.space]
+    return dict(zip(names, candidate, strict=True))
 
 
 def is_better(spec: StartSearch, value: str, than: str) -> bool:
@@ -258,13 +255,17 @@ def end_search(txn: Txn, cmd: EndSearch) -> str:
         )
     if search.status == cmd.status:
         return search.status
-    _require_running(txn, cmd.search)
+    _require_running_search(txn, cmd.search)
     _cancel_evaluations(txn, search, stored_texts.SEARCH_ENDED.render(txn, status=cmd.status))
     status = SearchStatus(cmd.status)
     # Discard the optimizer state, which is no longer needed and is by far the largest part of the row.
     txn.searches.change(cmd.search, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason, optimizer="")
-    txn.emit("SearchEnded", cmd.search, status=status, reason=cmd.reason, best=search.best.value if search.best else "")
+    txn.emit("SearchEnded", cmd.search, status=status, reason=cmd.reason, best=_get_best_value(search))
     return status
+
+
+def _get_best_value(search: Search) -> str:
+    return search.best.value if search.best else ""
 
 
 def _cancel_evaluations(txn: Txn, search: Search, reason: str) -> None:

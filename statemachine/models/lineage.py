@@ -7,6 +7,7 @@ for the training window instead of its files, which may number in the thousands.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 
 from msgspec import UNSET
 
@@ -50,12 +51,17 @@ def find_producer(state: State, model: Model) -> tuple[Work, Job] | None:
 def find_producers(state: State, model: Model) -> list[tuple[Work, Job]]:
     """Return a model's training item and the stages after it, with their jobs. Return [] if any has been deleted."""
     work = state.work.get(model.work)
-    chain = chains.list_item_and_later_stages(state, work) if work is not None else []
-    producers = [(item, job) for item in chain if (job := state.jobs.get(item.job)) is not None]
-    if not producers or len(producers) < len(chain):
+    if work is None:
         return []
+    chain = chains.list_item_and_later_stages(state, work)
+    if not all(item.job in state.jobs for item in chain):
+        return []
+    producers = [(item, state.jobs[item.job]) for item in chain]
     # The work item ID may have been reused, so verify that the last job produced this model.
-    return producers if any(output.digest == model.digest for output in producers[-1][1].outputs) else []
+    _, last_job = producers[-1]
+    if any(output.digest == model.digest for output in last_job.outputs):
+        return producers
+    return []
 
 
 def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
@@ -63,13 +69,14 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
     template = state.template(work.spec.template)
     params = {**(template.defaults if template is not None else {}), **speeds.resolve_job_params(work, job)}
     version = project_versions.job_code_version(state, job)
-    steps, games = _trace_inputs(state, work)
+    steps, games = _trace_inputs_to_games(state, work)
     steps += chains.list_item_and_later_stages(state, work)[1:]
-    states = [i.digest for i in work.spec.inputs if (row := state.artifacts.get(i.digest)) and _is_state(state, row)]
-    first_jobs = (state.jobs.get(f"{step.work}.{n}") for step in steps for n in range(1, step.grants + 1))
-    jobs = (
-        member for first in filter(None, first_jobs) for member in gang_members.list_gang_members(state.jobs, first)
-    )
+    input_states = []
+    for source in work.spec.inputs:
+        file = state.artifacts.get(source.digest)
+        if file is not None and _is_training_state(state, file):
+            input_states.append(source.digest)
+    jobs = _iter_jobs_of_all_attempts(state, steps)
     return Derivation(
         digest=digest,
         template=work.spec.template,
@@ -79,16 +86,25 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
         node=job.peer,
         device=speeds.job_device(state, job.peer, job.gpus, job.claim),
         cost=costs.sum_costs(costs.job_cost(state, step_job) for step_job in jobs),
-        window=_summarize_window(state, games) if games else None,
-        state=states[0] if states else UNSET,
+        window=_summarize_training_window(state, games) if games else None,
+        state=input_states[0] if input_states else UNSET,
     )
 
 
-def _is_state(state: State, file: Artifact) -> bool:
+def _iter_jobs_of_all_attempts(state: State, items: list[Work]) -> Iterator[Job]:
+    """Yield the jobs that still exist of every attempt of these work items, including all members of gangs."""
+    for item in items:
+        for attempt in range(1, item.grants + 1):
+            job = state.jobs.get(f"{item.work}.{attempt}")
+            if job is not None:
+                yield from gang_members.list_gang_members(state.jobs, job)
+
+
+def _is_training_state(state: State, file: Artifact) -> bool:
     return file.kind == TRAINING_STATE and state.cluster.supports(TRAINING_STATES)
 
 
-def _trace_inputs(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
+def _trace_inputs_to_games(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
     """Return a work item with the upstream items that produced its inputs, and the games files that they read."""
     steps, games = [work], {}
     for step in steps:
@@ -96,14 +112,16 @@ def _trace_inputs(state: State, work: Work) -> tuple[list[Work], list[Artifact]]
             if file.kind == "games":
                 games[file.digest] = file
                 continue
-            is_inherited = file.kind == "model" or _is_state(state, file)
-            producer = state.jobs.get(file.job) if not is_inherited and len(steps) < MAX_STEPS else None
-            if producer is not None and (upstream_item := state.work[producer.work]) not in steps:
+            is_inherited = file.kind == "model" or _is_training_state(state, file)
+            if is_inherited or len(steps) >= MAX_STEPS or file.job not in state.jobs:
+                continue
+            upstream_item = state.work[state.jobs[file.job].work]
+            if upstream_item not in steps:
                 steps.append(upstream_item)
     return steps, list(games.values())
 
 
-def _summarize_window(state: State, files: list[Artifact]) -> Window:
+def _summarize_training_window(state: State, files: list[Artifact]) -> Window:
     models: Counter[str] = Counter()
     versions: Counter[str] = Counter()
     for file in files:
@@ -116,17 +134,19 @@ def _summarize_window(state: State, files: list[Artifact]) -> Window:
         games=models.total(),
         oldest_ms=min(creation_times),
         newest_ms=max(creation_times),
-        models=_game_sources(models),
-        versions=_game_sources(versions, state),
+        models=_list_largest_game_sources(models),
+        versions=_list_largest_game_sources(versions, state),
     )
 
 
-def _game_sources(games: Counter[str], state: State | None = None) -> tuple[Source, ...]:
+def _list_largest_game_sources(games: Counter[str], state: State | None = None) -> tuple[Source, ...]:
     """Return the sources of the games, largest first. If `state` is given, resolve code versions to Git commits."""
     ordered = sorted(games.items(), key=lambda entry: (-entry[1], entry[0]))
-    listed = tuple(
-        Source(name, count, project_versions.git_revision(state, name) if state is not None else "")
-        for name, count in ordered[:MAX_SOURCES]
-    )
+    sources = []
+    for name, count in ordered[:MAX_SOURCES]:
+        commit = project_versions.git_revision(state, name) if state is not None else ""
+        sources.append(Source(name, count, commit))
     rest = ordered[MAX_SOURCES:]
-    return (*listed, Source(OTHERS, sum(count for _, count in rest))) if rest else listed
+    if rest:
+        sources.append(Source(OTHERS, sum(count for _, count in rest)))
+    return tuple(sources)

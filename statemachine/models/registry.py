@@ -50,7 +50,7 @@ def register_candidate(
     """
     existing = txn.models.get(digest)
     if existing is not None:
-        if existing.config != config and not (work and _accept_from_related_config(txn, existing, config)):
+        if existing.config != config and not (work and _accept_model_from_related_config(txn, existing, config)):
             origin = f" from work item {work!r}" if work else ""
             raise Refused(
                 Code.CONFLICT,
@@ -78,20 +78,20 @@ def register_candidate(
     txn.emit("ModelTrained", digest, config=config, generation=str(generation))
 
 
-def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
+def _accept_model_from_related_config(txn: Txn, model: Model, config: str) -> bool:
     """Accept a job's model if another branch of the same game config has already produced it.
 
     A deterministic trainer produces identical weights from the same games. The model stays in its original config, and
     a branch that has no champion yet starts from it.
     """
     index = txn.state.index
-    related = txn.cluster.supports(MODELS_SHARED_BY_BRANCHES) and index.root_config(model.config) == index.root_config(
-        config
-    )
-    if related and config not in index.champions and config in txn.branches.rows:
+    is_related = index.root_config(model.config) == index.root_config(config)
+    if not is_related or not txn.cluster.supports(MODELS_SHARED_BY_BRANCHES):
+        return False
+    if config not in index.champions and config in txn.branches.rows:
         txn.branches.change(config, model=model.digest)
         return True
-    return related and config in index.champions
+    return config in index.champions
 
 
 @handles(PromoteModel)
@@ -122,7 +122,7 @@ def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
         evidence=cmd.evidence.kind,
         games=str(cmd.evidence.games),
         generation=str(model.generation),
-        **_promotion_event_fields(txn, model, cmd),
+        **_build_promotion_event_fields(txn, model, cmd),
     )
     return {"model": cmd.model, "previous": champion}
 
@@ -145,7 +145,7 @@ def _check_promotable_status(txn: Txn, model: Model) -> None:
         raise Refused(Code.CONFLICT, f"the file of model {name} has been deleted; upload it again first")
 
 
-def _promotion_event_fields(txn: Txn, model: Model, cmd: PromoteModel) -> dict[str, str]:
+def _build_promotion_event_fields(txn: Txn, model: Model, cmd: PromoteModel) -> dict[str, str]:
     """Return the extra fields of a promotion event: the reason, and whether the promotion overrules a rejection."""
     if not txn.cluster.supports(PROMOTION_OF_REJECTED_MODELS):
         return {}
@@ -265,12 +265,16 @@ def note_failed_test(txn: Txn, digest: str, reason: str) -> None:
 
 def failed_tests_of(model: Model) -> FailedTests | None:
     """Return the record of failed gauntlets for a model that is still a candidate, if any."""
-    return model.failed_tests or None if model.status is ModelStatus.CANDIDATE else None
+    if model.status is not ModelStatus.CANDIDATE:
+        return None
+    return model.failed_tests or None
 
 
 def promoting_gauntlet(state: State, model: Model) -> Gauntlet | None:
     """Return the gauntlet that promoted a model, or None if no gauntlet did."""
-    return state.gauntlets.get(model.evidence.gauntlet) if model.promoted_at_ms and model.evidence is not None else None
+    if not model.promoted_at_ms or model.evidence is None:
+        return None
+    return state.gauntlets.get(model.evidence.gauntlet)
 
 
 def is_initial_champion(model: Model) -> bool:
@@ -286,20 +290,18 @@ def deletable_models(state: State, config: str) -> list[Model]:
     """
     branches = state.index.branches.get(state.index.root_config(config), {}).values()
     used_by_branches = {branch.model for branch in branches if not branch.finished_at_ms}
-    entries = state.index.models.get(config)
-    models = [
-        model
-        for _, digest in entries or ()
-        if not (model := state.models[digest]).kept and digest not in used_by_branches
-    ]
-    former = sorted(
-        (model for model in models if model.status is ModelStatus.FORMER),
-        key=lambda model: (model.promoted_at_ms, model.seq),
-    )
-    return [
-        *(model for model in models if model.status is ModelStatus.REJECTED or failed_tests_of(model)),
-        *former[: -state.retention.former_models],
-    ]
+    never_promoted = []
+    former = []
+    for _, digest in state.index.models.get(config, ()):
+        model = state.models[digest]
+        if model.kept or digest in used_by_branches:
+            continue
+        if model.status is ModelStatus.FORMER:
+            former.append(model)
+        elif model.status is ModelStatus.REJECTED or failed_tests_of(model):
+            never_promoted.append(model)
+    former.sort(key=lambda model: (model.promoted_at_ms, model.seq))
+    return never_promoted + former[: -state.retention.former_models]
 
 
 def demote_champion(txn: Txn, config: str, champion: str) -> None:

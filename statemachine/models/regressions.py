@@ -49,7 +49,8 @@ def review_ungated_champions(state: State, key: str, config: GameConfig) -> tupl
     promoted = sorted((model for model in newest if model.promoted_at_ms), key=lambda m: (m.promoted_at_ms, m.seq))
     latest = regression = None
     for previous, model in pairwise(promoted):
-        latest = _compare(state, key, config, model, regression.reference if regression else previous)
+        reference = regression.reference if regression else previous
+        latest = _collect_head_to_head_results(state, key, config, model, reference)
         if latest.is_regression:
             regression = latest
         elif latest.games and latest.won >= latest.lost:
@@ -57,8 +58,11 @@ def review_ungated_champions(state: State, key: str, config: GameConfig) -> tupl
     return latest, regression
 
 
-def _compare(state: State, key: str, config: GameConfig, model: Model, reference: Model) -> Comparison:
-    player, opponent = (f"{row.digest}@{config.gate.harness}" for row in (model, reference))
+def _collect_head_to_head_results(
+    state: State, key: str, config: GameConfig, model: Model, reference: Model
+) -> Comparison:
+    player = f"{model.digest}@{config.gate.harness}"
+    opponent = f"{reference.digest}@{config.gate.harness}"
     standing = state.standings.get(pair_key(state.index.root_config(key), player, opponent))
     won, drawn, lost = wins_draws_losses(standing.tally if standing is not None else ())
     if standing is not None and standing.a != player:

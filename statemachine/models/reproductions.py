@@ -46,7 +46,11 @@ def set_deletion_protection(txn: Txn, cmd: KeepModel) -> bool:
         # One work item may have produced several models.
         retained = Counter(item.kept or ())
         needed = Counter((cmd.model, job.version) if job.version else (cmd.model,))
-        txn.work.change(item.work, kept=tuple((retained + needed if cmd.keep else retained - needed).elements()))
+        if cmd.keep:
+            retained += needed
+        else:
+            retained -= needed
+        txn.work.change(item.work, kept=tuple(retained.elements()))
     txn.emit("ModelKept" if cmd.keep else "ModelReleased", cmd.model, config=model.config, reason=cmd.reason)
     return True
 
@@ -58,9 +62,10 @@ def reproduction_obstacle(state: State, model: Model) -> str:
         if not model.work:
             return "it was not produced by a work item in this cluster"
         return f"the work item {model.work!r} that produced it has been deleted"
-    spec, version = producer[0].spec, producer[1].version
-    inputs = all_item_inputs(state.artifacts, producer[0])
-    deleted_inputs = [i.name for i in inputs if i.digest not in state.artifacts]
+    item, job = producer
+    spec, version = item.spec, job.version
+    inputs = all_item_inputs(state.artifacts, item)
+    deleted_inputs = [source.name for source in inputs if source.digest not in state.artifacts]
     if deleted_inputs:
         more = f" and {len(deleted_inputs) - MAX_LISTED_FILES} more" if len(deleted_inputs) > MAX_LISTED_FILES else ""
         return f"inputs have been deleted (out of {len(inputs)}): {', '.join(deleted_inputs[:MAX_LISTED_FILES])}{more}"
@@ -88,13 +93,15 @@ def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
         if number == 0:
             response = work_queue.add(txn, spec, window=item.window)
         else:
-            response = work_queue.add_chained_item(txn, _later_stage(spec, item, names[0], names[number - 1]))
+            response = work_queue.add_chained_item(
+                txn, _build_later_stage_item(spec, item, names[0], names[number - 1])
+            )
         if "repeat" not in response:
             txn.work.change(spec.work, reproduces=Reproduces(cmd.model, job.version or "", cmd.candidate))
     return response
 
 
-def _later_stage(spec: AddWork, original: Work, training: str, previous: str) -> AddWork2:
+def _build_later_stage_item(spec: AddWork, original: Work, training: str, previous: str) -> AddWork2:
     """Return the item of a stage after training, which reads the outputs of the reproduction's previous stage."""
     takes = tuple(replace(take, work=previous) for take in original.takes or ())
     params = {**spec.params, chains.TRAINING_ITEM: training}

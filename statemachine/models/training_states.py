@@ -58,7 +58,10 @@ def stored_states(state: State, key: str) -> list[StoredState]:
     branch = state.branches.get(key)
     since = branch.since if branch is not None else 0
     # A state has no model of its own while a stage after training is running, and after that stage has failed.
-    states = {row.digest: StoredState(row.seq, row.digest, row.parent) for row in _pipeline_states(state, key, since)}
+    states = {
+        row.digest: StoredState(row.seq, row.digest, row.parent)
+        for row in _iter_pipeline_state_files(state, key, since)
+    }
     for seq, digest in state.index.models.get(key, ()):
         model = state.models[digest]
         row = state.artifacts.get(state_of_model(state, model))
@@ -70,7 +73,7 @@ def stored_states(state: State, key: str) -> list[StoredState]:
     return sorted(states.values(), reverse=True)
 
 
-def _pipeline_states(state: State, key: str, since: int) -> Iterator[Artifact]:
+def _iter_pipeline_state_files(state: State, key: str, since: int) -> Iterator[Artifact]:
     match_job = re.compile(_TRAINING_JOB_PATTERN.format(key=re.escape(key))).fullmatch
     for seq, digest in state.index.artifacts.get((TRAINING_STATE, key), ()):
         if seq > since and match_job(state.artifacts[digest].job.removeprefix(RECOVERED)):
@@ -83,7 +86,7 @@ def _is_reproduction(state: State, model: Model) -> bool:
     return work is not None and bool(work.reproduces)
 
 
-def _continuable_states(state: State, key: str) -> list[StoredState]:
+def _list_continuable_states(state: State, key: str) -> list[StoredState]:
     """Return the states from which a config's training may continue, best first.
 
     A champion without state, such as an imported model, starts a new line of training, which excludes earlier states.
@@ -92,17 +95,20 @@ def _continuable_states(state: State, key: str) -> list[StoredState]:
     champion = state.models.get(state.index.champions.get(key, ""))
     if champion is not None and champion.config == key and not state_of_model(state, champion):
         return [stored for stored in states if stored.seq > champion.seq]
-    return states + _forked_states(state, key)
+    return states + _list_forked_states(state, key)
 
 
-def _forked_states(state: State, key: str) -> list[StoredState]:
+def _list_forked_states(state: State, key: str) -> list[StoredState]:
     """Return the state of the model from which a branch started, then the states of that model's config.
 
     The latter are needed if the model's state has expired, for example because the parent rolled back a long way.
     """
     branch = state.branches.get(key)
     origin = state.models.get(branch.model) if branch is not None else None
-    if origin is None or not (digest := state_of_model(state, origin)):
+    if origin is None:
+        return []
+    digest = state_of_model(state, origin)
+    if not digest:
         return []
     digests = [digest, *(stored.digest for stored in stored_states(state, origin.config))]
     registered = (digest for digest in dict.fromkeys(digests) if digest in state.artifacts)
@@ -111,13 +117,18 @@ def _forked_states(state: State, key: str) -> list[StoredState]:
 
 def state_to_continue(state: State, key: str) -> StoredState | None:
     """Return the newest state of a config that has a copy, even on an unreachable node, or None if there is none."""
-    return next((stored for stored in _continuable_states(state, key) if state.artifacts[stored.digest].holders), None)
+    for stored in _list_continuable_states(state, key):
+        if state.artifacts[stored.digest].holders:
+            return stored
+    return None
 
 
 def trains_with_state(state: State, key: str) -> bool:
     """Return whether a config is enabled and its training program keeps state."""
     config = state.config(key)
-    template = state.template(config.training.stage.template) if config is not None and config.enabled else None
+    if config is None or not config.enabled:
+        return False
+    template = state.template(config.training.stage.template)
     return template is not None and template.state
 
 
@@ -134,7 +145,7 @@ def find_reason_to_wait(state: State, key: str) -> Wait | None:
     for digest, subject in ((continued.digest, name), (continued.model, f"the model of {name}")):
         if is_artifact_unavailable(state, digest) and (holders := state.artifacts[digest].holders):
             return Wait(
-                f"{subject} is stored only on {_list_names(holders)}, which cannot be reached",
+                f"{subject} is stored only on {_format_node_names(holders)}, which cannot be reached",
                 "start a node that has the file; or, to continue without the file, run `ringrift-node retire NODE` if "
                 f"the node is gone for good, or `ringrift-node artifacts remove {continued.digest[:12]}`",
             )
@@ -147,31 +158,41 @@ def find_awaited_orphans(state: State, key: str) -> Wait | None:
     A config and its branches wait together, because a branch forks a state and a promotion brings one back.
     """
     reports = [(name, keys) for name, keys in (state.cluster.orphaned_states or {}).items() if name in state.peers]
-    game = key.partition(".")[0]
-    related = {other for _, keys in reports for other in keys if other.partition(".")[0] == game}
-    if holders := [name for name, keys in reports if related.intersection(keys)]:
+    game, _, _ = key.partition(".")
+    related: set[str] = set()
+    holders = []
+    for name, keys in reports:
+        related_keys = [other for other in keys if other.partition(".")[0] == game]
+        if related_keys:
+            related.update(related_keys)
+            holders.append(name)
+    if holders:
         return Wait(
-            f"training states from another cluster ID are kept as orphans on {_list_names(holders)}",
+            f"training states from another cluster ID are kept as orphans on {_format_node_names(holders)}",
             "run `ringrift-node artifacts register` to continue from the newest state, or "
             f"`ringrift-node artifacts purge --kind {TRAINING_STATE} --config {min(related)}` to discard those states",
         )
-    if silent_nodes := [name for name, keys in reports if not keys]:
+    unreported_nodes = [name for name, keys in reports if not keys]
+    if unreported_nodes:
         return Wait(
             f"a newer training state may be on a node that has not reported its files since the restore "
-            f"({_list_names(silent_nodes)})",
+            f"({_format_node_names(unreported_nodes)})",
             "start each node, or run `ringrift-node retire NODE` if it is gone for good; if the node is running, check "
             "its log for a store or bucket that it cannot list",
         )
     return None
 
 
-def _list_names(names: Sequence[str]) -> str:
+def _format_node_names(names: Sequence[str]) -> str:
     return ", ".join(names[:MAX_NAMED]) + (", ..." if len(names) > MAX_NAMED else "")
 
 
 def _describe_lost_states(state: State, key: str) -> Wait | None:
-    """A lost state stays registered and a removed state does not, so only a removal starts a new line of training."""
-    lost = " ".join(stored.digest[:12] for stored in _continuable_states(state, key))
+    """Return a reason to wait if states are registered but none has a copy, and otherwise None.
+
+    A lost state stays registered and a removed state does not, so only a removal starts a new line of training.
+    """
+    lost = " ".join(stored.digest[:12] for stored in _list_continuable_states(state, key))
     if not lost:
         return None
     return Wait(
