@@ -39,7 +39,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.queries import ResolvedInput
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats
 from tests.support.memory_replica import MemoryReplica
-from tests.support.storage_nodes import looked_after, site
+from tests.support.storage_nodes import run_storage_maintenance, serve_storage_nodes
 
 MIB = 1 << 20
 
@@ -129,13 +129,13 @@ def rate(root: Path, size: int, rounds: int) -> None:
 
 
 async def fleet(root: Path, size: int, count: int) -> None:
-    async with site(root) as made:
+    async with serve_storage_nodes(root) as made:
         source = made.node("source")
         nodes = [made.node(f"n{i}") for i in range(count)]
-        digest = source.make(os.urandom(size), "model")
-        made.rules('{"copies": {"default": 0, "model": 0}}')
+        digest = source.create_artifact(os.urandom(size), "model")
+        made.set_artifact_rules('{"copies": {"default": 0, "model": 0}}')
         began = time.perf_counter()
-        async with looked_after(*nodes):
+        async with run_storage_maintenance(*nodes):
             await asyncio.gather(*(node.fetch(digest) for node in nodes))
         took = time.perf_counter() - began
         sent = {node.name: node.services.files.gate.sent_bytes / size for node in (source, *nodes)}

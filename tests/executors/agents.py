@@ -98,9 +98,9 @@ class AgentNode:
         self.cluster.add_work("w", "t", **item)
         return self.cluster.place_work("w", "n1")
 
-    async def runs(self, code: str, **template: Any) -> Job:
+    async def start_program(self, code: str, **template: Any) -> Job:
         """Start the item `w` and return its job once the program has printed `up`."""
-        job = self.assign_job(program(code, **template))
+        job = self.assign_job(build_python_template(code, **template))
         await self.wait_for_output(job.job, "up")
         return job
 
@@ -116,7 +116,7 @@ class AgentNode:
 
 
 @asynccontextmanager
-async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
+async def run_agent_node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
     cluster = MemoryCluster()
     cluster.change_setting("timing", timing)
     one = AgentNode(cluster, data_dir, **agent)
@@ -132,25 +132,25 @@ async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
             await one.agent.stop()
         await asyncio.gather(one.task, return_exceptions=True)
         # The guard process of a killed shim checks twice before it exits.
-        await wait_until_async(lambda: not strays_of(data_dir))
+        await wait_until_async(lambda: not list_job_pids(data_dir))
 
 
-def strays_of(data_dir: Path) -> list[int]:
+def list_job_pids(data_dir: Path) -> list[int]:
     folders = [str(p) for p in (data_dir / "jobs").iterdir()]
     return [
         pid for f in folders for pid in (*shim.find_job_pids(f), *shim.find_job_pids(f, process_control.SHIM_VARIABLE))
     ]
 
 
-def program(code: str, **more: Any) -> Template:
+def build_python_template(code: str, **more: Any) -> Template:
     return Template(argv=("{python}", "-c", code.replace("{", "{{").replace("}", "}}")), **more)
 
 
-def run(test: Callable[[], Awaitable[None]], within_s: float = 120) -> None:
+def run_async_test(test: Callable[[], Awaitable[None]], within_s: float = 120) -> None:
     asyncio.run(asyncio.wait_for(test(), within_s))
 
 
-def first_steps(cluster: MemoryCluster) -> None:
-    cluster.change_setting("template/t", program(WAIT))
+def assign_waiting_job(cluster: MemoryCluster) -> None:
+    cluster.change_setting("template/t", build_python_template(WAIT))
     cluster.add_work("w", "t")
     cluster.place_work("w", "n1")

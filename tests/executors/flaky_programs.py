@@ -7,7 +7,7 @@ from typing import Any
 
 from statemachine.schema.jobs import Job
 from statemachine.settings.templates import Restart
-from tests.executors.agents import AgentNode, program
+from tests.executors.agents import AgentNode, build_python_template
 from tests.support.memory_cluster import MemoryCluster
 
 #: Fails until it has been started the number of times given by its parameter. The count is stored outside the job
@@ -36,26 +36,28 @@ SOON = Restart(attempts=2, on=("cuda",), delay_ms=20, cap_ms=20)
 LATER = Restart(attempts=2, on=("cuda",), delay_ms=600_000, cap_ms=600_000)
 
 
-def place(one: AgentNode | MemoryCluster, tmp_path: Path, good: int, restart: Restart | None, **more: Any) -> Job:
+def assign_flaky_job(
+    one: AgentNode | MemoryCluster, tmp_path: Path, good: int, restart: Restart | None, **more: Any
+) -> Job:
     cluster = one.cluster if isinstance(one, AgentNode) else one
     env = {"TRIES": str(tmp_path / "tries"), "GOOD": str(good)}
-    cluster.change_setting("template/t", program(FLAKY, env=env, restart=restart, **more))
+    cluster.change_setting("template/t", build_python_template(FLAKY, env=env, restart=restart, **more))
     cluster.add_work("w", "t", work_type="selfplay")
     return cluster.place_work("w", "n1")
 
 
-def starts(tmp_path: Path) -> list[str]:
+def list_start_dirs(tmp_path: Path) -> list[str]:
     path = tmp_path / "tries"
     return [Path(line).name for line in path.read_text().splitlines()] if path.exists() else []
 
 
-def restarting(one: AgentNode, count: int = 1) -> bool:
+def is_waiting_for_restart(one: AgentNode, count: int = 1) -> bool:
     """Return whether the node is waiting for restart number `count` and both cluster and state database show it."""
     row = one.cluster.state.jobs["w.1"]
     return row.times_restarted == count and one.agent.status().waiting == 1
 
 
-def end_wait(one: AgentNode) -> None:
+def skip_restart_delay(one: AgentNode) -> None:
     """Make the node's pending restart due immediately."""
     (runner,) = one.agent.runners.values()
     runner.restarts.due_s = one.agent.resources.clock.boot_s()

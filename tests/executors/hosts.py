@@ -24,7 +24,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings import Timing
 from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
-from tests.executors.agents import program
+from tests.executors.agents import build_python_template
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.sshd import Proxy, Sshd
 from tests.support.waiting import wait_until_async
@@ -39,7 +39,7 @@ OPTIONS = AgentOptions(
 )
 
 
-class Site:
+class SshGatewaySite:
     """A gateway with one host behind a proxy, and the cluster that both are peers of."""
 
     def __init__(self, server: Sshd, proxy: Proxy, data_dir: Path, keys: SshOptions, timing: Timing) -> None:
@@ -126,9 +126,9 @@ class Site:
 
 
 @asynccontextmanager
-async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, timing: Timing = QUICK) -> Any:
+async def run_ssh_gateway(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, timing: Timing = QUICK) -> Any:
     proxy = await Proxy(server.port).start()
-    one = Site(server, proxy, tmp_path, keys or SshOptions(), timing)
+    one = SshGatewaySite(server, proxy, tmp_path, keys or SshOptions(), timing)
     try:
         await one.register_host()
         yield one
@@ -143,7 +143,7 @@ async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, tim
     assert not one.list_remote_job_pids()
 
 
-def door(server: Sshd, tmp_path: Path) -> SshTarget:
+def build_ssh_target(server: Sshd, tmp_path: Path) -> SshTarget:
     root = str(tmp_path / "root")
     return SshTarget(
         "127.0.0.1", server.port, server.user, server.key_file, server.host_key, None, root, sys.executable
@@ -163,5 +163,5 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "metrics": {"
 """
 
 
-def pulse(go: Path) -> Template:
-    return program(PULSE.replace("GO", repr(str(go))))
+def build_progress_template(go: Path) -> Template:
+    return build_python_template(PULSE.replace("GO", repr(str(go))))

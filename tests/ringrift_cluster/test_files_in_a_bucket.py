@@ -18,7 +18,13 @@ from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHo
 from statemachine.replica import caller_authorization
 from tests.support import s3
 from tests.support.messages import naming
-from tests.support.storage_nodes import Behind, Site, StorageNode, looked_after, site
+from tests.support.storage_nodes import (
+    StaleCluster,
+    StorageNode,
+    StorageSite,
+    run_storage_maintenance,
+    serve_storage_nodes,
+)
 from tests.support.waiting import wait_until_async
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": 3600000, "store_audit_ms": 50}'
@@ -32,12 +38,12 @@ def url() -> Iterator[str]:
 
 @pytest.fixture
 def run(url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Callable[..., None]:
-    def run(test: Callable[[Site, Callable[[], S3ObjectStore]], Awaitable[None]]) -> None:
+    def run(test: Callable[[StorageSite, Callable[[], S3ObjectStore]], Awaitable[None]]) -> None:
         place = Bucket("ours", request.node.name[:60], url, credentials=s3.credentials(tmp_path))
 
         async def go() -> None:
-            async with site(tmp_path) as made:
-                made.rules(RULES)
+            async with serve_storage_nodes(tmp_path) as made:
+                made.set_artifact_rules(RULES)
                 await asyncio.wait_for(test(made, lambda: S3ObjectStore(place, "c1")), 40)
 
         asyncio.run(go())
@@ -53,15 +59,15 @@ def gone(node: StorageNode) -> None:
 
 
 def test_file_is_uploaded_to_the_bucket_and_restored_from_it(run: Callable[..., None]) -> None:
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         gate, worker = made.node("gate", object_store=bucket()), made.node("worker")
         data = os.urandom(200_000)
-        digest = worker.make(data, "model")
-        async with looked_after(gate):
-            await wait_until_async(lambda: gate.transfers.object_store.name in made.row(digest).holders)
+        digest = worker.create_artifact(data, "model")
+        async with run_storage_maintenance(gate):
+            await wait_until_async(lambda: gate.transfers.object_store.name in made.artifact_row(digest).holders)
         for node in (gate, worker):
             gone(node)
-        assert made.row(digest).holders == (gate.transfers.object_store.name,)
+        assert made.artifact_row(digest).holders == (gate.transfers.object_store.name,)
         # A node with bucket access downloads directly. A node without access asks such a node, which becomes a holder.
         near = made.node("near", object_store=bucket())
         assert (await near.fetch(digest)).read_bytes() == data
@@ -77,7 +83,7 @@ def test_file_is_uploaded_to_the_bucket_and_restored_from_it(run: Callable[..., 
 def test_requested_file_is_fetched_with_the_nodes_credentials(run: Callable[..., None]) -> None:
     """The node frees space with its own credentials, because the caller's token may be read-only."""
 
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         gate = made.node("gate", object_store=bucket())
         caller_authorization.set("Bearer of-a-reader")
         spoken: list[str] = []
@@ -93,20 +99,20 @@ def test_requested_file_is_fetched_with_the_nodes_credentials(run: Callable[...,
 
 
 def test_corrupt_object_in_the_bucket_is_detected_and_repaired(run: Callable[..., None]) -> None:
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
         gate, keeper = made.node("gate", object_store=store), made.node("keeper", reachable=False)
-        digest = keeper.make(b"the right ones", "model")
+        digest = keeper.create_artifact(b"the right ones", "model")
         wrong = keeper.blobs.root / "wrong"
         wrong.write_bytes(b"the wrong ones")
         await store.put(digest, wrong)
         made.cluster.apply_commands(AddHolder(digest, store.name))
         with pytest.raises(object_store.BlobError, match=hashlib.sha256(wrong.read_bytes()).hexdigest()[:12]):
             await gate.transfers.fetch_once(digest, 14, (), made.store_nodes(digest))
-        async with looked_after(gate):
-            await wait_until_async(lambda: store.name in made.row(digest).doubted)
-            gate.make(b"the right ones", "model")
-            await wait_until_async(lambda: made.row(digest).doubted == ())
+        async with run_storage_maintenance(gate):
+            await wait_until_async(lambda: store.name in made.artifact_row(digest).doubted)
+            gate.create_artifact(b"the right ones", "model")
+            await wait_until_async(lambda: made.artifact_row(digest).doubted == ())
         gone(gate)
         assert (await gate.fetch(digest)).read_bytes() == b"the right ones"
 
@@ -116,19 +122,19 @@ def test_corrupt_object_in_the_bucket_is_detected_and_repaired(run: Callable[...
 def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bucket_audit, "UNKNOWN_OBJECT_AGE_S", -60.0)
 
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
         gate = made.node("gate", object_store=store)
-        forgotten, missing, kept = (gate.make(bytes([n]) * 100) for n in range(3))
-        async with looked_after(gate):
+        forgotten, missing, kept = (gate.create_artifact(bytes([n]) * 100) for n in range(3))
+        async with run_storage_maintenance(gate):
             await wait_until_async(lambda: gate.storage.status().stored == 3)
         made.cluster.apply_commands(ForgetArtifact(forgotten))
         await store.delete(missing)
         # Leave only the audit active, so that the missing copy is not uploaded again.
-        made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 50}')
-        async with looked_after(gate):
-            await wait_until_async(lambda: made.row(missing).holders == ("gate",))
-            await wait_until_async(lambda: store.name in made.row(kept).holders)
+        made.set_artifact_rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 50}')
+        async with run_storage_maintenance(gate):
+            await wait_until_async(lambda: made.artifact_row(missing).holders == ("gate",))
+            await wait_until_async(lambda: store.name in made.artifact_row(kept).holders)
             async with asyncio.timeout(30):
                 while list((await store.contents()).files) != [kept]:
                     await asyncio.sleep(0.05)
@@ -153,24 +159,24 @@ def test_failed_bucket_audit_is_reported_and_retried_soon(
 
     monkeypatch.setattr(S3ObjectStore, "contents", fails)
 
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         nonlocal failures
         store = bucket()
         gate = made.node("gate", object_store=store)
-        kept, missing = (gate.make(bytes([n]) * 100) for n in range(2))
+        kept, missing = (gate.create_artifact(bytes([n]) * 100) for n in range(2))
         await store.put(kept, gate.blobs.path_for_digest(kept))
-        made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 86400000}')
+        made.set_artifact_rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 86400000}')
         made.cluster.apply_commands(AddHolder(missing, store.name), AddHolder(kept, store.name))
-        async with looked_after(gate):
+        async with run_storage_maintenance(gate):
             await wait_until_async(lambda: tries >= 3)
             said = gate.storage.status().last_error
             assert store.name in said
             assert "injected-failure" in said
-            assert store.name in made.row(missing).holders
+            assert store.name in made.artifact_row(missing).holders
             failures = 0
-            await wait_until_async(lambda: made.row(missing).holders == ("gate",))
+            await wait_until_async(lambda: made.artifact_row(missing).holders == ("gate",))
             await wait_until_async(lambda: gate.storage.status().last_error == "")
-        assert made.row(kept).holders == ("gate", store.name)
+        assert made.artifact_row(kept).holders == ("gate", store.name)
 
     run(go)
 
@@ -180,34 +186,34 @@ def test_node_with_stale_state_deletes_no_registered_object(
 ) -> None:
     monkeypatch.setattr(bucket_audit, "UNKNOWN_OBJECT_AGE_S", -60.0)
 
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
         gate = made.node("gate", object_store=store)
-        known, unnamed = gate.make(b"known"), gate.blobs.add(b"unnamed")
+        known, unnamed = gate.create_artifact(b"known"), gate.blobs.add(b"unnamed")
         for digest in (known, unnamed):
             await store.put(digest, gate.blobs.path_for_digest(digest))
         made.cluster.apply_commands(AddHolder(known, store.name))
-        gate.replica_client._replica = Behind(made.cluster, "gate", RULES)
-        async with looked_after(gate):
+        gate.replica_client._replica = StaleCluster(made.cluster, "gate", RULES)
+        async with run_storage_maintenance(gate):
             while list((await store.contents()).files) != [known]:
                 await asyncio.sleep(0.01)
-        assert made.row(known).holders == ("gate", store.name)
+        assert made.artifact_row(known).holders == ("gate", store.name)
 
     run(go)
 
 
 def test_object_missing_from_the_bucket_is_reported(run: Callable[..., None]) -> None:
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
         gate = made.node("gate", object_store=store)
-        digest = gate.make(b"x", "model")
-        made.rules('{"copies": {"default": 0, "model": 0}, "store_audit_ms": 3600000}')
+        digest = gate.create_artifact(b"x", "model")
+        made.set_artifact_rules('{"copies": {"default": 0, "model": 0}, "store_audit_ms": 3600000}')
         made.cluster.apply_commands(AddHolder(digest, store.name))
         gone(gate)
         with pytest.raises(object_store.BlobError, match=naming(store.name)):
             await gate.transfers.fetch_once(digest, 1, (), made.store_nodes(digest))
-        async with looked_after(gate):
-            await wait_until_async(lambda: made.row(digest).holders == ())
+        async with run_storage_maintenance(gate):
+            await wait_until_async(lambda: made.artifact_row(digest).holders == ())
 
     run(go)
 
@@ -217,13 +223,13 @@ def test_unusable_bucket_is_reported_and_retried_after_a_delay(
 ) -> None:
     monkeypatch.setattr(object_store, "RETRY", {"max_retries": 0})
 
-    async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
+    async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         nowhere = S3ObjectStore(Bucket("nowhere", "", made.url, credentials=s3.credentials(made.root)), "c1")
         gate = made.node("gate", object_store=nowhere)
-        digest = gate.make(b"x", "model")
-        async with looked_after(gate):
+        digest = gate.create_artifact(b"x", "model")
+        async with run_storage_maintenance(gate):
             await wait_until_async(lambda: "store:nowhere" in gate.storage.status().last_error)
             await wait_until_async(lambda: gate.transfers.backoff.remaining_backoff_s("store:nowhere") > 0)
-        assert made.row(digest).holders == ("gate",)
+        assert made.artifact_row(digest).holders == ("gate",)
 
     run(go)

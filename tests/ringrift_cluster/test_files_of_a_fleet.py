@@ -25,15 +25,15 @@ from statemachine.commands.artifacts import (
     RequestSync,
 )
 from statemachine.commands.peers import DrainPeer
-from tests.support.storage_nodes import EAGER, Behind, Site, looked_after, site
+from tests.support.storage_nodes import EAGER, StaleCluster, StorageSite, run_storage_maintenance, serve_storage_nodes
 from tests.support.waiting import wait_until_async
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": %d}'
 
 
-def run(root: Path, test: Callable[[Site], Awaitable[None]], seconds: float = 40) -> None:
+def run(root: Path, test: Callable[[StorageSite], Awaitable[None]], seconds: float = 40) -> None:
     async def go() -> None:
-        async with site(root) as made:
+        async with serve_storage_nodes(root) as made:
             await asyncio.wait_for(test(made), seconds)
 
     asyncio.run(go())
@@ -57,14 +57,14 @@ def test_a_file_spreads_over_three_hops_and_nobody_sends_it_more_than_three_time
 
 
 def check_spreading(tmp_path: Path, node_count: int, size_bytes: int) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         source = made.node("source")
         nodes = [made.node(f"n{i}") for i in range(node_count)]
-        digest = source.make(os.urandom(size_bytes), "model")
-        made.rules('{"copies": {"default": 0, "model": 0}}')
-        async with looked_after(*nodes):
+        digest = source.create_artifact(os.urandom(size_bytes), "model")
+        made.set_artifact_rules('{"copies": {"default": 0, "model": 0}}')
+        async with run_storage_maintenance(*nodes):
             paths = await asyncio.gather(*(node.fetch(digest) for node in nodes))
-            await wait_until_async(lambda: len(made.row(digest).holders) == node_count + 1)
+            await wait_until_async(lambda: len(made.artifact_row(digest).holders) == node_count + 1)
         assert all(path.stat().st_size == size_bytes for path in paths)
         copies = {node.name: node.services.files.gate.sent_bytes / size_bytes for node in (source, *nodes)}
         assert copies["source"] <= 3.01
@@ -75,10 +75,10 @@ def check_spreading(tmp_path: Path, node_count: int, size_bytes: int) -> None:
 
 
 def test_a_busy_holder_is_waited_for_and_no_failure_is_counted(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         source, other = made.node("source"), made.node("other")
-        digest = source.make(b"a model")
-        made.rules('{"uploads_per_holder": 1}')
+        digest = source.create_artifact(b"a model")
+        made.set_artifact_rules('{"uploads_per_holder": 1}')
         with source.services.files.gate.track_upload("ab" * 32):
             fetching = asyncio.create_task(other.fetch(digest))
             await wait_until_async(lambda: source.services.files.gate.refused)
@@ -90,11 +90,11 @@ def test_a_busy_holder_is_waited_for_and_no_failure_is_counted(tmp_path: Path) -
 
 
 def test_a_node_that_cannot_reach_the_other_holders_gets_it_from_the_busy_one(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         source, other = made.node("source"), made.node("other")
         made.node("hidden", reachable=False)
-        digest = source.make(b"a model")
-        made.rules('{"copies_per_holder": 1}')
+        digest = source.create_artifact(b"a model")
+        made.set_artifact_rules('{"copies_per_holder": 1}')
         made.cluster.apply_commands(AddHolder(digest, "hidden"))
         with source.services.files.gate.track_upload(digest) as one:
             one.sent_bytes = 7
@@ -107,13 +107,13 @@ def test_a_node_that_cannot_reach_the_other_holders_gets_it_from_the_busy_one(tm
 
 
 def test_a_storage_node_fetches_what_is_planned_for_it(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules(RULES % 60_000)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 60_000)
         worker, one, two = made.node("w"), made.node("s1", "storage"), made.node("s2", "storage")
-        games, model = worker.make(b"games"), worker.make(b"weights", "model")
-        async with looked_after(worker, one, two):
-            await wait_until_async(lambda: set(made.row(model).holders) == {"w", "s1", "s2"})
-            await wait_until_async(lambda: len(made.row(games).holders) == 2)
+        games, model = worker.create_artifact(b"games"), worker.create_artifact(b"weights", "model")
+        async with run_storage_maintenance(worker, one, two):
+            await wait_until_async(lambda: set(made.artifact_row(model).holders) == {"w", "s1", "s2"})
+            await wait_until_async(lambda: len(made.artifact_row(games).holders) == 2)
         assert one.blobs.path(model) is not None
         assert worker.storage.status().sent == 0
 
@@ -121,16 +121,16 @@ def test_a_storage_node_fetches_what_is_planned_for_it(tmp_path: Path) -> None:
 
 
 def test_unreachable_node_uploads_its_files_to_a_storage_node(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules(RULES % 100)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 100)
         hidden, storage, reader = made.node("hidden", reachable=False), made.node("s", "storage"), made.node("r")
         data = os.urandom(2_500_000)
         hidden.storage.replicator._sender._piece_bytes = 1_000_000
-        digest = hidden.make(data)
-        async with looked_after(hidden, storage):
+        digest = hidden.create_artifact(data)
+        async with run_storage_maintenance(hidden, storage):
             assert (await reader.fetch(digest)).read_bytes() == data
             await wait_until_async(lambda: hidden.storage.status().sent)
-        assert made.row(digest).holders == ("hidden", "s")
+        assert made.artifact_row(digest).holders == ("hidden", "s")
         assert (hidden.storage.status().sent, storage.storage.status().sent) == (1, 0)
         assert not list((tmp_path / "s" / "partial").glob("push-*"))
 
@@ -138,26 +138,26 @@ def test_unreachable_node_uploads_its_files_to_a_storage_node(tmp_path: Path) ->
 
 
 def test_a_node_that_has_left_one_file_to_be_sent_is_sent_the_next_at_once(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules(RULES % 100)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 100)
         hidden, storage = made.node("hidden", reachable=False), made.node("s", "storage")
-        first = hidden.make(b"games")
-        async with looked_after(hidden, storage):
-            await wait_until_async(lambda: "s" in made.row(first).holders)
-            made.rules(RULES % 3_600_000)
-            second = hidden.make(b"more games")
-            await wait_until_async(lambda: "s" in made.row(second).holders)
+        first = hidden.create_artifact(b"games")
+        async with run_storage_maintenance(hidden, storage):
+            await wait_until_async(lambda: "s" in made.artifact_row(first).holders)
+            made.set_artifact_rules(RULES % 3_600_000)
+            second = hidden.create_artifact(b"more games")
+            await wait_until_async(lambda: "s" in made.artifact_row(second).holders)
 
     run(tmp_path, go)
 
 
 def test_interrupted_upload_resumes(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules(RULES % 0)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 0)
         hidden, storage = made.node("hidden", reachable=False), made.node("s", "storage")
         data = os.urandom(900_000)
         hidden.storage.replicator._sender._piece_bytes = 300_000
-        digest = hidden.make(data)
+        digest = hidden.create_artifact(data)
         url = f"{made.url}/s/artifacts/{digest}"
         first = {"Content-Range": f"bytes 0-299999/{len(data)}"}
         assert (await made.http.put(url, content=data[:300_000], headers=first)).status_code == 202
@@ -170,8 +170,8 @@ def test_interrupted_upload_resumes(tmp_path: Path) -> None:
             await handle(scope, receive, send)
 
         storage.app = watched
-        async with looked_after(hidden):
-            await wait_until_async(lambda: "s" in made.row(digest).holders)
+        async with run_storage_maintenance(hidden):
+            await wait_until_async(lambda: "s" in made.artifact_row(digest).holders)
         assert seen[0].startswith("bytes 300000-")
         assert storage.blobs.path_for_digest(digest).read_bytes() == data
 
@@ -179,16 +179,16 @@ def test_interrupted_upload_resumes(tmp_path: Path) -> None:
 
 
 def test_a_sync_that_is_asked_for_happens_at_once_on_every_node(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules('{"collect_ms": 3600000, "push_after_ms": 3600000}')
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules('{"collect_ms": 3600000, "push_after_ms": 3600000}')
         hidden, storage = made.node("hidden", reachable=False), made.node("s", "storage")
-        async with looked_after(hidden, storage):
+        async with run_storage_maintenance(hidden, storage):
             await wait_until_async(
                 lambda: storage.storage.status().listed_at_ms and hidden.storage.status().listed_at_ms
             )
-            digest = hidden.make(b"games")
+            digest = hidden.create_artifact(b"games")
             made.cluster.apply_commands(RequestSync("by hand"))
-            await wait_until_async(lambda: "s" in made.row(digest).holders)
+            await wait_until_async(lambda: "s" in made.artifact_row(digest).holders)
 
     run(tmp_path, go)
 
@@ -198,14 +198,14 @@ def test_terminating_machine_uploads_its_newest_files_in_one_pass(
 ) -> None:
     monkeypatch.setattr(replication.plan_copies, "__defaults__", (0, 2))
 
-    async def go(made: Site) -> None:
-        made.rules('{"collect_ms": 3600000, "push_after_ms": 3600000}')
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules('{"collect_ms": 3600000, "push_after_ms": 3600000}')
         hidden, _ = made.node("hidden", reachable=False), made.node("s", "storage")
-        digests = [hidden.make(bytes([n])) for n in range(7)]
+        digests = [hidden.create_artifact(bytes([n])) for n in range(7)]
         hidden.storage.replicate_now()
-        async with looked_after(hidden):
+        async with run_storage_maintenance(hidden):
             # A machine that receives repeated termination notices never reaches its next scan.
-            while not all("s" in made.row(digest).holders for digest in digests):
+            while not all("s" in made.artifact_row(digest).holders for digest in digests):
                 hidden.storage.replicate_now()
                 await asyncio.sleep(0.01)
 
@@ -215,12 +215,12 @@ def test_terminating_machine_uploads_its_newest_files_in_one_pass(
 def test_a_copy_becomes_due_whatever_part_of_the_rows_it_is_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication.plan_copies, "__defaults__", (0, 2))
 
-    async def go(made: Site) -> None:
-        made.rules(RULES % 300)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 300)
         hidden, _ = made.node("hidden", reachable=False), made.node("s", "storage")
-        digests = [hidden.make(bytes([n])) for n in range(5)]
-        async with looked_after(hidden):
-            await wait_until_async(lambda: all("s" in made.row(digest).holders for digest in digests))
+        digests = [hidden.create_artifact(bytes([n])) for n in range(5)]
+        async with run_storage_maintenance(hidden):
+            await wait_until_async(lambda: all("s" in made.artifact_row(digest).holders for digest in digests))
             await wait_until_async(lambda: not hidden.storage.replicator._missing_since_s)
 
     run(tmp_path, go)
@@ -229,21 +229,21 @@ def test_a_copy_becomes_due_whatever_part_of_the_rows_it_is_in(tmp_path: Path, m
 def test_repeatedly_failing_copies_do_not_starve_other_copies(tmp_path: Path) -> None:
     rules = '{"collect_ms": 50, "manifest_age_ms": 3600000, "push_after_ms": %d, "files_per_job": 2}'
 
-    async def go(made: Site) -> None:
-        made.rules(rules % 3_600_000)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(rules % 3_600_000)
         hidden, worker = made.node("hidden", reachable=False), made.node("worker")
         lost, keeper = made.node("lost", "storage", reachable=False), made.node("keeper", "storage")
-        held = [(hidden, hidden.make(bytes([n, 0]))) for n in range(8)]
-        held += [(worker, worker.make(bytes([n, 1]))) for n in range(8)]
+        held = [(hidden, hidden.create_artifact(bytes([n, 0]))) for n in range(8)]
+        held += [(worker, worker.create_artifact(bytes([n, 1]))) for n in range(8)]
         plan = {copy.digest: copy.target for copy in replication.plan_copies(made.cluster.state).copies}
         fetched = [digest for node, digest in held if node is worker and plan[digest] == keeper.name]
         sent = [digest for node, digest in held if node is hidden and plan[digest] == keeper.name]
         assert min(len(held) // 2 - len(fetched), len(fetched), len(sent), 8 - len(sent)) >= 2, plan
-        async with looked_after(keeper):
-            await wait_until_async(lambda: all(keeper.name in made.row(digest).holders for digest in fetched))
-        made.rules(rules % 0)
-        async with looked_after(hidden):
-            await wait_until_async(lambda: all(keeper.name in made.row(digest).holders for digest in sent))
+        async with run_storage_maintenance(keeper):
+            await wait_until_async(lambda: all(keeper.name in made.artifact_row(digest).holders for digest in fetched))
+        made.set_artifact_rules(rules % 0)
+        async with run_storage_maintenance(hidden):
+            await wait_until_async(lambda: all(keeper.name in made.artifact_row(digest).holders for digest in sent))
         assert lost.blobs.digests() == set()
 
     run(tmp_path, go)
@@ -253,59 +253,59 @@ def test_repeatedly_failing_copies_do_not_starve_other_copies(tmp_path: Path) ->
 
 
 def test_eviction_is_lru_and_keeps_the_last_copy(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules(RULES % 60_000)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 60_000)
         keeper, small = made.node("keeper", "storage"), made.node("small", quota_bytes=2_500)
         old, older, only, pinned = (bytes([n]) * 1_000 for n in range(4))
-        digests = {data[:1]: small.make(data) for data in (old, older, only, pinned)}
+        digests = {data[:1]: small.create_artifact(data) for data in (old, older, only, pinned)}
         for data in (old, older, pinned):
-            keeper.make(data)
+            keeper.create_artifact(data)
         for age, data in ((10, pinned), (8, only), (5, older), (1, old)):
             path = small.blobs.path_for_digest(digests[data[:1]])
             os.utime(path, (path.stat().st_atime, path.stat().st_mtime - age))
         await asyncio.to_thread(small.blobs.measure_used_bytes)
         # Disable replication so that the only copy is not duplicated before the eviction.
-        made.rules('{"copies": {"default": 0}, "collect_ms": 3600000}')
+        made.set_artifact_rules('{"copies": {"default": 0}, "collect_ms": 3600000}')
         with small.blobs.pin_files([digests[pinned[:1]]]):
-            async with looked_after(small):
+            async with run_storage_maintenance(small):
                 await wait_until_async(lambda: small.storage.status().evicted == 2)
         assert small.blobs.digests() == {digests[only[:1]], digests[pinned[:1]]}
-        assert made.row(digests[only[:1]]).holders == ("small",)
-        assert made.row(digests[older[:1]]).holders == ("keeper",)
+        assert made.artifact_row(digests[only[:1]]).holders == ("small",)
+        assert made.artifact_row(digests[older[:1]]).holders == ("keeper",)
 
     run(tmp_path, go)
 
 
 def test_two_nodes_that_evict_the_same_file_at_once_leave_one_copy(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules('{"copies": {"default": 0}}')
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules('{"copies": {"default": 0}}')
         nodes = [made.node(name, quota_bytes=10) for name in "ab"]
-        (digest,) = {node.make(bytes(1_000)) for node in nodes}
+        (digest,) = {node.create_artifact(bytes(1_000)) for node in nodes}
         for node in nodes:
             await asyncio.to_thread(node.blobs.measure_used_bytes)
-        async with looked_after(*nodes):
+        async with run_storage_maintenance(*nodes):
             await wait_until_async(lambda: sum(node.storage.status().evicted for node in nodes) == 1)
             await wait_until_async(
                 lambda: all(node.storage.inventory._refused_until_s or node.storage.status().evicted for node in nodes)
             )
-        (left,) = made.row(digest).holders
+        (left,) = made.artifact_row(digest).holders
         assert [node.name for node in nodes if node.blobs.path(digest)] == [left]
 
     run(tmp_path, go)
 
 
 def test_the_last_copy_stays_also_when_its_row_does_not_name_it(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules('{"copies": {"default": 0}}')
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules('{"copies": {"default": 0}}')
         one = made.node("one", quota_bytes=10)
-        digest = one.make(b"x" * 100)
+        digest = one.create_artifact(b"x" * 100)
         await asyncio.to_thread(one.blobs.measure_used_bytes)
         proposed = made.cluster.propose
 
         async def withdrawn(commands):  # type: ignore[no-untyped-def]
             if (
                 isinstance(decode_command(commands[0]), ReleaseHolder)
-                and "one" in made.row(digest).holders
+                and "one" in made.artifact_row(digest).holders
                 and not asked
             ):
                 made.cluster.apply_commands(DropHolder(digest, "one"))
@@ -314,7 +314,7 @@ def test_the_last_copy_stays_also_when_its_row_does_not_name_it(tmp_path: Path) 
 
         asked: list[type] = []
         made.cluster.propose = withdrawn  # type: ignore[method-assign]
-        async with looked_after(one):
+        async with run_storage_maintenance(one):
             await wait_until_async(lambda: digest in one.storage.inventory._refused_until_s)
         assert asked[:3] == [ReleaseHolder, AddHolder, ReleaseHolder]
         assert one.blobs.path(digest) is not None
@@ -323,11 +323,11 @@ def test_the_last_copy_stays_also_when_its_row_does_not_name_it(tmp_path: Path) 
 
 
 def test_a_file_that_is_stored_again_while_it_is_released_stays(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules('{"copies": {"default": 0}}')
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules('{"copies": {"default": 0}}')
         one, other = made.node("one", quota_bytes=10), made.node("other")
-        digest = one.make(b"x" * 100)
-        other.make(b"x" * 100)
+        digest = one.create_artifact(b"x" * 100)
+        other.create_artifact(b"x" * 100)
         await asyncio.to_thread(one.blobs.measure_used_bytes)
         proposed = made.cluster.propose
         source = tmp_path / "again"
@@ -341,24 +341,24 @@ def test_a_file_that_is_stored_again_while_it_is_released_stays(tmp_path: Path) 
             return results
 
         made.cluster.propose = meanwhile  # type: ignore[method-assign]
-        async with looked_after(one):
-            await wait_until_async(lambda: not one.blobs.quota_bytes and "one" in made.row(digest).holders)
+        async with run_storage_maintenance(one):
+            await wait_until_async(lambda: not one.blobs.quota_bytes and "one" in made.artifact_row(digest).holders)
         assert one.blobs.path(digest) is not None
 
     run(tmp_path, go)
 
 
 def test_a_full_storage_node_says_so_and_takes_nothing_more(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules(RULES % 0)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 0)
         worker, full = made.node("w"), made.node("s", "storage", quota_bytes=1_500)
-        full.make(bytes(1_000))
+        full.create_artifact(bytes(1_000))
         await asyncio.to_thread(full.blobs.measure_used_bytes)
-        digest = worker.make(b"y" * 1_000)
-        async with looked_after(worker, full):
+        digest = worker.create_artifact(b"y" * 1_000)
+        async with run_storage_maintenance(worker, full):
             await wait_until_async(lambda: digest in full.storage.status().last_error)
             await wait_until_async(lambda: "507" in worker.storage.status().last_error)
-        assert made.row(digest).holders == ("w",)
+        assert made.artifact_row(digest).holders == ("w",)
 
     run(tmp_path, go)
 
@@ -367,17 +367,17 @@ def test_a_full_storage_node_says_so_and_takes_nothing_more(tmp_path: Path) -> N
 
 
 def test_corrupt_copy_is_removed_withdrawn_and_fetched_again(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules('{"scrub_ms": 20}')
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules('{"scrub_ms": 20}')
         one, other = made.node("one"), made.node("other")
         data = os.urandom(50_000)
-        digest = one.make(data)
-        other.make(data)
+        digest = one.create_artifact(data)
+        other.create_artifact(data)
         spoil(one.blobs.path_for_digest(digest))
-        async with looked_after(one):
+        async with run_storage_maintenance(one):
             await wait_until_async(lambda: one.storage.status().quarantined == 1)
             await wait_until_async(lambda: (one.blobs.path(digest) or other.blobs.path_for_digest("0" * 64)).exists())
-            await wait_until_async(lambda: made.row(digest).holders == ("one", "other"))
+            await wait_until_async(lambda: made.artifact_row(digest).holders == ("one", "other"))
         assert one.blobs.path_for_digest(digest).read_bytes() == data
         assert len(list((tmp_path / "one" / "quarantine").iterdir())) == 1
 
@@ -385,13 +385,13 @@ def test_corrupt_copy_is_removed_withdrawn_and_fetched_again(tmp_path: Path) -> 
 
 
 def test_corrupt_last_copy_is_withdrawn(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules('{"scrub_ms": 20}')
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules('{"scrub_ms": 20}')
         one = made.node("one")
-        digest = one.make(os.urandom(50_000))
+        digest = one.create_artifact(os.urandom(50_000))
         spoil(one.blobs.path_for_digest(digest))
-        async with looked_after(one):
-            await wait_until_async(lambda: made.row(digest).holders == ())
+        async with run_storage_maintenance(one):
+            await wait_until_async(lambda: made.artifact_row(digest).holders == ())
         assert one.blobs.path(digest) is None
 
     run(tmp_path, go)
@@ -400,43 +400,45 @@ def test_corrupt_last_copy_is_withdrawn(tmp_path: Path) -> None:
 def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         liar, honest, reader = made.node("liar"), made.node("honest"), made.node("reader")
         data = os.urandom(50_000)
-        digest = liar.make(data)
-        honest.make(data)
+        digest = liar.create_artifact(data)
+        honest.create_artifact(data)
         spoil(liar.blobs.path_for_digest(digest))
         monkeypatch.setattr(
             reader.transfers, "_order_holders_for_this_node", lambda digest, holders: sorted(holders, reverse=True)
         )
-        async with looked_after(reader, liar):
+        async with run_storage_maintenance(reader, liar):
             assert (await reader.fetch(digest)).read_bytes() == data
-            await wait_until_async(lambda: made.row(digest).doubted == () and "reader" in made.row(digest).holders)
+            await wait_until_async(
+                lambda: made.artifact_row(digest).doubted == () and "reader" in made.artifact_row(digest).holders
+            )
             await wait_until_async(lambda: liar.storage.status().quarantined == 1)
-        assert "honest" in made.row(digest).holders
+        assert "honest" in made.artifact_row(digest).holders
 
     run(tmp_path, go)
 
 
 def test_wrongly_suspected_holder_is_cleared_by_verification(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         one = made.node("one")
-        digest = one.make(b"fine")
+        digest = one.create_artifact(b"fine")
         made.cluster.apply_commands(DoubtHolder(digest, "one", "somebody"))
-        async with looked_after(one):
-            await wait_until_async(lambda: made.row(digest).doubted == ())
-        assert made.row(digest).holders == ("one",)
+        async with run_storage_maintenance(one):
+            await wait_until_async(lambda: made.artifact_row(digest).doubted == ())
+        assert made.artifact_row(digest).holders == ("one",)
 
     run(tmp_path, go)
 
 
 def test_a_file_is_downloaded_through_a_node_that_lacks_it(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         one, two = made.node("one"), made.node("two")
         data = random.Random(1).randbytes(PIECE_BYTES + 1_000)
-        digest = one.make(data, "model")
+        digest = one.create_artifact(data, "model")
         target = tmp_path / "best.pt"
-        async with looked_after(one, two), AsyncClient(f"{made.url}/two") as client:
+        async with run_storage_maintenance(one, two), AsyncClient(f"{made.url}/two") as client:
             assert await client.download(digest, target) == len(data)
             assert target.read_bytes() == data
             two.blobs.path_for_digest(digest).write_bytes(data[::-1])
@@ -454,28 +456,32 @@ def test_a_file_is_downloaded_through_a_node_that_lacks_it(tmp_path: Path) -> No
 
 
 def test_directory_is_reconciled_with_the_cluster_state(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
-        made.rules(RULES % 60_000)
+    async def go(made: StorageSite) -> None:
+        made.set_artifact_rules(RULES % 60_000)
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
-        missing, unnamed, stray = one.make(b"missing"), one.make(b"unnamed"), made.node("two").make(b"stray")
+        missing, unnamed, stray = (
+            one.create_artifact(b"missing"),
+            one.create_artifact(b"unnamed"),
+            made.node("two").create_artifact(b"stray"),
+        )
         one.blobs.path_for_digest(missing).unlink()
         made.cluster.apply_commands(ForgetArtifact(unnamed))
         one.blobs.add(b"stray")
-        async with looked_after(one):
-            await wait_until_async(lambda: made.row(missing).holders == ())
+        async with run_storage_maintenance(one):
+            await wait_until_async(lambda: made.artifact_row(missing).holders == ())
             await wait_until_async(lambda: one.blobs.path(unnamed) is None)
-            await wait_until_async(lambda: made.row(stray).holders == ("one", "two"))
+            await wait_until_async(lambda: made.artifact_row(stray).holders == ("one", "two"))
 
     run(tmp_path, go)
 
 
 def test_node_with_stale_state_deletes_no_registered_file(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         one = made.node("one", options=replace(EAGER, blob_min_age_s=0.0))
-        known, unnamed = one.make(b"known"), one.blobs.add(b"unnamed")
-        one.replica_client._replica = Behind(made.cluster, "one", RULES % 60_000)
+        known, unnamed = one.create_artifact(b"known"), one.blobs.add(b"unnamed")
+        one.replica_client._replica = StaleCluster(made.cluster, "one", RULES % 60_000)
         made.cluster.is_disconnected = True
-        async with looked_after(one):
+        async with run_storage_maintenance(one):
             await wait_until_async(lambda: "cut the cluster off" in one.storage.status().last_error)
             assert one.blobs.digests() == {known, unnamed}
             made.cluster.is_disconnected = False
@@ -485,24 +491,24 @@ def test_node_with_stale_state_deletes_no_registered_file(tmp_path: Path) -> Non
 
 
 def test_failed_reports_are_retried(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         one, two = made.node("one"), made.node("two")
-        digest = one.make(b"a model")
+        digest = one.create_artifact(b"a model")
         made.cluster.is_disconnected = True
-        async with looked_after(two):
+        async with run_storage_maintenance(two):
             await two.fetch(digest)
             await wait_until_async(lambda: "cut the cluster off" in two.storage.status().last_error)
             made.cluster.is_disconnected = False
-            await wait_until_async(lambda: made.row(digest).holders == ("one", "two"))
+            await wait_until_async(lambda: made.artifact_row(digest).holders == ("one", "two"))
 
     run(tmp_path, go)
 
 
 def test_unavailable_file_fails_with_a_descriptive_error(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         hidden, one = made.node("hidden", reachable=False), made.node("one")
         one.transfers.timeouts = FetchTimeouts(0.2, 0.2, 0.01)
-        digest = hidden.make(b"x")
+        digest = hidden.create_artifact(b"x")
         with pytest.raises(FetchFailed, match="hidden"):
             await one.fetch(digest)
 
@@ -513,26 +519,26 @@ def test_unavailable_file_fails_with_a_descriptive_error(tmp_path: Path) -> None
 
 
 def test_a_drained_node_behind_nat_sends_its_last_copies_past_a_full_storage_node(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         nodes = made.node("leaving", reachable=False), made.node("full", "storage", quota_bytes=1), made.node("worker")
-        digests = [nodes[0].make(kind.encode(), kind) for kind in ("model", "games", "checkpoint")]
-        made.rules(RULES % 0)
+        digests = [nodes[0].create_artifact(kind.encode(), kind) for kind in ("model", "games", "checkpoint")]
+        made.set_artifact_rules(RULES % 0)
         made.cluster.apply_commands(DrainPeer("leaving", True))
-        async with looked_after(*nodes):
-            await wait_until_async(lambda: all("worker" in made.row(digest).holders for digest in digests))
+        async with run_storage_maintenance(*nodes):
+            await wait_until_async(lambda: all("worker" in made.artifact_row(digest).holders for digest in digests))
         assert all(nodes[2].blobs.path(digest) for digest in digests)
 
     run(tmp_path, go)
 
 
 def test_a_last_copy_goes_to_another_node_when_its_target_fails(tmp_path: Path) -> None:
-    async def go(made: Site) -> None:
+    async def go(made: StorageSite) -> None:
         made.node("broken", "storage", reachable=False)
         leaving, worker = made.node("leaving"), made.node("worker")
-        digest = leaving.make(b"a model", "model")
-        made.rules(RULES % 0)
+        digest = leaving.create_artifact(b"a model", "model")
+        made.set_artifact_rules(RULES % 0)
         made.cluster.apply_commands(DrainPeer("leaving", True))
-        async with looked_after(leaving, worker):
-            await wait_until_async(lambda: "worker" in made.row(digest).holders)
+        async with run_storage_maintenance(leaving, worker):
+            await wait_until_async(lambda: "worker" in made.artifact_row(digest).holders)
 
     run(tmp_path, go)

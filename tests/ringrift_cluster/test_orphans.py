@@ -34,7 +34,7 @@ from statemachine.types import Evidence
 from tests.statemachine.test_recovery import FIRST
 from tests.support import s3
 from tests.support.memory_cluster import MemoryCluster
-from tests.support.storage_nodes import EAGER, Site, StorageNode, looked_after, site
+from tests.support.storage_nodes import EAGER, StorageNode, StorageSite, run_storage_maintenance, serve_storage_nodes
 from tests.support.waiting import wait_until_async
 
 CONFIG = "square8_2p"
@@ -51,17 +51,19 @@ class NamedCluster(MemoryCluster):
         return replace(super().status(), **self.fields)
 
 
-def join(nodes: Site, cluster_id: str, *, bucket: Bucket | None = None, level: int = 4, quota: int = 0) -> StorageNode:
+def join(
+    nodes: StorageSite, cluster_id: str, *, bucket: Bucket | None = None, level: int = 4, quota: int = 0
+) -> StorageNode:
     """Start a new, empty cluster, and the node `s` in it with the files that it already has."""
     nodes.cluster = NamedCluster(cluster_id)
     nodes.cluster.apply_commands(RaiseFeatureLevel(level))
-    nodes.rules(RULES)
+    nodes.set_artifact_rules(RULES)
     store = S3ObjectStore(bucket, cluster_id) if bucket else None
     return nodes.node("s", options=NO_GRACE, object_store=store, quota_bytes=quota)
 
 
 def promote(node: StorageNode, data: bytes) -> str:
-    digest, cluster = node.make(data, "model"), node.site.cluster
+    digest, cluster = node.create_artifact(data, "model"), node.site.cluster
     previous = cluster.state.index.champions.get(CONFIG, "")
     cluster.apply_commands(PromoteModel(CONFIG, digest, previous, Evidence("operator", note="stronger")))
     return digest
@@ -78,7 +80,7 @@ async def audit(node: StorageNode) -> None:
     await node.storage.orphans.report_orphans()
 
 
-async def first_cluster(nodes: Site, bucket: Bucket | None = None) -> tuple[str, str, str]:
+async def first_cluster(nodes: StorageSite, bucket: Bucket | None = None) -> tuple[str, str, str]:
     """Return two successive champions and a file of games, stored in the cluster `old`."""
     node = join(nodes, "old", bucket=bucket)
     first, games = promote(node, b"first"), node.blobs.add(b"games")
@@ -89,25 +91,25 @@ async def first_cluster(nodes: Site, bucket: Bucket | None = None) -> tuple[str,
     return first, second, games
 
 
-async def cli(nodes: Site, *words: str, code: int = 0) -> Any:
+async def cli(nodes: StorageSite, *words: str, code: int = 0) -> Any:
     arguments = ["artifacts", *words, "--json", "--api", f"{nodes.url}/s"]
     result = await asyncio.to_thread(CliRunner().invoke, app, arguments)
     assert result.exit_code == code, f"{result.output} {result.exception!r}"
     return msgspec.json.decode(result.stdout) if result.stdout else None
 
 
-async def listed(nodes: Site, *words: str) -> set[str]:
+async def listed(nodes: StorageSite, *words: str) -> set[str]:
     return {file["digest"] for file in (await cli(nodes, *(words or ["orphans"])))["files"]}
 
 
-async def alert(nodes: Site) -> int:
+async def alert(nodes: StorageSite) -> int:
     status = (await nodes.http.get(f"{nodes.url}/s/status")).json()
     return sum(alarm["count"] for alarm in status["alarms"] if alarm["kind"] == "orphaned_files")
 
 
-def run(root: Path, test: Callable[[Site], Awaitable[None]]) -> None:
+def run(root: Path, test: Callable[[StorageSite], Awaitable[None]]) -> None:
     async def go() -> None:
-        async with site(root) as nodes:
+        async with serve_storage_nodes(root) as nodes:
             await test(nodes)
 
     asyncio.run(go())
@@ -118,9 +120,9 @@ def test_an_empty_cluster_keeps_every_file_and_registers_models_and_games(
 ) -> None:
     monkeypatch.setattr(routes, "PAGE_FILES", 2)
 
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         first, second, games = await first_cluster(nodes)
-        export = nodes.nodes["s"].make(b"export", "dataset")
+        export = nodes.nodes["s"].create_artifact(b"export", "dataset")
         await check(nodes.nodes["s"])
         node = join(nodes, "new")
         await check(node)
@@ -132,7 +134,7 @@ def test_an_empty_cluster_keeps_every_file_and_registers_models_and_games(
         await check(node)
         assert node.blobs.digests() == {first, second, games}
         assert (state.index.champions, state.models[first].status) == ({CONFIG: second}, ModelStatus.FORMER)
-        assert (nodes.row(games).name, nodes.row(games).counts) == ("games.db", {"games": 30})
+        assert (nodes.artifact_row(games).name, nodes.artifact_row(games).counts) == ("games.db", {"games": 30})
         assert await listed(nodes) == {export}
         # A registered file belongs to the new cluster, which can delete it.
         nodes.cluster.apply_commands(ForgetArtifact(games))
@@ -144,7 +146,7 @@ def test_an_empty_cluster_keeps_every_file_and_registers_models_and_games(
 
 @pytest.mark.parametrize("level", [4, 5])
 def test_a_training_state_is_reported_and_registered_from_level_5(tmp_path: Path, level: int) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         old = join(nodes, "old")
         model, training_state = promote(old, b"model"), old.blobs.add(b"state")
         nodes.cluster.apply_commands(RegisterArtifact(training_state, 5, TRAINING_STATE, CONFIG, "s"))
@@ -171,7 +173,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_s
     def fail_listing() -> None:
         raise OSError("the disk does not respond")
 
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         node = join(nodes, "restored", level=5)
         nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
         with monkeypatch.context() as patch, pytest.raises(OSError, match="disk"):
@@ -192,7 +194,7 @@ def test_the_search_for_states_reads_each_orphan_once_despite_an_error(
     requests: list[Sequence[str]] = []
     read_digests: list[str] = []
 
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         await first_cluster(nodes)
         node = join(nodes, "new", level=level)
         describe = node.storage.inventory.describe
@@ -222,7 +224,7 @@ def test_an_origin_of_a_file_that_is_not_in_the_request_is_refused() -> None:
 
 
 def test_a_restored_cluster_keeps_the_newer_champion_even_over_its_quota(tmp_path: Path) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         first, second, games = await first_cluster(nodes)
         node = join(nodes, "restored", quota=1)
         nodes.cluster.apply_commands(RegisterArtifact(first, 5, "model", CONFIG, "s"))
@@ -239,7 +241,7 @@ def test_a_restored_cluster_keeps_the_newer_champion_even_over_its_quota(tmp_pat
 def test_the_answer_of_another_cluster_at_the_same_address_deletes_nothing(
     fields: dict[str, Any], tmp_path: Path
 ) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         node = join(nodes, "old")
         await check(node)
         digest = node.blobs.add(b"newer than this node's snapshot")
@@ -253,7 +255,7 @@ def test_the_answer_of_another_cluster_at_the_same_address_deletes_nothing(
 
 
 def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path: Path) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         first, second, games = await first_cluster(nodes)
         node = join(nodes, "new", level=3)
         await check(node)
@@ -275,7 +277,7 @@ def test_purge_needs_confirmation_and_deletes_only_the_selected_orphans(tmp_path
 
 
 def test_files_without_metadata_are_registered_as_the_operator_describes_them(tmp_path: Path) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         blobs = join(nodes, "old").blobs
         model, games = blobs.add(b"PK\x03\x04 weights"), blobs.add(b"SQLite format 3\0")
         node = join(nodes, "new")
@@ -286,10 +288,10 @@ def test_files_without_metadata_are_registered_as_the_operator_describes_them(tm
             await cli(nodes, "register", *words, code=2)
         await cli(nodes, "register", model[:8], "--kind", "model", "--config", CONFIG)
         await cli(nodes, "register", games, "--kind", "games", "--config", CONFIG, "--games", "9")
-        async with looked_after(node):
+        async with run_storage_maintenance(node):
             await wait_until_async(lambda: node.blobs.digests() == {model, games})
         assert nodes.cluster.state.models[model].status is ModelStatus.CANDIDATE
-        assert (nodes.row(games).name, nodes.row(games).counts) == ("games.db", {"games": 9})
+        assert (nodes.artifact_row(games).name, nodes.artifact_row(games).counts) == ("games.db", {"games": 9})
 
     run(tmp_path, go)
 
@@ -311,7 +313,7 @@ def test_the_client_rejects_an_oversized_file_before_hashing_it(
         file.truncate(MAX_UPLOAD_BYTES + 1)
     monkeypatch.delattr("hashlib.file_digest")
 
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         with Client(nodes.url) as client, pytest.raises(Refused) as caught:
             client.add_games(tmp_path / "sparse", CONFIG, 1)
         assert caught.value.code == "too_large"
@@ -345,7 +347,7 @@ def owner(bucket: Bucket) -> str:
 def test_a_restored_cluster_takes_over_its_bucket_without_losing_a_file(
     takeover: str, bucket: Bucket, tmp_path: Path
 ) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         first, second, games = await first_cluster(nodes, bucket)
         blobs = nodes.nodes["s"].blobs
         without_metadata = blobs.add(b"PK\x03\x04 of an earlier release")
@@ -392,7 +394,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_b
     async def fail_listing(_: S3ObjectStore) -> None:
         raise BlobError("the bucket does not respond")
 
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         node = join(nodes, "restored", bucket=bucket, level=5)
         nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
         await node.storage.inventory.reconcile()
@@ -407,9 +409,9 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_b
 
 
 def test_objects_of_an_earlier_release_inherit_the_owner_of_the_bucket(bucket: Bucket, tmp_path: Path) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         node, store = join(nodes, "old", bucket=bucket), S3ObjectStore(bucket, "old")
-        model, garbage = node.make(b"model", "model"), node.blobs.add(b"garbage")
+        model, garbage = node.create_artifact(b"model", "model"), node.blobs.add(b"garbage")
         for digest in (model, garbage):
             await store.put(digest, node.blobs.path_for_digest(digest))
         nodes.cluster.apply_commands(AddHolder(model, bucket.name))
@@ -421,7 +423,7 @@ def test_objects_of_an_earlier_release_inherit_the_owner_of_the_bucket(bucket: B
 
 
 def test_a_cluster_that_lost_its_bucket_deletes_nothing_there(bucket: Bucket, tmp_path: Path) -> None:
-    async def go(nodes: Site) -> None:
+    async def go(nodes: StorageSite) -> None:
         *_, games = await first_cluster(nodes, bucket)
         await S3ObjectStore(bucket, "restored").take_over()
         nodes.cluster.apply_commands(ForgetArtifact(games))

@@ -30,7 +30,7 @@ from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterA
 from statemachine.errors import Result
 from statemachine.machine import StateMachine
 from tests.support.memory_cluster import MemoryCluster
-from tests.support.storage_nodes import EAGER, Site, StorageNode, looked_after
+from tests.support.storage_nodes import EAGER, StorageNode, StorageSite, run_storage_maintenance
 from tests.support.waiting import wait_until_async
 
 POINTS = frozenset(("open", "os.rename", "os.link", "os.remove", "os.chmod"))
@@ -68,10 +68,10 @@ class Scene:
         self.fresh = not (root / "log").exists()
         root.mkdir(parents=True, exist_ok=True)
         http = httpx.AsyncClient(transport=httpx.ASGITransport(self._answer), timeout=10.0)
-        self.site = Site(root, "http://site", http, pool)
+        self.site = StorageSite(root, "http://site", http, pool)
         self.site.cluster = MemoryCluster()
         self.site.cluster.machine = KeptMachine(root / "log", reach)
-        self.rules('{"copies": {"default": 0}, "collect_ms": 3600000, "scrub_ms": 3600000}')
+        self.set_artifact_rules('{"copies": {"default": 0}, "collect_ms": 3600000, "scrub_ms": 3600000}')
         options = replace(EAGER, blob_min_age_s=0.0)
         self.a, self.b = self.site.node("a", options=options), self.site.node("b", options=options)
         self.s = self.site.node("s", "storage", options=options)
@@ -79,8 +79,8 @@ class Scene:
     async def _answer(self, scope: Any, receive: Any, send: Any) -> None:
         await self.site(scope, receive, send)
 
-    def rules(self, text: str) -> None:
-        self.site.rules(text)
+    def set_artifact_rules(self, text: str) -> None:
+        self.site.set_artifact_rules(text)
 
     @property
     def holders(self) -> tuple[str, ...]:
@@ -130,29 +130,29 @@ async def adopt(scene: Scene) -> None:
 
 
 async def fetch(scene: Scene) -> None:
-    async with looked_after(scene.b):
+    async with run_storage_maintenance(scene.b):
         await scene.b.fetch(DIGEST)
         await wait_until_async(lambda: "b" in scene.holders)
 
 
 async def copy(scene: Scene) -> None:
-    scene.rules('{"collect_ms": 10, "push_after_ms": 3600000, "scrub_ms": 3600000}')
-    async with looked_after(scene.s):
+    scene.set_artifact_rules('{"collect_ms": 10, "push_after_ms": 3600000, "scrub_ms": 3600000}')
+    async with run_storage_maintenance(scene.s):
         await wait_until_async(lambda: "s" in scene.holders)
 
 
 async def send(scene: Scene) -> None:
-    scene.rules('{"collect_ms": 10, "push_after_ms": 0, "scrub_ms": 3600000}')
-    async with looked_after(scene.a):
+    scene.set_artifact_rules('{"collect_ms": 10, "push_after_ms": 0, "scrub_ms": 3600000}')
+    async with run_storage_maintenance(scene.a):
         await wait_until_async(lambda: scene.s.blobs.path(DIGEST) is not None)
     # If the file was stored but not yet registered, its holder finds it in the next directory scan.
-    async with looked_after(scene.s):
+    async with run_storage_maintenance(scene.s):
         await wait_until_async(lambda: "s" in scene.holders)
 
 
 async def evict(scene: Scene) -> None:
     scene.b.blobs.quota_bytes = 10
-    async with looked_after(scene.b):
+    async with run_storage_maintenance(scene.b):
         await wait_until_async(lambda: "b" not in scene.holders and scene.b.blobs.path(DIGEST) is None)
 
 
@@ -172,9 +172,9 @@ def bytes_of(path: Path) -> bytes:
 
 
 async def scrub(scene: Scene) -> None:
-    scene.rules('{"copies": {"default": 0}, "manifest_age_ms": 10, "collect_ms": 3600000, "scrub_ms": 20}')
+    scene.set_artifact_rules('{"copies": {"default": 0}, "manifest_age_ms": 10, "collect_ms": 3600000, "scrub_ms": 20}')
     place = scene.b.blobs.path_for_digest(DIGEST)
-    async with looked_after(scene.b):
+    async with run_storage_maintenance(scene.b):
         await wait_until_async(lambda: bytes_of(place) in (DATA, b""))
         # A process that starts after the corrupt copy was removed finds it missing and fetches it on demand.
         await scene.b.fetch(DIGEST)
@@ -187,7 +187,7 @@ def forgotten(scene: Scene) -> None:
 
 
 async def sweep(scene: Scene) -> None:
-    async with looked_after(scene.a):
+    async with run_storage_maintenance(scene.a):
         await wait_until_async(lambda: scene.a.blobs.path(DIGEST) is None)
 
 
@@ -199,7 +199,7 @@ def astray(scene: Scene) -> None:
 
 
 async def compare(scene: Scene) -> None:
-    async with looked_after(scene.b, scene.s):
+    async with run_storage_maintenance(scene.b, scene.s):
         await wait_until_async(lambda: scene.holders == ("a", "s"))
 
 

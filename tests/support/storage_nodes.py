@@ -46,7 +46,7 @@ EAGER = AgentOptions(
 )
 
 
-async def brought(store: ObjectStore, digest: str, target: Path, size_bytes: int) -> bool:
+async def resume_download(store: ObjectStore, digest: str, target: Path, size_bytes: int) -> bool:
     """Resume a partial download from an object store. Return False if the object does not exist."""
     try:
         await Download(target, size_bytes, asyncio.to_thread).download_remaining_bytes(partial(store.open, digest))
@@ -55,7 +55,7 @@ async def brought(store: ObjectStore, digest: str, target: Path, size_bytes: int
     return True
 
 
-class Site:
+class StorageSite:
     """The nodes of one test."""
 
     def __init__(self, root: Path, url: str, http: httpx.AsyncClient, pool: ThreadPoolExecutor) -> None:
@@ -82,14 +82,14 @@ class Site:
         made = self.nodes[name] = StorageNode(self, name, quota_bytes, options, object_store)
         return made
 
-    def row(self, digest: str) -> Artifact:
+    def artifact_row(self, digest: str) -> Artifact:
         return self.cluster.state.artifacts[digest]
 
     def store_nodes(self, digest: str) -> tuple[tuple[str, str], ...]:
         """Return the nodes that can fetch a file from an object store."""
         return resolve_input(self.cluster.state, "", digest).store_nodes
 
-    def rules(self, text: str) -> None:
+    def set_artifact_rules(self, text: str) -> None:
         self.cluster.apply_commands(ChangeSetting("artifacts", text))
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
@@ -99,7 +99,7 @@ class Site:
 
 class StorageNode:
     def __init__(
-        self, site: Site, name: str, quota_bytes: int, options: AgentOptions, object_store: ObjectStore | None
+        self, site: StorageSite, name: str, quota_bytes: int, options: AgentOptions, object_store: ObjectStore | None
     ) -> None:
         self.site = site
         self.name = name
@@ -136,7 +136,7 @@ class StorageNode:
         self.storage.start_fetch_for_client(digest)
         return True
 
-    def make(self, data: bytes, kind: str = "games") -> str:
+    def create_artifact(self, data: bytes, kind: str = "games") -> str:
         """Create a file that this node produced and stores."""
         digest = self.blobs.add(data)
         self.site.cluster.apply_commands(RegisterArtifact(digest, len(data), kind, "square8_2p", self.name))
@@ -149,7 +149,7 @@ class StorageNode:
         return await self.transfers.fetch(await again(), again)
 
 
-class Behind(MemoryCluster):
+class StaleCluster(MemoryCluster):
     """A stale view of the cluster: proposals are applied, but reads return the state from before any file existed."""
 
     def __init__(self, cluster: MemoryCluster, peer: str, rules: str) -> None:
@@ -161,13 +161,13 @@ class Behind(MemoryCluster):
 
 
 @asynccontextmanager
-async def site(root: Path) -> AsyncIterator[Site]:
+async def serve_storage_nodes(root: Path) -> AsyncIterator[StorageSite]:
     """Serve the nodes of a test below http://127.0.0.1:PORT/NAME until the block ends."""
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(4) as pool:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         limits = httpx.Limits(max_connections=400, max_keepalive_connections=100)
         async with httpx.AsyncClient(timeout=10.0, limits=limits) as http:
-            made = Site(root, url, http, pool)
+            made = StorageSite(root, url, http, pool)
             config = uvicorn.Config(made, log_config=None, lifespan="off", timeout_graceful_shutdown=1)
             server = uvicorn.Server(config)
             serving = asyncio.create_task(server.serve(sockets=[listener]))
@@ -180,7 +180,7 @@ async def site(root: Path) -> AsyncIterator[Site]:
 
 
 @asynccontextmanager
-async def looked_after(*nodes: StorageNode) -> AsyncIterator[None]:
+async def run_storage_maintenance(*nodes: StorageNode) -> AsyncIterator[None]:
     """Run the storage maintenance of these nodes until the block exits."""
     tasks = [asyncio.create_task(node.storage.run()) for node in nodes]
     try:

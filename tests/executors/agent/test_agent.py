@@ -26,15 +26,15 @@ from statemachine.schema.work import WorkStatus
 from statemachine.settings import Artifacts
 from statemachine.state import State
 from statemachine.types import Needs
-from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, node, program
+from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, build_python_template, run_agent_node
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
 
 async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = await one.runs(UNTIL_GO + GAMES)
+    async with run_agent_node(tmp_path) as one:
+        job = await one.start_program(UNTIL_GO + GAMES)
         await wait_until_async(lambda: one.agent.status().running == 1)
         one.cluster.is_disconnected = True
         (one.folder(job.job) / "go").touch()
@@ -44,8 +44,8 @@ async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -
 
 
 async def test_a_lease_is_counted_from_the_moment_the_acknowledged_beat_was_sent(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = await one.runs(WAIT)
+    async with run_agent_node(tmp_path) as one:
+        job = await one.start_program(WAIT)
         folder = str(one.folder(job.job))
         first = shim.read_lease(folder, 0.0)
         await wait_until_async(lambda: shim.read_lease(folder, 0.0) > first)
@@ -65,8 +65,8 @@ for n in range(1, 1000):
     time.sleep(0.02)
 """
 
-    async with node(tmp_path) as one:
-        job = one.assign_job(program(code))
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(build_python_template(code))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 3)
         assert one.cluster.state.jobs[job.job].total == {"games": 1000}
 
@@ -74,14 +74,14 @@ for n in range(1, 1000):
 async def test_full_disk_requeues_work_and_is_reported(tmp_path: Path) -> None:
     full = AgentOptions(cpu_slots=2, tick_s=0.1, upkeep_every_s=0.1, disk_floor=FreeSpaceThreshold(101.0, 2**60))
 
-    async with node(tmp_path, options=full) as one:
+    async with run_agent_node(tmp_path, options=full) as one:
         refusal = one.cluster.state.peers["n1"].facts.not_ready
         assert refusal
         assert refusal in full.disk_floor.low_disk_message(0, 1)
 
 
 async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         row = one.cluster.state.peers["n1"]
         one.cluster.apply_commands(JoinPeer("n1", row.incarnation + 1, row.boot_id, "worker", row.address, row.facts))
         with pytest.raises(AgentRefused):
@@ -89,15 +89,15 @@ async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
 
 
 async def test_a_peer_that_was_forgotten_joins_again(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         await wait_until_async(lambda: one.agent.runtime.timing == QUICK)
         del one.cluster.state.tables["peers"]["n1"]
         await wait_until_async(lambda: "n1" in one.cluster.state.peers)
 
 
 async def test_stale_view_changes_nothing(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        await one.runs(WAIT)
+    async with run_agent_node(tmp_path) as one:
+        await one.start_program(WAIT)
         passes = 0
 
         async def past(query: Callable[[State], Any]) -> ReadResult[Any]:
@@ -122,7 +122,7 @@ class ClockAhead(HostClock):
 
 async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) -> None:
     clock = ClockAhead()
-    async with node(tmp_path, clock=clock) as one:
+    async with run_agent_node(tmp_path, clock=clock) as one:
         await wait_until_async(lambda: one.agent.runtime.timing == QUICK)
         facts = lambda: one.cluster.state.peers["n1"].facts  # noqa: E731
         assert facts().not_ready == ""
@@ -143,8 +143,8 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
 
 async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path: Path) -> None:
     clock = ClockAhead()
-    async with node(tmp_path, clock=clock) as one:
-        one.cluster.change_setting("template/t", program(WAIT))
+    async with run_agent_node(tmp_path, clock=clock) as one:
+        one.cluster.change_setting("template/t", build_python_template(WAIT))
         one.cluster.add_work("runs", "t")
         one.cluster.add_work("late", "t")
         job = one.cluster.place_work("runs", "n1")
@@ -172,8 +172,8 @@ async def test_jobs_assigned_on_a_stale_view_are_requeued_after_a_delay(tmp_path
 
 async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path: Path) -> None:
     gpus = ScriptedGpus()
-    async with node(tmp_path, gpus=gpus) as one:
-        one.cluster.change_setting("template/t", program(GAMES))
+    async with run_agent_node(tmp_path, gpus=gpus) as one:
+        one.cluster.change_setting("template/t", build_python_template(GAMES))
         for work in ("a", "b"):
             one.cluster.add_work(work, "t", needs=Needs(gpus=1))
         one.cluster.place_work("a", "n1", gpus=("GPU-0",))
@@ -191,8 +191,8 @@ async def test_a_gpu_is_not_used_again_before_its_memory_has_come_back(tmp_path:
 
 async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Path) -> None:
     enough = threading.Event()
-    async with node(tmp_path) as one:
-        job = await one.runs(WAIT)
+    async with run_agent_node(tmp_path) as one:
+        job = await one.start_program(WAIT)
         busy = [asyncio.create_task(one.agent.resources.run_in_disk_pool(enough.wait)) for _ in range(16)]
         try:
             lease = one.folder(job.job) / "lease"
@@ -215,8 +215,8 @@ async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
 
     monkeypatch.setattr(results, "determine_outcome", fails)
 
-    async with node(tmp_path) as one:
-        one.cluster.change_setting("template/t", program(GAMES))
+    async with run_agent_node(tmp_path) as one:
+        one.cluster.change_setting("template/t", build_python_template(GAMES))
         for work in ("bad", "good"):
             one.cluster.add_work(work, "t")
         job = one.cluster.place_work("bad", "n1")
@@ -228,8 +228,8 @@ async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
 
 
 async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        one.cluster.change_setting("template/t", program(GAMES))
+    async with run_agent_node(tmp_path) as one:
+        one.cluster.change_setting("template/t", build_python_template(GAMES))
         for number in range(12):
             one.cluster.add_work(f"w{number}", "t")
         before = 0
@@ -249,7 +249,7 @@ async def test_many_attempts_leak_no_tasks_entries_or_rows(tmp_path: Path) -> No
 
 
 async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         listing, threads = one.agent.heartbeat._renewable, []
 
         def listed() -> object:
@@ -257,13 +257,13 @@ async def test_the_jobs_of_a_heartbeat_are_listed_where_they_are_changed(tmp_pat
             return listing()
 
         one.agent.heartbeat._renewable = listed
-        await one.runs(WAIT)
+        await one.start_program(WAIT)
         await wait_until_async(lambda: len(threads) > 3)
         assert set(threads) == {threading.current_thread()}
 
 
 async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: Path) -> None:
-    async with node(tmp_path, options=replace(OPTIONS, storage_every_s=0.05)) as one:
+    async with run_agent_node(tmp_path, options=replace(OPTIONS, storage_every_s=0.05)) as one:
         storage = one.agent.storage
         await wait_until_async(lambda: storage.inventory.listed_at_ms)
         reconcile, plan, planned, failures = (
@@ -293,7 +293,7 @@ async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: 
 async def test_a_cancelled_agent_ends_although_its_disk_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.agent.agent.CANCELLED_CLOSE_S", 0.0)
     disk_answers = threading.Event()
-    async with node(tmp_path) as worker:
+    async with run_agent_node(tmp_path) as worker:
         hanging_call = worker.agent.resources.store.disk_pool.submit(disk_answers.wait)
         try:
             worker.task.cancel()

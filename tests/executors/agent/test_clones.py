@@ -18,7 +18,7 @@ from statemachine.replica import Consistency, NoLeader, ReadResult
 from statemachine.schema.jobs import Actual
 from statemachine.state import State
 from statemachine.types import PeerFacts
-from tests.executors.agents import OPTIONS, QUICK, WAIT, AgentNode, node
+from tests.executors.agents import OPTIONS, QUICK, WAIT, AgentNode, run_agent_node
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -27,9 +27,9 @@ LEVEL_4 = dataclasses.replace(OPTIONS, feature_level=4)
 
 @pytest.mark.parametrize("boot_id", ["", "another machine"], ids=["same host", "other host"])
 async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path: Path, boot_id: str) -> None:
-    async with node(tmp_path / "original", options=LEVEL_4) as original:
+    async with run_agent_node(tmp_path / "original", options=LEVEL_4) as original:
         original.cluster.apply_commands(RaiseFeatureLevel(4))
-        job = await original.runs(WAIT)
+        job = await original.start_program(WAIT)
         await wait_until_async(lambda: original.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         incarnation = original.agent.status().incarnation
         shutil.copytree(tmp_path / "original", tmp_path / "clone", ignore=shutil.ignore_patterns("jobs"))

@@ -18,7 +18,7 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.replica import Consistency, ReadResult
-from tests.executors.agents import GAMES, OPTIONS, AgentNode, program, run
+from tests.executors.agents import GAMES, OPTIONS, AgentNode, build_python_template, run_async_test
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -45,7 +45,7 @@ def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
 
     async def test() -> None:
         async with ephemeral_node(tmp_path) as node:
-            node.assign_job(program(GAMES))
+            node.assign_job(build_python_template(GAMES))
 
             def reports() -> list[Any]:
                 return [command for command in node.cluster.commands if isinstance(command, CompleteJob | FailJob)]
@@ -55,7 +55,7 @@ def test_a_result_is_not_counted_unless_another_node_has_its_outputs(
             assert node.cluster.work("w").status == "pending"
             assert not node.cluster.state.artifacts
 
-    run(test)
+    run_async_test(test)
 
 
 def test_a_retry_checks_the_outputs_that_were_already_uploaded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,4 +93,4 @@ def test_a_handover_does_not_trust_a_lagging_replica(
             is_complete = await node.agent.stop(stop_jobs=True, within_s=0.5 if has_last_copy else 60.0)
             assert is_complete is not has_last_copy
 
-    run(test)
+    run_async_test(test)

@@ -13,7 +13,7 @@ from executors.machine.gpu.grant import GpuAllowlist
 from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.types import Needs
-from tests.executors.agents import OPTIONS, node, program, run
+from tests.executors.agents import OPTIONS, build_python_template, run_agent_node, run_async_test
 from tests.executors.nvml import Driver
 from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
@@ -30,12 +30,12 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=0")
-        async with node(tmp_path / "n", options=options) as one:
+        async with run_agent_node(tmp_path / "n", options=options) as one:
             cluster = one.cluster
             assert [gpu.uuid for gpu in cluster.state.peers["n1"].facts.gpus] == ["GPU-b"]
             cluster.apply_commands(RaiseFeatureLevel(4))
             cluster.change_setting("timing", structs.replace(QUICK, gpu_idle_ms=1))
-            cluster.change_setting("template/t", program(SHOWS_GPUS))
+            cluster.change_setting("template/t", build_python_template(SHOWS_GPUS))
             cluster.add_work("w", "t", needs=Needs(gpus=1))
             await one.wait_for_output(cluster.place_work("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
 
@@ -46,4 +46,4 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
             driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=40")
             await wait_until_async(lambda: not is_alerted())
 
-    run(go)
+    run_async_test(go)

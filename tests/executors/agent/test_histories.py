@@ -19,7 +19,7 @@ from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.settings import Timing
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart
-from tests.executors.agents import AgentNode, program, run, strays_of
+from tests.executors.agents import AgentNode, build_python_template, list_job_pids, run_async_test
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -72,7 +72,7 @@ async def trouble(one: AgentNode, dice: random.Random) -> None:
         job = dice.choice(running)
         cluster.apply(StopJob(job.job, job.fence, "a test"))
     elif roll < 0.18:
-        victims = strays_of(one.data_dir)
+        victims = list_job_pids(one.data_dir)
         with suppress(ProcessLookupError):
             if victims:
                 os.kill(dice.choice(victims), signal.SIGKILL)
@@ -97,9 +97,9 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
         dice = random.Random(20)
         cluster = MemoryCluster()
         cluster.change_setting("timing", TIMING)
-        cluster.change_setting("template/t", program(MOODY))
+        cluster.change_setting("template/t", build_python_template(MOODY))
         again = Restart(attempts=2, on=("infrastructure", "user"), delay_ms=50, cap_ms=100)
-        cluster.change_setting("template/again", program(MOODY, restart=again))
+        cluster.change_setting("template/again", build_python_template(MOODY, restart=again))
         one = AgentNode(cluster, tmp_path)
         await one.wait_until_joined()
         for number in range(items):
@@ -120,12 +120,12 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
         assert cluster.state.totals[""].games == counted
         assert not one.agent.resources.state_db.list_job_records()
         assert all(job.times_restarted <= 2 for job in cluster.state.jobs.values())
-        await wait_until_async(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not list_job_pids(tmp_path))
         await one.agent.stop()
         await one.task
 
     try:
-        run(go, 120)
+        run_async_test(go, 120)
     finally:
-        for pid in strays_of(tmp_path):
+        for pid in list_job_pids(tmp_path):
             os.kill(pid, signal.SIGKILL)

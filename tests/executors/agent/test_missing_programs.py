@@ -11,7 +11,7 @@ from executors.agent.node_programs import INITIAL_RETRY_DELAY_S, ProgramFailureT
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
-from tests.executors.agents import GAMES, OPTIONS, node, program
+from tests.executors.agents import GAMES, OPTIONS, build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
 
 NEWEST = replace(OPTIONS, feature_level=3)
@@ -29,7 +29,7 @@ ABSENT = [
 async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
     tmp_path: Path, template: Template, missing: str
 ) -> None:
-    async with node(tmp_path, options=NEWEST) as one:
+    async with run_agent_node(tmp_path, options=NEWEST) as one:
         one.cluster.apply_commands(RaiseFeatureLevel(3))
         one.assign_job(template)
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
@@ -40,15 +40,15 @@ async def test_missing_program_costs_no_attempt_and_blocks_similar_work(
         assert missing in one.cluster.state.peers["n1"].lacking["t"]
         assert not one.cluster.state.peers["n1"].failures
         assert "t" in one.agent.runtime.program_failures.list_current_failures(2.0**60), "it is not tried again in vain"
-        one.cluster.change_setting("template/t", program(GAMES))
+        one.cluster.change_setting("template/t", build_python_template(GAMES))
         await wait_until_async(lambda: not one.cluster.state.index.lacking)
 
 
 async def test_work_resumes_once_the_source_tree_exists(tmp_path: Path) -> None:
     tree = tmp_path / "project"
-    async with node(tmp_path / "node", options=NEWEST) as one:
+    async with run_agent_node(tmp_path / "node", options=NEWEST) as one:
         one.cluster.apply_commands(RaiseFeatureLevel(3))
-        one.assign_job(program(GAMES, tree=str(tree)))
+        one.assign_job(build_python_template(GAMES, tree=str(tree)))
         await wait_until_async(lambda: "t" in one.cluster.state.index.lacking)
         tree.mkdir()
         await wait_until_async(lambda: not one.cluster.state.index.lacking)

@@ -16,7 +16,7 @@ from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainGpu, JoinPeer
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Gpu, Needs, PeerFacts
-from tests.executors.agents import GAMES, WAIT, node, program, run
+from tests.executors.agents import GAMES, WAIT, build_python_template, run_agent_node, run_async_test
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.executors.nvml import Driver
 from tests.support.waiting import wait_until_async
@@ -34,22 +34,22 @@ EAGER = AgentOptions(
 
 def test_the_join_carries_the_facts_of_the_machine_and_its_first_gpu_scan(tmp_path: Path) -> None:
     async def go() -> None:
-        async with node(tmp_path, options=EAGER, gpus=ScriptedGpus()) as one:
+        async with run_agent_node(tmp_path, options=EAGER, gpus=ScriptedGpus()) as one:
             facts = one.cluster.state.peers["n1"].facts
             assert [g.uuid for g in facts.gpus] == ["GPU-0"]
             assert (facts.cpu_slots, facts.labels, facts.not_ready) == (3, ("fast",), "")
 
-    run(go)
+    run_async_test(go)
 
 
 def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> None:
     async def go() -> None:
-        async with node(tmp_path, options=replace(EAGER, feature_level=2), gpus=ScriptedGpus()) as one:
+        async with run_agent_node(tmp_path, options=replace(EAGER, feature_level=2), gpus=ScriptedGpus()) as one:
             assert not one.cluster.state.peers["n1"].load
             one.cluster.apply_commands(RaiseFeatureLevel(2))
             await wait_until_async(lambda: one.cluster.state.peers["n1"].load)
 
-    run(go)
+    run_async_test(go)
 
 
 def test_reserved_core_counts_against_the_cpu_quota(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,15 +57,17 @@ def test_reserved_core_counts_against_the_cpu_quota(tmp_path: Path, monkeypatch:
     monkeypatch.setattr("executors.machine.host.cores_for_jobs", lambda reserve: tuple(range(reserve, 64)))
 
     async def go() -> None:
-        async with node(tmp_path, options=replace(EAGER, cpu_slots=None, reserve_cpus=1), gpus=ScriptedGpus()) as one:
+        async with run_agent_node(
+            tmp_path, options=replace(EAGER, cpu_slots=None, reserve_cpus=1), gpus=ScriptedGpus()
+        ) as one:
             assert one.cluster.state.peers["n1"].facts.cpu_slots == 1
 
-    run(go)
+    run_async_test(go)
 
 
 def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> None:
     async def go() -> None:
-        async with node(tmp_path, options=EAGER) as one:
+        async with run_agent_node(tmp_path, options=EAGER) as one:
             cluster, blobs = one.cluster, one.agent.resources.store.blobs
             kept, forgotten, missing = (blobs.add(text) for text in (b"kept", b"forgotten", b"missing"))
             cluster.apply_commands(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts()))
@@ -78,12 +80,12 @@ def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> 
             await wait_until_async(lambda: "n1" not in cluster.state.artifacts[missing].holders)
             assert blobs.path(kept) is not None
 
-    run(go)
+    run_async_test(go)
 
 
 def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path) -> None:
     async def go() -> None:
-        async with node(tmp_path, options=EAGER) as one:
+        async with run_agent_node(tmp_path, options=EAGER) as one:
             tries = 0
 
             def fail(*_: object) -> list[Path]:
@@ -98,13 +100,13 @@ def test_a_failing_disk_stops_the_upkeep_and_not_the_agent(tmp_path: Path) -> No
             await wait_until_async(lambda: len(one.cluster.beats) > beats)
             assert not one.task.done()
 
-    run(go)
+    run_async_test(go)
 
 
 def test_changed_facts_are_sent_once_with_the_next_heartbeat(tmp_path: Path) -> None:
     async def go() -> None:
         gpus = ScriptedGpus()
-        async with node(tmp_path, options=EAGER, gpus=gpus) as one:
+        async with run_agent_node(tmp_path, options=EAGER, gpus=gpus) as one:
             await wait_until_async(lambda: one.cluster.beats)
             assert all(beat.facts is None for beat in one.cluster.beats)
             one.agent.node._base = PeerFacts(cpu_slots=77)
@@ -113,7 +115,7 @@ def test_changed_facts_are_sent_once_with_the_next_heartbeat(tmp_path: Path) -> 
             await wait_until_async(lambda: len(one.cluster.beats) > told + 2)
             assert sum(beat.facts is not None for beat in one.cluster.beats) == 1
 
-    run(go)
+    run_async_test(go)
 
 
 GIB = 1 << 30
@@ -131,7 +133,7 @@ LOOKING = AgentOptions(
 def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             row = lambda: one.cluster.state.peers["n1"]  # noqa: E731
             driver.plays("device uuid=GPU-0", "device uuid=GPU-1", "event gpu=GPU-1 xid=79 number=1")
             await wait_until_async(lambda: row().gpu_drains)
@@ -145,19 +147,19 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
             await wait_until_async(lambda: one.agent.node._scanned_s > looks)
             assert not row().gpu_drains
 
-    run(go)
+    run_async_test(go)
 
 
 def test_gpu_that_needs_an_operator_stays_drained_until_fixed(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=8 number=1", "event gpu=GPU-0 xid=54 number=2")
             await wait_until_async(lambda: one.cluster.state.peers["n1"].gpu_drains)
             (drain,) = one.cluster.state.peers["n1"].gpu_drains
             assert (drain.until_ms, xids.advice_for_xid(54).text in drain.reason) == (0, True)
 
-    run(go)
+    run_async_test(go)
 
 
 def test_all_instances_of_a_mig_device_are_drained(tmp_path: Path, driver: Driver) -> None:
@@ -165,11 +167,11 @@ def test_all_instances_of_a_mig_device_are_drained(tmp_path: Path, driver: Drive
 
     async def go() -> None:
         driver.plays(*divided)
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             driver.plays(*divided, "event gpu=GPU-0 xid=48 number=1")
             await wait_until_async(lambda: len(one.cluster.state.peers["n1"].gpu_drains) == 2)
 
-    run(go)
+    run_async_test(go)
 
 
 def test_foreign_gpu_processes_and_lost_gpus_are_reported(
@@ -179,7 +181,7 @@ def test_foreign_gpu_processes_and_lost_gpus_are_reported(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             gpus = lambda: one.cluster.state.peers["n1"].facts.gpus  # noqa: E731
             assert [g.foreign_bytes for g in gpus()] == [0, 0]
             driver.plays("device uuid=GPU-0 used=31", "process gpu=GPU-0 pid=1 used=30", "device uuid=GPU-1 lost=1")
@@ -189,7 +191,7 @@ def test_foreign_gpu_processes_and_lost_gpus_are_reported(
             driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
             await wait_until_async(lambda: gpus()[0].foreign_bytes == 0 and not gpus()[1].fault)
 
-    run(go)
+    run_async_test(go)
 
 
 def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
@@ -203,9 +205,9 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             gpu = lambda: one.cluster.state.peers["n1"].facts.gpus[0]  # noqa: E731
-            one.cluster.change_setting("template/t", program(waits + GAMES))
+            one.cluster.change_setting("template/t", build_python_template(waits + GAMES))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1))
             one.cluster.place_work("a", "n1", gpus=("GPU-0",))
             await wait_until_async(up.exists)
@@ -218,7 +220,7 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
             driver.plays("device uuid=GPU-0 used=1")
             await wait_until_async(lambda: not gpu().fault)
 
-    run(go)
+    run_async_test(go)
 
 
 def test_job_ending_during_a_slow_scan_causes_no_gpu_fault(
@@ -228,7 +230,7 @@ def test_job_ending_during_a_slow_scan_causes_no_gpu_fault(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with node(tmp_path / "n") as one:
+        async with run_agent_node(tmp_path / "n") as one:
             scanner = NvmlScanner()
             resources = replace(one.agent.resources, options=replace(LOOKING, gpu_scan_every_s=0.0))
             facts = node_facts.NodeFactsCollector(resources, one.agent.runtime, scanner)
@@ -241,7 +243,7 @@ def test_job_ending_during_a_slow_scan_causes_no_gpu_fault(
             await facts.collect_facts({})
             assert not facts.unavailable_gpus
 
-    run(go)
+    run_async_test(go)
 
 
 def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
@@ -252,8 +254,8 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0 total=96 numa=1")
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
-            one.cluster.change_setting("template/t", program(GAMES))
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+            one.cluster.change_setting("template/t", build_python_template(GAMES))
             driver.plays("device uuid=GPU-0 total=96 used=70 numa=1")
             for work in ("first", "second"):
                 one.cluster.add_work(work, "t", needs=Needs(gpus=1))
@@ -263,7 +265,7 @@ def test_pages_cached_by_the_kernel_are_no_fault_or_foreign_memory(
             (gpu,) = (await one.agent.node.collect_facts(one.agent.runners.job_ids_by_gpu())).gpus
             assert (gpu.fault, gpu.foreign_bytes) == ("", 0)
 
-    run(go)
+    run_async_test(go)
 
 
 class Silent(NvmlScanner):
@@ -282,8 +284,8 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
     monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
 
     async def go() -> None:
-        async with node(tmp_path / "n", options=LOOKING, gpus=Silent()) as one:
-            one.cluster.change_setting("template/t", program(GAMES))
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=Silent()) as one:
+            one.cluster.change_setting("template/t", build_python_template(GAMES))
             for work in ("first", "second"):
                 one.cluster.add_work(work, "t", needs=Needs(gpus=1))
                 one.cluster.place_work(work, "n1", gpus=("MPS-0",))
@@ -294,14 +296,14 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
             facts = await one.agent.node.collect_facts(one.agent.runners.job_ids_by_gpu())
             assert [(gpu.uuid, gpu.fault) for gpu in facts.gpus] == [("MPS-0", "")]
 
-    run(go)
+    run_async_test(go)
 
 
 def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) -> None:
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
-            one.cluster.change_setting("template/t", program(WAIT))
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+            one.cluster.change_setting("template/t", build_python_template(WAIT))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1, vram_bytes=GIB))
             job = one.cluster.place_work("a", "n1", gpus=("GPU-0",))
             await one.wait_for_output(job.job, "up")
@@ -313,7 +315,7 @@ def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) 
             await wait_until_async(lambda: one.cluster.state.peers["n1"].facts.gpus[0].foreign_bytes == 5 * GIB)
             assert one.agent.node.telemetry[0].jobs == {job.job: 20 * GIB}
 
-    run(go)
+    run_async_test(go)
 
 
 def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
@@ -324,8 +326,8 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
     async def go() -> None:
         stranger = "process gpu=GPU-0 pid=800000 used=0.1"
         driver.plays("device uuid=GPU-0 total=80 used=0", stranger)
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
-            one.cluster.change_setting("template/t", program(WAIT))
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+            one.cluster.change_setting("template/t", build_python_template(WAIT))
             programs = [stranger]
             await wait_until_async(lambda: one.agent.node.telemetry[0].foreign_bytes == GIB // 10)
             for number in range(3):
@@ -339,7 +341,7 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
             assert one.cluster.state.peers["n1"].facts.gpus[0].foreign_bytes == 0
             assert one.agent.node.telemetry[0].foreign_bytes == GIB // 10
 
-    run(go)
+    run_async_test(go)
 
 
 def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
@@ -349,9 +351,9 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")
-        async with node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
+        async with run_agent_node(tmp_path / "n", options=LOOKING, gpus=NvmlScanner()) as one:
             row = lambda: one.cluster.state.peers["n1"]  # noqa: E731
-            one.cluster.change_setting("template/t", program(WAIT))
+            one.cluster.change_setting("template/t", build_python_template(WAIT))
             one.cluster.add_work("a", "t", needs=Needs(gpus=1))
             job = one.cluster.place_work("a", "n1", gpus=("GPU-0",))
             await one.wait_for_output(job.job, "up")
@@ -365,4 +367,4 @@ def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
                 lambda: row().facts.gpus[0].foreign_bytes == 40 * GIB and not row().facts.gpus[0].fault
             )
 
-    run(go)
+    run_async_test(go)

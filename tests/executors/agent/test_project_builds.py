@@ -32,7 +32,7 @@ from statemachine.settings.templates import Template
 from statemachine.tallies import wins_draws_losses
 from statemachine.types import Input, PeerFacts
 from tests.executors import sticks
-from tests.executors.agents import OPTIONS, AgentNode, node, run
+from tests.executors.agents import OPTIONS, AgentNode, run_agent_node, run_async_test
 from tests.executors.holders import Holder
 from tests.support.waiting import wait_until_async
 
@@ -100,10 +100,10 @@ def fleet(tmp_path: Path) -> Iterator[Callable[[Callable[[Fleet], Any]], None]]:
 
     def go(test: Callable[[Fleet], Any]) -> None:
         async def steps() -> None:
-            async with node(tmp_path / "node", options=NEWEST) as one:
+            async with run_agent_node(tmp_path / "node", options=NEWEST) as one:
                 await test(Fleet(one, holders, tmp_path / "builds.log"))
 
-        run(steps)
+        run_async_test(steps)
 
     yield go
     for holder in holders:
@@ -325,14 +325,14 @@ def test_a_build_gets_the_secrets_and_its_error_hides_them(tmp_path: Path) -> No
     holders: list[Holder] = []
 
     async def steps() -> None:
-        async with node(tmp_path / "node", options=replace(NEWEST, program_env_file=secrets)) as started_node:
+        async with run_agent_node(tmp_path / "node", options=replace(NEWEST, program_env_file=secrets)) as started_node:
             fleet = Fleet(started_node, holders, tmp_path / "builds.log")
             version = fleet.select("printenv INDEX_KEY | tee {log} && false")
             fleet.begin("w1")
             assert "hunter2" not in await fleet.lacks(version)
 
     try:
-        run(steps)
+        run_async_test(steps)
     finally:
         for holder in holders:
             holder.close()

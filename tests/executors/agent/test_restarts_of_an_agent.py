@@ -19,8 +19,15 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
-from tests.executors.agents import GAMES, AgentNode, node, program, strays_of
-from tests.executors.flaky_programs import LATER, SOON, end_wait, place, restarting, starts
+from tests.executors.agents import GAMES, AgentNode, build_python_template, list_job_pids, run_agent_node
+from tests.executors.flaky_programs import (
+    LATER,
+    SOON,
+    assign_flaky_job,
+    is_waiting_for_restart,
+    list_start_dirs,
+    skip_restart_delay,
+)
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -28,18 +35,18 @@ from tests.support.waiting import wait_until_async
 async def test_restarted_agent_keeps_the_restart_delay_and_count(
     tmp_path: Path,
 ) -> None:
-    async with node(tmp_path) as one:
-        place(one, tmp_path, 99, LATER)
+    async with run_agent_node(tmp_path) as one:
+        assign_flaky_job(one, tmp_path, 99, LATER)
         for count in (1, 2):
-            await wait_until_async(lambda count=count: restarting(one, count))
+            await wait_until_async(lambda count=count: is_waiting_for_restart(one, count))
             await one.crash()
             await one.restart_agent()
             await one.wait_until_joined()
-            await wait_until_async(lambda count=count: restarting(one, count))
-            assert len(starts(tmp_path)) == count
-            end_wait(one)
+            await wait_until_async(lambda count=count: is_waiting_for_restart(one, count))
+            assert len(list_start_dirs(tmp_path)) == count
+            skip_restart_delay(one)
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
-        assert len(starts(tmp_path)) == 3
+        assert len(list_start_dirs(tmp_path)) == 3
         row = one.cluster.state.jobs["w.1"]
         assert add_restart_count_to_error(2, "") in row.error
         assert "start 3 was in vain" in row.error
@@ -48,13 +55,13 @@ async def test_restarted_agent_keeps_the_restart_delay_and_count(
 
 
 async def test_original_failure_survives_an_agent_restart(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 2, LATER)
-        await wait_until_async(lambda: restarting(one))
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 2, LATER)
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         await one.crash()
         await one.restart_agent()
         await one.wait_until_joined()
-        await wait_until_async(lambda: restarting(one))
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         one.cluster.apply_commands(StopJob(job.job, job.fence, "make room"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert "start 1 was in vain" in one.cluster.state.jobs[job.job].error
@@ -63,9 +70,9 @@ async def test_original_failure_survives_an_agent_restart(tmp_path: Path) -> Non
 async def test_restart_interrupted_before_the_shim_started_is_repeated(
     tmp_path: Path,
 ) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 2, LATER)
-        await wait_until_async(lambda: restarting(one))
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 2, LATER)
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         await one.crash()
         state_db = StateDb(tmp_path / "ledger.sqlite")
         (entry,) = state_db.list_job_records()
@@ -76,7 +83,7 @@ async def test_restart_interrupted_before_the_shim_started_is_repeated(
         state_db.close()
         await one.restart_agent()
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
-        assert starts(tmp_path) == [f"w.1-{job.fence}", folder.name]
+        assert list_start_dirs(tmp_path) == [f"w.1-{job.fence}", folder.name]
 
 
 FAILS_UNSEEN = """
@@ -90,8 +97,8 @@ if not os.listdir("checkpoint"):
 
 
 async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        one.cluster.change_setting("template/t", program(FAILS_UNSEEN + GAMES, restart=SOON))
+    async with run_agent_node(tmp_path) as one:
+        one.cluster.change_setting("template/t", build_python_template(FAILS_UNSEEN + GAMES, restart=SOON))
         one.cluster.add_work("w", "t")
         job = one.cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
@@ -99,7 +106,7 @@ async def test_next_agent_restarts_a_program_that_failed_in_between(tmp_path: Pa
         await one.crash()
         folder = one.folder(job.job)
         (folder / "go").touch()
-        await wait_until_async(lambda: (folder / "exit.json").exists() and not strays_of(tmp_path))
+        await wait_until_async(lambda: (folder / "exit.json").exists() and not list_job_pids(tmp_path))
         tried, propose, one.cluster.is_disconnected = list[Any](), one.cluster.propose, True
 
         async def proposed(commands: Any) -> Any:
@@ -123,15 +130,15 @@ from pathlib import Path
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 from tests.executors.agents import AgentNode
-from tests.executors.flaky_programs import LATER, place, restarting
+from tests.executors.flaky_programs import LATER, assign_flaky_job, is_waiting_for_restart
 
 async def main():
     cluster = MemoryCluster()
     cluster.change_setting("timing", QUICK)
     one = AgentNode(cluster, Path(sys.argv[1]))
     await one.wait_until_joined()
-    place(one, Path(sys.argv[1]), 2, LATER)
-    await wait_until_async(lambda: restarting(one))
+    assign_flaky_job(one, Path(sys.argv[1]), 2, LATER)
+    await wait_until_async(lambda: is_waiting_for_restart(one))
     os.kill(os.getpid(), signal.SIGKILL)
 
 asyncio.run(main())
@@ -146,7 +153,7 @@ async def test_pending_restart_survives_a_killed_node_process(
         [sys.executable, "-c", KILLED, str(tmp_path)], cwd=root, capture_output=True, text=True, timeout=30, check=False
     )
     assert killed.returncode == -signal.SIGKILL, killed.stderr
-    assert not strays_of(tmp_path), "nothing runs while it waits"
+    assert not list_job_pids(tmp_path), "nothing runs while it waits"
     state_db = StateDb(tmp_path / "ledger.sqlite")
     (entry,) = state_db.list_job_records()
     assert (entry.restarts, entry.is_reported) == (1, False)
@@ -159,12 +166,14 @@ async def test_pending_restart_survives_a_killed_node_process(
     cluster = MemoryCluster()
     cluster.change_setting("timing", QUICK)
     cluster.apply_commands(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
-    job = place(cluster, tmp_path, 2, LATER)  # The same commands produce the same job with the same fencing token.
+    job = assign_flaky_job(
+        cluster, tmp_path, 2, LATER
+    )  # The same commands produce the same job with the same fencing token.
     cluster.apply_commands(RestartJob(job.job, job.fence, 1, "cuda", "CUDA error"))
     one = AgentNode(cluster, tmp_path)
     await one.wait_until_joined()
     await wait_until_async(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
-    assert len(starts(tmp_path)) == 2
+    assert len(list_start_dirs(tmp_path)) == 2
     assert cluster.state.jobs["w.1"].restarts.count == 1
     await wait_until_async(lambda: not one.agent.runners)
     await one.agent.stop()

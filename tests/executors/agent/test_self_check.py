@@ -22,14 +22,14 @@ from executors.process import shim
 from statemachine.alarms.current import active_alarms
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts
-from tests.executors.agents import GAMES, OPTIONS, AgentNode, node, program
+from tests.executors.agents import GAMES, OPTIONS, AgentNode, build_python_template, run_agent_node
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
 CHECKED = replace(OPTIONS, self_check_every_s=0.05)
 
 
-def refusal(one: AgentNode | hosts.Site, peer: str = "n1") -> str:
+def refusal(one: AgentNode | hosts.SshGatewaySite, peer: str = "n1") -> str:
     return one.cluster.state.peers[peer].facts.not_ready
 
 
@@ -56,14 +56,14 @@ async def test_a_node_that_cannot_run_a_job_takes_no_work_until_the_cause_is_gon
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[pytest.MonkeyPatch], str]
 ) -> None:
     cause = fault(monkeypatch)
-    async with node(tmp_path, options=CHECKED) as one:
+    async with run_agent_node(tmp_path, options=CHECKED) as one:
         await wait_until_async(lambda: refusal(one))
         assert refusal(one).startswith(FAILURE_PREFIX)
         assert len(refusal(one)) <= MAX_REASON_CHARS
         assert [alarm.kind for alarm in active_alarms(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
         monkeypatch.undo()
         await wait_until_async(lambda: not refusal(one))
-        one.assign_job(program(GAMES))
+        one.assign_job(build_python_template(GAMES))
         await wait_until_async(lambda: one.cluster.state.work["w"].status is WorkStatus.COMPLETED)
 
 
@@ -77,25 +77,25 @@ async def test_a_job_placed_before_the_first_result_is_handed_back_unstarted(
         raise ProbeError("broken")
 
     monkeypatch.setattr("executors.agent.self_check.run_test_job", fail_after_placement)
-    async with node(tmp_path, options=CHECKED) as one:
-        one.assign_job(program(GAMES))
+    async with run_agent_node(tmp_path, options=CHECKED) as one:
+        one.assign_job(build_python_template(GAMES))
         placed.set()
         await wait_until_async(lambda: one.cluster.state.work["w"].status is WorkStatus.PENDING)
         assert (one.agent.status().started, one.agent.status().failed) == (0, 0)
 
 
 async def test_a_failed_job_triggers_the_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with node(tmp_path, options=CHECKED) as one:
+    async with run_agent_node(tmp_path, options=CHECKED) as one:
         await wait_until_async(lambda: one.agent.status().last_pass_at_ms)
         assert not list((tmp_path / "jobs").iterdir()) + list((tmp_path / "checkpoints").iterdir())
         cause = broken_environment(monkeypatch)
-        one.assign_job(program(GAMES))
+        one.assign_job(build_python_template(GAMES))
         await wait_until_async(lambda: cause in refusal(one))
 
 
 async def test_a_node_without_slots_and_gpus_is_not_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     unforeseen(monkeypatch)
-    async with node(tmp_path, options=replace(CHECKED, cpu_slots=0)) as one:
+    async with run_agent_node(tmp_path, options=replace(CHECKED, cpu_slots=0)) as one:
         await wait_until_async(lambda: one.agent.status().last_pass_at_ms)
         assert not one.agent.status().not_ready
 
@@ -105,7 +105,7 @@ async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypa
     variables.touch(mode=0o600)
     variables.write_text("PYTHONHOME=/nonexistent\n")
     monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, self_check_every_s=0.05, program_env_file=variables))
-    async with hosts.site(server, tmp_path) as one:
+    async with hosts.run_ssh_gateway(server, tmp_path) as one:
         await wait_until_async(lambda: "encodings" in refusal(one, "h1"))
         variables.write_text("")
         await wait_until_async(lambda: not refusal(one, "h1") and not one.list_remote_job_dirs())

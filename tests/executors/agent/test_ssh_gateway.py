@@ -17,8 +17,8 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
-from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, program
-from tests.executors.hosts import Site, door, pulse, site
+from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, build_python_template
+from tests.executors.hosts import SshGatewaySite, build_progress_template, build_ssh_target, run_ssh_gateway
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
@@ -26,8 +26,8 @@ from tests.support.waiting import wait_until_async
 async def test_a_host_given_to_another_gateway_is_cleared_before_its_jobs_are_given_up(
     server: Sshd, tmp_path: Path
 ) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", program(WAIT))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_python_template(WAIT))
         await one.wait_for_output(job.job, "up")
         await one.crash()
         one.data_dir = tmp_path / "other"
@@ -40,17 +40,17 @@ async def test_a_host_given_to_another_gateway_is_cleared_before_its_jobs_are_gi
         assert one.cluster.state.jobs[job.job].error_class == "lost"
 
 
-async def taken_by_another(one: Site) -> int:
+async def taken_by_another(one: SshGatewaySite) -> int:
     """Have another agent claim the host; returns its incarnation."""
     incarnation = one.cluster.state.peers["h1"].incarnation + 1
     fields = {"root": f"{one.root}/c1/h1"}
-    other = await SshConnection.open(replace(door(one.server, one.root), **fields))
+    other = await SshConnection.open(replace(build_ssh_target(one.server, one.root), **fields))
     await other.call("claim", incarnation=incarnation, held=None)
     await other.close()
     return incarnation
 
 
-def owner(one: Site) -> int:
+def owner(one: SshGatewaySite) -> int:
     return (shim.read_json_record(f"{one.root}/c1/h1/owner") or {})["incarnation"]
 
 
@@ -59,7 +59,7 @@ async def test_disconnected_gateway_does_not_reclaim_a_host(
 ) -> None:
     monkeypatch.setattr("executors.agent.ssh_gateway.RETRY_S", 0.1)
 
-    async with site(server, tmp_path) as one:
+    async with run_ssh_gateway(server, tmp_path) as one:
         other, before = await taken_by_another(one), one.gateway.hosts["h1"].agent
         one.cluster.is_disconnected = True
         one.proxy.cut()
@@ -80,9 +80,9 @@ async def test_an_agent_that_lost_the_host_is_followed_by_another_and_the_job_di
 ) -> None:
     monkeypatch.setattr("executors.agent.ssh_gateway.RETRY_S", 0.1)
 
-    async with site(server, tmp_path) as one:
+    async with run_ssh_gateway(server, tmp_path) as one:
         other = await taken_by_another(one)
-        one.assign_job("w1", program(GAMES))
+        one.assign_job("w1", build_python_template(GAMES))
         await one.wait_for_work_status("w1")
         assert one.cluster.state.work["w1"].attempts == 1
         assert owner(one) > other
@@ -93,8 +93,8 @@ def replace_gateway(host: settings.Host, gateway: str) -> settings.Host:
 
 
 async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", program(WAIT))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_python_template(WAIT))
         await one.wait_for_output(job.job, "up")
         post = one.gateway.hosts["h1"]
         post.agent.resources.state_db._execute_write("update attempt set boot_id = 'before'")
@@ -106,8 +106,8 @@ async def test_rebooted_host_has_no_earlier_state(server: Sshd, tmp_path: Path) 
 
 
 async def test_disabled_host_stops_its_jobs_and_leaves(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", program(KEEPS_A_PART))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_python_template(KEEPS_A_PART))
         await one.wait_for_output(job.job, "up")
         fields = {f: getattr(one.host, f) for f in one.host.__struct_fields__}
         one.cluster.change_setting("host/h1", settings.Host(**{**fields, "enabled": False}))
@@ -120,8 +120,8 @@ async def test_disabled_host_stops_its_jobs_and_leaves(server: Sshd, tmp_path: P
 
 
 async def test_host_does_not_leave_if_its_jobs_could_not_be_stopped(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", program(STUBBORN))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_python_template(STUBBORN))
         await one.wait_for_output(job.job, "up")
         driver = one.gateway.hosts["h1"].driver
         one.proxy.closed = True
@@ -153,15 +153,15 @@ async def test_a_host_whose_agent_cannot_be_made_keeps_no_connection(
 
     monkeypatch.setattr(Gateway, "_create_host_agent", fails)
 
-    async with site(server, tmp_path):
+    async with run_ssh_gateway(server, tmp_path):
         assert [bool(driver._connection._link.broken) for driver in drivers] == [True, False]
 
 
 async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path, SshOptions(jobs=1)) as one:
-        first = one.assign_job("w1", pulse(tmp_path / "go"))
+    async with run_ssh_gateway(server, tmp_path, SshOptions(jobs=1)) as one:
+        first = one.assign_job("w1", build_progress_template(tmp_path / "go"))
         await one.wait_for_output(first.job, "beat")
-        second = one.assign_job("w2", program(GAMES))
+        second = one.assign_job("w2", build_python_template(GAMES))
         beats = len(one.cluster.beats)
         await wait_until_async(lambda: len(one.cluster.beats) >= beats + 5)
         assert one.cluster.state.jobs[second.job].actual is Actual.PENDING
@@ -181,5 +181,5 @@ async def test_a_defect_in_serving_a_host_is_logged_and_the_host_is_served_again
 
     monkeypatch.setattr(Gateway, "_create_host_agent", fails_once)
 
-    async with site(server, tmp_path):
+    async with run_ssh_gateway(server, tmp_path):
         assert "event=host_fault host=h1" in caplog.text

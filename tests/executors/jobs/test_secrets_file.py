@@ -11,7 +11,7 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs import secrets_file
 from executors.text.files import InvalidTextError
 from statemachine.schema.work import WorkStatus
-from tests.executors.agents import OPTIONS, node, program
+from tests.executors.agents import OPTIONS, build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
 
 CLEAN = "KEY=s3cret#1\nURL=https://example.org/?a=b\n"
@@ -66,8 +66,8 @@ open("result.json", "w").write(json.dumps({"metrics": {"length": len(os.environ[
     file.touch(mode=0o600)
     file.write_text("KEY=s3cret#1\n")
 
-    async with node(tmp_path / "node", options=replace(OPTIONS, program_env_file=file)) as one:
-        one.assign_job(program(code))
+    async with run_agent_node(tmp_path / "node", options=replace(OPTIONS, program_env_file=file)) as one:
+        one.assign_job(build_python_template(code))
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").metrics == {"length": "8"}
         written = [path for path in one.data_dir.rglob("*") if path.is_file()]
@@ -83,7 +83,7 @@ def test_a_template_that_is_tried_on_a_node_gets_them_too(tmp_path: Path) -> Non
     file = tmp_path / "programs.env"
     file.touch(mode=0o600)
     file.write_text("KEY=s3cret#1\n")
-    asks = program("import os; print(len(os.environ['KEY']), 'games')", summary="(?P<games>[0-9]+) games")
+    asks = build_python_template("import os; print(len(os.environ['KEY']), 'games')", summary="(?P<games>[0-9]+) games")
     assert Trial(tmp_path / "a", asks, {}, {}, program_env_file=file).run().counts == {"games": 8}
     file.chmod(0o640)
     with pytest.raises(TrialError, match="chmod 600"):

@@ -15,7 +15,7 @@ from executors.machine.preemption_notice import PreemptionNoticePoller
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
-from tests.executors.agents import KEEPS_A_PART, OPTIONS, node, program
+from tests.executors.agents import KEEPS_A_PART, OPTIONS, build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
 
 
@@ -94,13 +94,13 @@ async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_la
 
     notice = PreemptionNoticePoller(hours=OwnerHours("20:00-08:00"), now=lambda: now[0])
     options = replace(OPTIONS, notice=notice, notice_every_s=0.05, upkeep_every_s=0.05)
-    async with node(tmp_path / "n1", options=options) as one:
+    async with run_agent_node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
         assert "Mon 20:00" in cluster.state.peers["n1"].facts.not_ready, "it joins without taking work"
         now[0] = at("Mon 21:00")
         await wait_until_async(lambda: not cluster.state.peers["n1"].facts.not_ready)
-        cluster.change_setting("template/counts", program(COUNTS))
-        cluster.change_setting("template/part", program(KEEPS_A_PART))
+        cluster.change_setting("template/counts", build_python_template(COUNTS))
+        cluster.change_setting("template/part", build_python_template(KEEPS_A_PART))
         cluster.add_work("counts", "counts")
         cluster.add_work("part", "part", work_type="selfplay")
         for work in ("counts", "part"):

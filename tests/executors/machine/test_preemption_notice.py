@@ -27,7 +27,7 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PREEMPTED
 from statemachine.schema.work import WorkStatus
 from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
-from tests.executors.agents import KEEPS_A_PART, OPTIONS, WAIT, node, program
+from tests.executors.agents import KEEPS_A_PART, OPTIONS, WAIT, build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
 
 
@@ -289,10 +289,10 @@ async def test_notice_stops_jobs_keeps_their_results_and_blocks_new_work(tmp_pat
     file = tmp_path / "terminate"
 
     options = replace(OPTIONS, notice=PreemptionNoticePoller(file), notice_every_s=0.05)
-    async with node(tmp_path / "n1", options=options) as one:
+    async with run_agent_node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
-        cluster.change_setting("template/counts", program(COUNTS))
-        cluster.change_setting("template/part", program(KEEPS_A_PART))
+        cluster.change_setting("template/counts", build_python_template(COUNTS))
+        cluster.change_setting("template/part", build_python_template(KEEPS_A_PART))
         cluster.add_work("counts", "counts")
         cluster.add_work("part", "part", work_type="selfplay")
         cluster.add_work("late", "counts")
@@ -327,9 +327,9 @@ async def test_a_program_that_does_not_end_in_half_of_the_time_left_is_ended_and
     stubborn = "import signal, time; signal.signal(15, signal.SIG_IGN); open('checkpoint/at', 'w').write('5'); " + WAIT
 
     options = replace(OPTIONS, notice=Short(file), notice_every_s=0.05)
-    async with node(tmp_path / "n1", options=options) as one:
+    async with run_agent_node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
-        cluster.change_setting("template/stubborn", replace_struct(program(stubborn), grace_ms=600_000))
+        cluster.change_setting("template/stubborn", replace_struct(build_python_template(stubborn), grace_ms=600_000))
         cluster.add_work("w", "stubborn")
         job = cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
@@ -343,7 +343,7 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
 
     full = FreeSpaceThreshold(percent=101.0, free_bytes=2**62)
     options = replace(OPTIONS, notice=PreemptionNoticePoller(file), notice_every_s=0.01, disk_floor=full)
-    async with node(tmp_path / "n1", options=options) as one:
+    async with run_agent_node(tmp_path / "n1", options=options) as one:
         tell, told = one.agent.heartbeat.tell, []
         one.agent.heartbeat.tell = lambda facts, *more: told.append(facts.not_ready) or tell(facts, *more)
         file.write_text("soon")
@@ -354,7 +354,7 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
 
 
 async def test_finished_agent_uploads_nothing_and_stops_immediately(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         one.agent.runtime.preemption_notice = "soon"
         await one.crash()
         await asyncio.wait_for(one.agent.stop(stop_jobs=True), 10)

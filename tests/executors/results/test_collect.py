@@ -23,7 +23,7 @@ from executors.types import Progress
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import OutputRule, Template
-from tests.executors.agents import node, program
+from tests.executors.agents import build_python_template, run_agent_node
 from tests.support.waiting import wait_until_async
 
 
@@ -283,8 +283,8 @@ def plays(games: int, pace_s: float) -> str:
 
 
 async def test_what_a_script_left_is_counted_stored_and_registered_with_its_result(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = one.assign_job(program(plays(5, 0), outputs=(GAMES,)), work_type="selfplay")
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(build_python_template(plays(5, 0), outputs=(GAMES,)), work_type="selfplay")
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").counts == {"games": 5}
         (output,) = one.cluster.state.jobs[job.job].outputs
@@ -293,8 +293,8 @@ async def test_what_a_script_left_is_counted_stored_and_registered_with_its_resu
 
 
 async def test_games_that_a_program_only_prints_are_those_of_its_file(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        template = program(
+    async with run_agent_node(tmp_path) as one:
+        template = build_python_template(
             "open('out/a.bin', 'w').write('x'); print('played 740 games')",
             outputs=(OutputRule("*.bin", "games"),),
             summary="played (?P<games>[0-9]+) games",
@@ -306,8 +306,10 @@ async def test_games_that_a_program_only_prints_are_those_of_its_file(tmp_path: 
 
 
 async def test_script_progress_is_reported_and_a_stop_keeps_partial_results(tmp_path: Path) -> None:
-    async with node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
-        job = one.assign_job(program(plays(10_000, 0.01), outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
+    async with run_agent_node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
+        job = one.assign_job(
+            build_python_template(plays(10_000, 0.01), outputs=(GAMES,), progress=COUNTS), work_type="selfplay"
+        )
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         assert one.cluster.state.jobs[job.job].total == {"games": 10_000}
         one.cluster.apply_commands(StopJob(job.job, job.fence, "the test has seen enough"))
@@ -318,17 +320,19 @@ async def test_script_progress_is_reported_and_a_stop_keeps_partial_results(tmp_
 
 
 async def test_a_script_that_made_nothing_fails_although_it_exits_with_0(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = one.assign_job(program("print('500 games, all fine')", outputs=(GAMES,)), work_type="selfplay")
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(
+            build_python_template("print('500 games, all fine')", outputs=(GAMES,)), work_type="selfplay"
+        )
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].error_class == "no_output")
         assert "games_*.jsonl" in one.cluster.state.jobs[job.job].error
 
 
 async def test_an_adopted_script_goes_on_being_watched(tmp_path: Path) -> None:
-    async with node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
+    async with run_agent_node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
         gate = tmp_path / "gate"
         script = plays(60, 0) + f"        while number == 30 and not os.path.exists({str(gate)!r}): time.sleep(0.01)\n"
-        job = one.assign_job(program(script, outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
+        job = one.assign_job(build_python_template(script, outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         await one.crash()
         await one.restart_agent()

@@ -11,7 +11,7 @@ from executors.agent.state_db import StateDb
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore, metadata_path
 from tests.executors.agent.test_node_facts import EAGER
-from tests.executors.agents import node
+from tests.executors.agents import run_agent_node
 from tests.support.waiting import wait_until_async
 
 CURRENT = "memory"
@@ -47,7 +47,7 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
         state_db.close()
 
     async def go() -> None:
-        async with node(tmp_path, options=EAGER, cluster_id=CURRENT):
+        async with run_agent_node(tmp_path, options=EAGER, cluster_id=CURRENT):
             await wait_until_async(lambda: blobs.path(digest) is None and StoreOwnership(blobs).read_owner() == CURRENT)
 
     asyncio.run(go())

@@ -48,7 +48,7 @@ class Raw:
         self.reader = reader
         self.writer = writer
 
-    def say(self, data: bytes | str) -> None:
+    def send_bytes(self, data: bytes | str) -> None:
         self.writer.write(data.encode() if isinstance(data, str) else data)
 
     async def answer(self, *, head: bool = False) -> Answer:
@@ -96,7 +96,7 @@ class Port:
 
     async def ask(self, request: bytes | str, *, head: bool = False) -> Answer:
         raw = await self.open()
-        raw.say(request)
+        raw.send_bytes(request)
         return await raw.answer(head=head)
 
 
@@ -178,7 +178,7 @@ class TestWhatIsNoRequest:
     ) -> None:
         before = replica.machine.index
         raw = await port.open()
-        raw.say(request_)
+        raw.send_bytes(request_)
         answer = await raw.answer()
         assert answer.problem == expected
         assert await raw.ended() == b""
@@ -188,28 +188,28 @@ class TestWhatIsNoRequest:
 
     async def test_a_header_without_end_is_not_collected(self, port: Port) -> None:
         raw = await port.open()
-        raw.say(f"{GET}x: ")
+        raw.send_bytes(f"{GET}x: ")
         for _ in range(100):
-            raw.say(b"a" * 65_536)
+            raw.send_bytes(b"a" * 65_536)
         assert (await raw.answer()).problem == (431, "headers_too_large")
 
     async def test_trailers_without_end_are_not_collected(self, port: Port) -> None:
         raw = await port.open()
-        raw.say(f"{ADD}transfer-encoding: chunked\r\n\r\n2\r\n{{}}\r\n0\r\n")
-        raw.say("".join(f"x{n}: y\r\n" for n in range(200)))
+        raw.send_bytes(f"{ADD}transfer-encoding: chunked\r\n\r\n2\r\n{{}}\r\n0\r\n")
+        raw.send_bytes("".join(f"x{n}: y\r\n" for n in range(200)))
         assert (await raw.answer()).problem == (431, "headers_too_large")
 
 
 class TestWhatIsUnusual:
     async def test_http_1_0_is_answered_and_closed(self, port: Port) -> None:
         raw = await port.open()
-        raw.say("GET /ready HTTP/1.0\r\n\r\n")
+        raw.send_bytes("GET /ready HTTP/1.0\r\n\r\n")
         assert (await raw.answer()).status == 200
         assert await raw.ended() == b""
 
     async def test_an_upgrade_that_is_offered_is_not_taken_up(self, port: Port) -> None:
         raw = await port.open()
-        raw.say(f"{GET}connection: upgrade, http2-settings\r\nupgrade: h2c\r\nhttp2-settings: AAA\r\n\r\n")
+        raw.send_bytes(f"{GET}connection: upgrade, http2-settings\r\nupgrade: h2c\r\nhttp2-settings: AAA\r\n\r\n")
         assert (await raw.answer()).status == 200
         assert await raw.ended() == b""
 
@@ -222,10 +222,10 @@ class TestWhatIsUnusual:
 
     async def test_pipelined_requests_are_answered_in_order_up_to_a_limit(self, port: Port) -> None:
         raw = await port.open()
-        raw.say(f"{GET}\r\nGET /status HTTP/1.1\r\nhost: x\r\n\r\nGET /nowhere HTTP/1.1\r\nhost: x\r\n\r\n")
+        raw.send_bytes(f"{GET}\r\nGET /status HTTP/1.1\r\nhost: x\r\n\r\nGET /nowhere HTTP/1.1\r\nhost: x\r\n\r\n")
         assert [(await raw.answer()).status for _ in range(3)] == [200, 200, 404]
         flood = await port.open()
-        flood.say(f"{GET}\r\n" * 50)
+        flood.send_bytes(f"{GET}\r\n" * 50)
         # One request is being processed and four are queued.
         assert [(await flood.answer()).status for _ in range(5)] == [200] * 5
         assert (await flood.answer()).problem == (429, "busy")
@@ -234,7 +234,7 @@ class TestWhatIsUnusual:
 
     async def test_a_bad_request_after_good_ones_takes_no_answer_from_them(self, port: Port) -> None:
         raw = await port.open()
-        raw.say(f"{GET}\r\n{GET}\r\nthis is no request\r\n\r\n{GET}\r\n")
+        raw.send_bytes(f"{GET}\r\n{GET}\r\nthis is no request\r\n\r\n{GET}\r\n")
         assert [(await raw.answer()).status for _ in range(2)] == [200, 200]
         assert (await raw.answer()).problem == (400, "invalid")
         assert await raw.ended() == b""
@@ -242,25 +242,25 @@ class TestWhatIsUnusual:
     async def test_head_of_everything_has_no_body(self, port: Port) -> None:
         for path in ("/status", "/nowhere", "/openapi.json"):
             raw = await port.open()
-            raw.say(f"HEAD {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
+            raw.send_bytes(f"HEAD {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
             assert (await raw.answer(head=True)).status in (200, 404)
             assert await raw.ended() == b""
 
     async def test_a_body_that_is_announced_is_asked_for_or_refused(self, port: Port) -> None:
         raw = await port.open()
         body = b'{"work_type": "export", "work_id": "late"}'
-        raw.say(f"{ADD}expect: 100-continue\r\ncontent-length: {len(body)}\r\n\r\n")
+        raw.send_bytes(f"{ADD}expect: 100-continue\r\ncontent-length: {len(body)}\r\n\r\n")
         assert (await raw.answer()).status == 100
-        raw.say(body)
+        raw.send_bytes(body)
         assert (await raw.answer()).status == 200
         raw = await port.open()
-        raw.say(f"{ADD}expect: 100-continue\r\ncontent-length: 99999999\r\n\r\n")
+        raw.send_bytes(f"{ADD}expect: 100-continue\r\ncontent-length: 99999999\r\n\r\n")
         assert (await raw.answer()).problem == (413, "too_large")
         assert await raw.ended() == b""
 
     async def test_a_client_that_only_half_closes_is_answered(self, port: Port) -> None:
         raw = await port.open()
-        raw.say(f"{GET}connection: close\r\n\r\n")
+        raw.send_bytes(f"{GET}connection: close\r\n\r\n")
         raw.writer.write_eof()
         assert (await raw.answer()).status == 200
 
@@ -272,10 +272,10 @@ class TestSlowAndSilent:
         raw = await port.open()
         await wait_for_server(lambda: port.connections.open)
         if reused:
-            raw.say(f"{GET}\r\n")
+            raw.send_bytes(f"{GET}\r\n")
             await raw.answer()
         port.advance((LIMITS.idle_s if reused else LIMITS.head_s) - 1)
-        raw.say("GET /status HT")
+        raw.send_bytes("GET /status HT")
         await port.received(b"/status")
         port.advance(LIMITS.head_s - 1)
         assert not port.connections.refusals
@@ -288,7 +288,7 @@ class TestSlowAndSilent:
     async def test_a_body_that_trickles_is_ended_and_changes_nothing(self, port: Port, replica: MemoryReplica) -> None:
         before = replica.machine.index
         raw = await port.open()
-        raw.say(f'{ADD}content-length: 5000\r\n\r\n{{"work_type"')
+        raw.send_bytes(f'{ADD}content-length: 5000\r\n\r\n{{"work_type"')
         await port.received(b"/work/add")
         port.advance(LIMITS.body_grace_s)
         assert not port.connections.refusals
@@ -304,9 +304,9 @@ class TestSlowAndSilent:
         monkeypatch.setattr(module, "SWEEP_INTERVAL_S", 0.005)
         silent = await port.open()
         blank = await port.open()
-        blank.say("\r\n")
+        blank.send_bytes("\r\n")
         served = await port.open()
-        served.say(f"{GET}\r\n")
+        served.send_bytes(f"{GET}\r\n")
         await served.answer()
         port.now += LIMITS.head_s + 1
         for raw in (silent, blank):
@@ -318,7 +318,7 @@ class TestSlowAndSilent:
 
     async def test_connection_flood_does_not_block_other_clients(self, port: Port) -> None:
         busy = await port.open()
-        busy.say("GET /events?since=-1&follow=true HTTP/1.1\r\nhost: x\r\n\r\n")
+        busy.send_bytes("GET /events?since=-1&follow=true HTTP/1.1\r\nhost: x\r\n\r\n")
         await busy.answer()
         for _ in range(100):
             await port.open()
@@ -334,7 +334,7 @@ class TestSlowAndSilent:
         replica.run(*(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500)))
         raw = await port.open()
         raw.writer.transport.pause_reading()
-        raw.say(f"GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\nconnection: {connection}\r\n\r\n")
+        raw.send_bytes(f"GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\nconnection: {connection}\r\n\r\n")
         await wait_for_server(lambda: port.connections.idle)
         port.advance(0)
         port.advance(LIMITS.unread_s)
@@ -350,7 +350,7 @@ class TestTogether:
             for _ in range(4):
                 raw = await port.open()
                 raw.writer.transport.pause_reading()
-                raw.say("GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\n\r\n")
+                raw.send_bytes("GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\n\r\n")
             await wait_for_server(lambda: len(port.connections.idle) == 4)
             port.advance(0)
             assert port.connections.refusals == {"too_much_unread": 3}
@@ -363,7 +363,7 @@ class TestTogether:
             before = replica.machine.index
             slow = [await port.open() for _ in range(3)]
             for raw in slow:
-                raw.say(f"{ADD}content-length: 200001\r\n\r\n".encode() + b" " * 200_000)
+                raw.send_bytes(f"{ADD}content-length: 200001\r\n\r\n".encode() + b" " * 200_000)
             answers = [asyncio.ensure_future(raw.answer()) for raw in slow]
             done, _ = await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
             assert (await done.pop()).problem == (429, "busy")

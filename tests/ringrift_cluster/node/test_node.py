@@ -44,7 +44,7 @@ from ringrift_cluster.node.parts import AgentComponent, BackgroundTasks
 from ringrift_cluster.node.role import NodeRole
 from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.raft.errors import VoterRemoved
-from tests.executors.agents import OPTIONS, WAIT, node, program, strays_of
+from tests.executors.agents import OPTIONS, WAIT, build_python_template, list_job_pids, run_agent_node
 from tests.ringrift_cluster.node.patched_node import PatchedNode, hang_in_leadership, hang_on_disk, write_to_terminal
 from tests.support.memory_replica import MemoryReplica
 from tests.support.messages import mentions, naming
@@ -346,12 +346,12 @@ def test_a_signal_to_leave_outweighs_a_restart_that_was_ordered_before_it(one: N
 
 def test_jobs_of_an_earlier_process_are_stopped_although_the_node_never_learnt_its_cluster(tmp_path: Path) -> None:
     async def go() -> None:
-        async with node(tmp_path) as before:
-            before.cluster.setting("template/t", program(WAIT))
-            before.cluster.add("w", "t")
-            await before.says(before.cluster.place("w", "n1").job, "up")
+        async with run_agent_node(tmp_path) as before:
+            before.cluster.change_setting("template/t", build_python_template(WAIT))
+            before.cluster.add_work("w", "t")
+            await before.wait_for_output(before.cluster.place_work("w", "n1").job, "up")
             await before.crash()
-            assert strays_of(tmp_path)
+            assert list_job_pids(tmp_path)
 
             def hire(cluster_id: str) -> Agent:
                 assert cluster_id == ""
@@ -366,7 +366,7 @@ def test_jobs_of_an_earlier_process_are_stopped_although_the_node_never_learnt_i
             await asyncio.sleep(0)
             await executor.stop(stop_jobs=True)
             await life
-            assert not strays_of(tmp_path)
+            assert not list_job_pids(tmp_path)
 
     asyncio.run(asyncio.wait_for(go(), 40))
 
@@ -396,9 +396,9 @@ def test_a_node_that_ends_in_a_terminal_tells_how_to_end_its_jobs(tmp_path: Path
         return output.decode()
 
     assert mentions(ended(), 1, "--stop-jobs")
-    assert strays_of(tmp_path)
+    assert list_job_pids(tmp_path)
     assert "--stop-jobs" not in ended("--stop-jobs")
-    assert not strays_of(tmp_path)
+    assert not list_job_pids(tmp_path)
     os.close(screen)
     os.close(terminal)
 

@@ -18,7 +18,7 @@ from executors.agent.artifacts import object_store
 from executors.agent.artifacts.object_store import OWNER_OBJECT, Bucket, S3ObjectStore, StoreError, StoreMisconfigured
 from executors.storage.store import FileTooLarge
 from tests.support import s3
-from tests.support.storage_nodes import brought
+from tests.support.storage_nodes import resume_download
 
 DATA = os.urandom(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
@@ -47,9 +47,9 @@ def test_a_file_is_put_found_listed_and_deleted(place: Bucket, tmp_path: Path) -
     async def go() -> None:
         store = S3ObjectStore(place, "c1")
         assert store.name == f"store:ours/{place.prefix}"
-        assert not await brought(store, DIGEST, target, len(DATA))
+        assert not await resume_download(store, DIGEST, target, len(DATA))
         await store.put(DIGEST, source)
-        assert await brought(store, DIGEST, target, len(DATA))
+        assert await resume_download(store, DIGEST, target, len(DATA))
         assert target.read_bytes() == DATA
         assert await listed(store) == [DIGEST]
         await store.delete(DIGEST)
@@ -69,7 +69,7 @@ def test_multipart_upload_is_atomic(place: Bucket, tmp_path: Path, monkeypatch: 
     async def go() -> None:
         store = S3ObjectStore(place, "c1")
         await store.put(digest, source)
-        assert await brought(store, digest, tmp_path / "target", len(data))
+        assert await resume_download(store, digest, tmp_path / "target", len(data))
 
     asyncio.run(go())
     assert (tmp_path / "target").read_bytes() == data
@@ -123,7 +123,7 @@ def test_data_beyond_the_expected_size_is_rejected(place: Bucket, tmp_path: Path
         store = S3ObjectStore(place, "c1")
         await store.put(DIGEST, tmp_path / "source")
         with pytest.raises(FileTooLarge):
-            await brought(store, DIGEST, tmp_path / "target", len(DATA) - 1)
+            await resume_download(store, DIGEST, tmp_path / "target", len(DATA) - 1)
 
     asyncio.run(go())
 
@@ -150,7 +150,7 @@ def test_errors_are_one_line_and_omit_the_credentials(
 
     async def failing(place: Bucket) -> str:
         with pytest.raises(StoreError) as caught:
-            await brought(S3ObjectStore(place, "c1"), DIGEST, tmp_path / "target", 0)
+            await resume_download(S3ObjectStore(place, "c1"), DIGEST, tmp_path / "target", 0)
         return str(caught.value)
 
     for place in (Bucket("ours", "", closed, credentials=keys), Bucket("nowhere", "", url, credentials=keys)):

@@ -18,7 +18,7 @@ from executors.storage.fetch import ArtifactDownloader, FetchFailed
 from executors.storage.store import BlobStore
 from tests.support import s3
 from tests.support.slow_s3 import SlowBucket, slow_bucket
-from tests.support.storage_nodes import brought
+from tests.support.storage_nodes import resume_download
 
 pytest.importorskip("obstore", reason="obstore (ringrift-cluster[s3]) is not installed")
 
@@ -51,7 +51,7 @@ def impatient_store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
 def test_download_has_no_time_limit_while_bytes_arrive(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     bucket.step_bytes, bucket.pause_s = 100_000, 0.08  # 1.2 s in total, more than twice the inactivity timeout.
-    assert asyncio.run(brought(impatient_store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
+    assert asyncio.run(resume_download(impatient_store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
     assert (tmp_path / "target").read_bytes() == DATA
     # A busy machine may cause one timeout; a limit on the total duration would interrupt the download repeatedly.
     assert sum(one.startswith("GET bytes") for one in bucket.asked) <= 1
@@ -63,7 +63,7 @@ def test_download_resumes_after_any_number_of_interruptions(
 ) -> None:
     bucket.objects[KEY] = DATA
     bucket.breaks = [300_000] * 4
-    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", size_bytes))
+    assert asyncio.run(resume_download(store(bucket, tmp_path), DIGEST, tmp_path / "target", size_bytes))
     assert (tmp_path / "target").read_bytes() == DATA
     assert sum(one.startswith("GET bytes") for one in bucket.asked) == 4
 
@@ -75,10 +75,10 @@ def test_stalled_download_times_out_and_the_next_one_resumes(bucket: SlowBucket,
     bucket.silent_after = 0
     target.write_bytes(DATA[:1_000_000])
     with pytest.raises(StoreError):
-        asyncio.run(brought(impatient_store(bucket, tmp_path), DIGEST, target, len(DATA)))
+        asyncio.run(resume_download(impatient_store(bucket, tmp_path), DIGEST, target, len(DATA)))
     assert target.read_bytes() == DATA[:1_000_000]
     bucket.silent_after = None
-    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, target, len(DATA)))
+    assert asyncio.run(resume_download(store(bucket, tmp_path), DIGEST, target, len(DATA)))
     assert target.read_bytes() == DATA
     assert bucket.asked[-1].startswith("GET bytes=1000000-")
 
@@ -87,7 +87,7 @@ def test_stalled_download_times_out_and_the_next_one_resumes(bucket: SlowBucket,
 def test_local_data_is_reused_unless_it_is_too_long(here: bytes, bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     (tmp_path / "target").write_bytes(here)
-    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
+    assert asyncio.run(resume_download(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
     assert (tmp_path / "target").read_bytes() == DATA
 
 
@@ -153,7 +153,7 @@ def test_requests_to_the_bucket_go_through_the_proxy_of_the_environment_unless_i
     with slow_bucket() as proxy:
         monkeypatch.setenv("http_proxy", proxy.url)
         monkeypatch.setenv("no_proxy", excepted)
-        assert not asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
+        assert not asyncio.run(resume_download(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
         assert [name for name, one in (("proxy", proxy), ("bucket", bucket)) if one.asked] == [asked]
 
 

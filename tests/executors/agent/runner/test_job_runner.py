@@ -16,14 +16,22 @@ from statemachine.commands.work import CancelWork
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
-from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, node, program, strays_of
+from tests.executors.agents import (
+    GAMES,
+    KEEPS_A_PART,
+    STUBBORN,
+    WAIT,
+    build_python_template,
+    list_job_pids,
+    run_agent_node,
+)
 from tests.support.waiting import wait_until_async
 
 
 async def test_a_job_completes_and_its_output_is_in_the_store_under_its_digest(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         job = one.assign_job(
-            program(GAMES, require_outputs=("games",), require_counts=("games",)), work_type="selfplay"
+            build_python_template(GAMES, require_outputs=("games",), require_counts=("games",)), work_type="selfplay"
         )
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work = one.cluster.work("w")
@@ -53,8 +61,8 @@ told["dirs"] = sorted(d for d in os.listdir(os.environ["RINGRIFT_JOB_DIR"]) if o
 open("result.json", "w").write(json.dumps({"metrics": {"told": json.dumps(told, sort_keys=True)}}))
 """
 
-    async with node(tmp_path) as one:
-        job = one.assign_job(program(code), params={"games": "50"})
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(build_python_template(code), params={"games": "50"})
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert json.loads(one.cluster.work("w").metrics["told"]) == {
             "job": "w.1", "fence": job.fence, "params": {"games": "50"}, "gpus": [], "id": "w", "seed": True,
@@ -75,8 +83,8 @@ FAILING = [
 async def test_failure_is_reported_with_its_class_and_final_output(
     tmp_path: Path, code: str, error_class: str, words: str
 ) -> None:
-    async with node(tmp_path) as one:
-        job = one.assign_job(program(code))
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(build_python_template(code))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == error_class
@@ -89,7 +97,7 @@ async def test_failure_is_reported_with_its_class_and_final_output(
     [("bad", "{missing}"), ("absent", "/no/such/program")],
 )
 async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, words: str) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         one.cluster.change_setting("template/bad", Template(argv=("{python}", "{missing}")))
         one.cluster.change_setting("template/absent", Template(argv=("/no/such/program",)))
         one.cluster.add_work("w", template)
@@ -101,8 +109,8 @@ async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, w
 
 
 async def test_stopped_job_without_partial_results_is_requeued(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = await one.runs(WAIT)
+    async with run_agent_node(tmp_path) as one:
+        job = await one.start_program(WAIT)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.RUNNING)
         one.cluster.apply_commands(StopJob(job.job, job.fence, "make room"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
@@ -112,51 +120,51 @@ async def test_stopped_job_without_partial_results_is_requeued(tmp_path: Path) -
 
 
 async def test_stopped_job_with_partial_results_completes_as_stopped(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = await one.runs(KEEPS_A_PART)
+    async with run_agent_node(tmp_path) as one:
+        job = await one.start_program(KEEPS_A_PART)
         one.cluster.apply_commands(StopJob(job.job, job.fence, "make room"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[job.job].counts == {"games": 2}
 
 
 async def test_a_cancelled_item_ends_its_process_and_publishes_nothing(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        await one.runs(STUBBORN, grace_ms=100)
+    async with run_agent_node(tmp_path) as one:
+        await one.start_program(STUBBORN, grace_ms=100)
         one.cluster.apply_commands(CancelWork("w", "not needed"))
         await wait_until_async(lambda: not one.agent.runners)
-        await wait_until_async(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not list_job_pids(tmp_path))
         assert one.cluster.work("w").status is WorkStatus.CANCELLED
 
 
 async def test_a_job_over_its_limit_is_stopped_and_fails_as_timeout(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = one.assign_job(program(WAIT), timeout_ms=300)
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(build_python_template(WAIT), timeout_ms=300)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "timeout"
 
 
 async def test_a_job_that_was_taken_away_is_killed_and_forgotten(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = await one.runs(STUBBORN)
+    async with run_agent_node(tmp_path) as one:
+        job = await one.start_program(STUBBORN)
         one.cluster.apply_commands(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         await wait_until_async(lambda: not one.agent.runners)
-        await wait_until_async(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not list_job_pids(tmp_path))
 
 
 async def test_a_shim_that_is_killed_takes_its_program_with_it_and_is_reported(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = await one.runs(STUBBORN)
+    async with run_agent_node(tmp_path) as one:
+        job = await one.start_program(STUBBORN)
         process = process_control.find_shim(one.folder(job.job), host.boot_id())
         assert process is not None
         os.kill(process.pid, signal.SIGKILL)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert one.cluster.state.jobs[job.job].error_class == "infrastructure"
-        await wait_until_async(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not list_job_pids(tmp_path))
 
 
 async def test_a_report_whose_answer_was_lost_counts_once(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        one.cluster.change_setting("template/t", program(GAMES))
+    async with run_agent_node(tmp_path) as one:
+        one.cluster.change_setting("template/t", build_python_template(GAMES))
         one.cluster.add_work("w", "t", work_type="selfplay")
         one.cluster.responses_to_lose = 2
         one.cluster.place_work("w", "n1")
@@ -175,8 +183,8 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
 
     monkeypatch.setattr(StateDb, "handle", full)
 
-    async with node(tmp_path) as one:
-        one.assign_job(program(WAIT))
+    async with run_agent_node(tmp_path) as one:
+        one.assign_job(build_python_template(WAIT))
         told: list[FailJob] = []
 
         def failed() -> bool:
@@ -184,7 +192,7 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
             return bool(told)
 
         await wait_until_async(failed)
-        await wait_until_async(lambda: not strays_of(tmp_path))
+        await wait_until_async(lambda: not list_job_pids(tmp_path))
         assert not process_control.is_process_alive(started[0], host.boot_id())
         assert told[0].error_class == "infrastructure"
         assert "disk-marker" in told[0].error
@@ -198,8 +206,8 @@ async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
 
     monkeypatch.setattr(StateDb, "record_start_intent", full)
 
-    async with node(tmp_path) as one:
-        job = one.assign_job(program(WAIT))
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(build_python_template(WAIT))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"
@@ -207,8 +215,8 @@ async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
 
 
 async def test_a_shim_that_cannot_write_how_the_program_ended_says_why(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = one.assign_job(program("import os; os.mkdir('exit.json')"))
+    async with run_agent_node(tmp_path) as one:
+        job = one.assign_job(build_python_template("import os; os.mkdir('exit.json')"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"

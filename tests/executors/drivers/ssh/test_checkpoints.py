@@ -14,8 +14,8 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.types import PeerFacts
 from tests.executors import hosts
 from tests.executors.agent.runner.steps.test_checkpoint_replication import RESUMES, enable, events, kept, save
-from tests.executors.agents import program
-from tests.executors.hosts import site
+from tests.executors.agents import build_python_template
+from tests.executors.hosts import run_ssh_gateway
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
@@ -24,11 +24,11 @@ async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_i
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, feature_level=4))
-    async with site(server, tmp_path) as gateway:
+    async with run_ssh_gateway(server, tmp_path) as gateway:
         cluster, directory = gateway.cluster, gateway.root / "c1/h1/checkpoints/w"
         cluster.apply_commands(JoinPeer("gate", 2, "boot", "follower", "http://gate:1", PeerFacts(feature_level=4)))
         enable(cluster)
-        job = gateway.assign_job("w", program(RESUMES))
+        job = gateway.assign_job("w", build_python_template(RESUMES))
         await gateway.wait_for_output(job.job, "up")
         await save(cluster, directory, "1")
         await gateway.crash()

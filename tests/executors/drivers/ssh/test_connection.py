@@ -21,7 +21,7 @@ from executors.drivers.ssh.connection import RemoteError, SshConnection, SshLimi
 from executors.drivers.ssh.login import HostUnreachable, SshTarget, UntrustedHost
 from executors.machine.host import HostClock
 from executors.storage.limits import PeerBackoff, RateLimiter
-from tests.executors.hosts import door
+from tests.executors.hosts import build_ssh_target
 from tests.support.sshd import Sshd
 
 
@@ -43,7 +43,7 @@ async def test_a_host_that_cannot_be_trusted_or_used_is_unreachable_with_the_rea
     (server.directory / "authorized").chmod(0o644)
 
     with pytest.raises(HostUnreachable, match=named) as caught:
-        await SshConnection.open(change(door(server, tmp_path), server))
+        await SshConnection.open(change(build_ssh_target(server, tmp_path), server))
     assert caught.type is error
 
 
@@ -52,14 +52,14 @@ async def test_a_port_without_a_server_is_named(server: Sshd, tmp_path: Path) ->
         reserved.bind(("127.0.0.1", 0))
         port = reserved.getsockname()[1]
         with pytest.raises(HostUnreachable, match=f"{port}.*{os.strerror(errno.ECONNREFUSED)}"):
-            await SshConnection.open(replace(door(server, tmp_path), port=port))
+            await SshConnection.open(replace(build_ssh_target(server, tmp_path), port=port))
 
 
 async def test_a_host_key_of_the_known_hosts_file_is_taken(server: Sshd, tmp_path: Path) -> None:
     known = tmp_path / "known"
     known.write_text(f"[127.0.0.1]:{server.port} {server.host_key}\n")
 
-    link = await SshConnection.open(replace(door(server, tmp_path), host_key="", known_hosts=known))
+    link = await SshConnection.open(replace(build_ssh_target(server, tmp_path), host_key="", known_hosts=known))
     assert (await link.call("hello"))["boot_id"]
     with pytest.raises(RemoteError, match="nothing"):
         await link.call("nothing")
@@ -72,7 +72,7 @@ async def test_a_host_key_of_the_known_hosts_file_is_taken(server: Sshd, tmp_pat
 async def test_keys_and_known_hosts_are_read_as_editors_save_them(server: Sshd, tmp_path: Path, encoding: str) -> None:
     known, key = tmp_path / "known", tmp_path / "key"
     known.write_text(f"[127.0.0.1]:{server.port} {server.host_key}\n", encoding=encoding, newline="\r\n")
-    plain = door(server, tmp_path)
+    plain = build_ssh_target(server, tmp_path)
     key.touch(0o600)
     key.write_text(plain.key_file.read_text(), encoding=encoding, newline="\r\n")
 
@@ -82,7 +82,7 @@ async def test_keys_and_known_hosts_are_read_as_editors_save_them(server: Sshd, 
 
 async def test_a_pinned_key_may_be_a_line_of_ssh_keyscan(server: Sshd, tmp_path: Path) -> None:
     line = f"# 127.0.0.1:{server.port} SSH-2.0-OpenSSH\n[127.0.0.1]:{server.port} {server.host_key}\n"
-    link = await SshConnection.open(replace(door(server, tmp_path), host_key=line))
+    link = await SshConnection.open(replace(build_ssh_target(server, tmp_path), host_key=line))
     await link.close()
 
 
@@ -92,7 +92,7 @@ async def test_a_key_of_putty_is_named(server: Sshd, tmp_path: Path) -> None:
     key.write_text("PuTTY-User-Key-File-3: ssh-ed25519\n")
 
     with pytest.raises(HostUnreachable, match="PuTTYgen"):
-        await SshConnection.open(replace(door(server, tmp_path), key_file=key))
+        await SshConnection.open(replace(build_ssh_target(server, tmp_path), key_file=key))
 
 
 async def test_a_locked_key_is_named_and_the_configuration_of_the_gateways_user_is_not_read(
@@ -105,13 +105,16 @@ async def test_a_locked_key_is_named_and_the_configuration_of_the_gateways_user_
     asyncssh.read_private_key(server.key_file).write_private_key(key, "pkcs8-pem", "a secret")
     key.chmod(0o600)
 
-    await (await SshConnection.open(door(server, tmp_path))).close()
+    await (await SshConnection.open(build_ssh_target(server, tmp_path))).close()
     with pytest.raises(HostUnreachable, match=re.escape(f"ssh-keygen -p -f {key}")):
-        await SshConnection.open(replace(door(server, tmp_path), key_file=key))
+        await SshConnection.open(replace(build_ssh_target(server, tmp_path), key_file=key))
 
 
 async def test_an_agent_that_lost_the_host_to_another_starts_nothing_there(server: Sshd, tmp_path: Path) -> None:
-    old, new = await SshConnection.open(door(server, tmp_path)), await SshConnection.open(door(server, tmp_path))
+    old, new = (
+        await SshConnection.open(build_ssh_target(server, tmp_path)),
+        await SshConnection.open(build_ssh_target(server, tmp_path)),
+    )
     await old.call("claim", incarnation=1, held=[])
     await new.call("claim", incarnation=2, held=[])
     order = {"argv": ["true"], "env": {}, "cwd": "/", "nice": 0, "grace_s": 1, "margin_s": 1, "max_log_bytes": 9}
@@ -137,13 +140,13 @@ async def test_a_host_without_linux_is_named_in_the_log(
     one = asyncio.Semaphore(1)
     limits = SshLimits(HostClock(), ThreadPoolExecutor(1), one, one, PeerBackoff(), RateLimiter(), lambda: 1)
     with pytest.raises(HostUnreachable, match="darwin-arm64"):
-        await connect("h1", door(server, tmp_path), limits)
+        await connect("h1", build_ssh_target(server, tmp_path), limits)
     assert "event=host_unreachable host=h1" in caplog.text
     assert limits.backoff.remaining_backoff_s("h1")
 
 
 async def test_requests_that_are_cut_while_they_are_sent_fail_once(server: Sshd, tmp_path: Path) -> None:
-    link = await SshConnection.open(door(server, tmp_path))
+    link = await SshConnection.open(build_ssh_target(server, tmp_path))
     calls = [asyncio.create_task(link.call("hello", bytes(1 << 20))) for _ in range(3)]
     await asyncio.sleep(0)  # The first request writes; the others wait for it.
     link.abort("cut-marker")

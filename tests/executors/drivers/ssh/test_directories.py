@@ -12,8 +12,8 @@ from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import OutputRule, Template
 from statemachine.types import Input, Output
-from tests.executors.agents import node
-from tests.executors.hosts import site
+from tests.executors.agents import run_agent_node
+from tests.executors.hosts import run_ssh_gateway
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
@@ -48,7 +48,7 @@ def check_second_job(outputs: tuple[Output, ...], blobs: BlobStore, place: Path)
 
 
 async def test_on_a_node(tmp_path: Path) -> None:
-    async with node(tmp_path) as local:
+    async with run_agent_node(tmp_path) as local:
         cluster = local.cluster
         use_level_4(cluster)
         first = local.assign_job(TEMPLATE)
@@ -62,7 +62,7 @@ async def test_on_a_node(tmp_path: Path) -> None:
 
 
 async def test_on_an_ssh_host(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as remote:
+    async with run_ssh_gateway(server, tmp_path) as remote:
         use_level_4(remote.cluster)
         first = remote.assign_job("w1", TEMPLATE)
         await remote.wait_for_work_status("w1")

@@ -17,8 +17,8 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import OutputRule, Restart, Template
 from statemachine.types import Input
-from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, program
-from tests.executors.hosts import site
+from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, build_python_template
+from tests.executors.hosts import run_ssh_gateway
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.sshd import Sshd, latin_1
 from tests.support.waiting import wait_until_async
@@ -27,13 +27,13 @@ from tests.support.waiting import wait_until_async
 async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gateways_name(
     server: Sshd, tmp_path: Path
 ) -> None:
-    async with site(server, tmp_path) as one:
+    async with run_ssh_gateway(server, tmp_path) as one:
         peer = one.cluster.state.peers["h1"]
         assert (peer.role, peer.facts.labels, peer.facts.cpu_slots) == ("ssh", ("ssh",), 8)
         digest = one.blobs.add(b"an input" * 100_000)
         one.cluster.apply_commands(RegisterArtifact(digest, 800_000, "data", "", "gate"))
         code = "import sys; print(len(open('inputs/model').read()), flush=True)\n" + GAMES
-        job = one.assign_job("w1", program(code), inputs=(Input("model", digest),))
+        job = one.assign_job("w1", build_python_template(code), inputs=(Input("model", digest),))
         await one.wait_for_work_status("w1")
         assert "800000" in JobLogReader(one.data_dir).tail(job.job)
         (output,) = one.cluster.state.jobs[job.job].outputs
@@ -44,20 +44,20 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
 
 
 async def test_remote_failure_has_its_class_and_final_output(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", program("import sys; sys.exit('board-marker')"))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_python_template("import sys; sys.exit('board-marker')"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.exit_code) == ("user", 1)
         assert "board-marker" in row.error
-        two = one.assign_job("w2", replace_tree(program(WAIT), "/nowhere/at/all"))
+        two = one.assign_job("w2", replace_tree(build_python_template(WAIT), "/nowhere/at/all"))
         await wait_until_async(lambda: one.cluster.state.jobs[two.job].actual is Actual.FAILED)
         assert "/nowhere/at/all" in one.cluster.state.jobs[two.job].error
 
 
 async def test_nobody_else_on_the_host_may_read_what_a_program_was_started_with(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        one.assign_job("w1", program(WAIT))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        one.assign_job("w1", build_python_template(WAIT))
         jobs = one.root / "c1/h1/jobs"
         await wait_until_async(lambda: list(jobs.glob("*/exit.json")) or list(jobs.glob("*/pids.json")))
         (order,) = jobs.glob("*/order.json")
@@ -69,13 +69,13 @@ def replace_tree(template: Template, tree: str) -> Template:
 
 
 async def test_stopped_job_keeps_partial_results_or_is_killed_if_it_hangs(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        kind = one.assign_job("w1", program(KEEPS_A_PART))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        kind = one.assign_job("w1", build_python_template(KEEPS_A_PART))
         await one.wait_for_output(kind.job, "up")
         one.cluster.apply_commands(StopJob(kind.job, kind.fence, "by hand"))
         await wait_until_async(lambda: one.cluster.state.jobs[kind.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[kind.job].counts == {"games": 2}
-        stubborn = one.assign_job("w2", program(STUBBORN, grace_ms=100))
+        stubborn = one.assign_job("w2", build_python_template(STUBBORN, grace_ms=100))
         await one.wait_for_output(stubborn.job, "up")
         one.cluster.apply_commands(StopJob(stubborn.job, stubborn.fence, "by hand"))
         await wait_until_async(lambda: one.cluster.state.jobs[stubborn.job].actual is Actual.STOPPED)
@@ -88,10 +88,10 @@ async def test_output_rules_and_the_result_command_work_on_the_host(server: Sshd
     (tree / "count.py").write_text("import json; print(json.dumps({'counts': {'matches': 3}}))")
     code = "open('out/a-17.jsonl', 'w').write('1\\n2\\n'); open('tree/b.txt', 'w').write('x'); open('out/no', 'w')"
 
-    async with site(server, tmp_path) as one:
+    async with run_ssh_gateway(server, tmp_path) as one:
         rules = (OutputRule("a-*.jsonl", "games", "lines", "games"), OutputRule("tree/b.txt", "report"))
         argv = ("{python}", "{tree}/count.py")
-        template = Template(program(code).argv, tree=str(tree), outputs=rules, result=argv, private=True)
+        template = Template(build_python_template(code).argv, tree=str(tree), outputs=rules, result=argv, private=True)
         job = one.assign_job("w1", template)
         await one.wait_for_work_status("w1")
         row = one.cluster.state.jobs[job.job]
@@ -108,8 +108,8 @@ if not os.path.exists("checkpoint/half"):
 open("result.json", "w").write(json.dumps({"counts": {"games": 1}}))
 """
 
-    async with site(server, tmp_path) as one:
-        one.assign_job("w1", program(code))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        one.assign_job("w1", build_python_template(code))
         await wait_until_async(lambda: one.cluster.state.work["w1"].status is WorkStatus.PENDING)
         (row,) = [row for row in one.cluster.state.artifacts.values() if row.kind == "checkpoint"]
         await wait_until_async(lambda: one.cluster.state.artifacts[row.digest].holders == ("gate",))
@@ -136,9 +136,9 @@ outputs = [{"path": "games.txt", "kind": "games", "counts": {"games": number}}]
 open("result.json", "w").write(json.dumps({"counts": {"games": number}, "outputs": outputs}))
 """
 
-    async with site(server, tmp_path, keys=SshOptions(jobs=1)) as one:
+    async with run_ssh_gateway(server, tmp_path, keys=SshOptions(jobs=1)) as one:
         restart = Restart(attempts=2, delay_ms=300, cap_ms=300)
-        job = one.assign_job("w1", program(code, restart=restart))
+        job = one.assign_job("w1", build_python_template(code, restart=restart))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].times_restarted)
         await one.crash()
         one.start_gateway()
@@ -176,8 +176,8 @@ def latin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sshd]:
 
 
 async def test_text_for_a_host_is_utf_8_whatever_its_locale(latin: Sshd, tmp_path: Path) -> None:
-    async with site(latin, tmp_path) as one:
-        template = program(READS_ITS_SPEC, env={"WHO": "{who}"})
+    async with run_ssh_gateway(latin, tmp_path) as one:
+        template = build_python_template(READS_ITS_SPEC, env={"WHO": "{who}"})
         template = msgspec.structs.replace(template, argv=(*template.argv, "{who}"))
         one.assign_job("w1", template, params={"who": "Jörg Ω"})
         await one.wait_for_work_status("w1")
@@ -188,8 +188,8 @@ async def test_what_can_never_work_on_a_host_fails_with_the_reason(
 ) -> None:
     monkeypatch.setattr("executors.drivers.ssh.driver._read_spec_files", lambda folder: {"a\0b": ""})
 
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", program(GAMES))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_python_template(GAMES))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.error) == ("user", "embedded null byte")

@@ -11,15 +11,15 @@ from executors.jobs.logs import JobLogReader
 from executors.process import shim
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.types import Input
-from tests.executors.agents import GAMES, STUBBORN, program
-from tests.executors.hosts import pulse, site
+from tests.executors.agents import GAMES, STUBBORN, build_python_template
+from tests.executors.hosts import build_progress_template, run_ssh_gateway
 from tests.support.sshd import Sshd
 from tests.support.waiting import wait_until_async
 
 
 async def test_dropped_connection_is_restored_without_affecting_the_job(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", pulse(tmp_path / "go"))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_progress_template(tmp_path / "go"))
         await one.wait_for_output(job.job, "beat")
         process = next(iter(one.gateway.hosts["h1"].driver._jobs.values())).process
         one.proxy.closed = True
@@ -40,13 +40,13 @@ async def test_dropped_connection_is_restored_without_affecting_the_job(server: 
 
 
 async def test_interrupted_upload_resumes_on_the_next_connection(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
+    async with run_ssh_gateway(server, tmp_path) as one:
         data = os.urandom(6_000_000)
         digest = one.blobs.add(data)
         one.cluster.apply_commands(RegisterArtifact(digest, len(data), "data", "", "gate"))
         one.proxy.cut_after_up = 4_000_000
         code = "import hashlib; print(hashlib.sha256(open('inputs/model','rb').read()).hexdigest())\n" + GAMES
-        job = one.assign_job("w1", program(code), inputs=(Input("model", digest),))
+        job = one.assign_job("w1", build_python_template(code), inputs=(Input("model", digest),))
         await one.wait_for_work_status("w1")
         assert digest in JobLogReader(one.data_dir).tail(job.job)
         assert one.proxy.cuts == 1
@@ -61,9 +61,9 @@ print(hashlib.sha256(data).hexdigest())
 open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "outputs": [{"path": "big", "kind": "games"}]}))
 """
 
-    async with site(server, tmp_path) as one:
+    async with run_ssh_gateway(server, tmp_path) as one:
         one.proxy.cut_after_down = 4_000_000
-        job = one.assign_job("w1", program(code))
+        job = one.assign_job("w1", build_python_template(code))
         await one.wait_for_work_status("w1")
         (output,) = one.cluster.state.jobs[job.job].outputs
         assert output.digest in JobLogReader(one.data_dir).tail(job.job)
@@ -72,8 +72,8 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}, "outputs": [{
 
 
 async def test_a_gateway_that_is_killed_adopts_the_job_by_its_identity(server: Sshd, tmp_path: Path) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", pulse(tmp_path / "go"))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_progress_template(tmp_path / "go"))
         await one.wait_for_output(job.job, "beat")
         (before,) = one.runners
         await one.crash()
@@ -90,8 +90,8 @@ async def test_a_gateway_that_is_killed_adopts_the_job_by_its_identity(server: S
 async def test_an_ssh_server_that_is_killed_and_started_again_finds_the_job_running(
     server: Sshd, tmp_path: Path
 ) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", pulse(tmp_path / "go"))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_progress_template(tmp_path / "go"))
         await one.wait_for_output(job.job, "beat")
         await asyncio.to_thread(server.kill)
         driver = one.gateway.hosts["h1"].driver
@@ -106,8 +106,8 @@ async def test_an_ssh_server_that_is_killed_and_started_again_finds_the_job_runn
 async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_are_gone(
     server: Sshd, tmp_path: Path
 ) -> None:
-    async with site(server, tmp_path) as one:
-        job = one.assign_job("w1", program(STUBBORN))
+    async with run_ssh_gateway(server, tmp_path) as one:
+        job = one.assign_job("w1", build_python_template(STUBBORN))
         await one.wait_for_output(job.job, "up")
         assert one.list_remote_job_pids()
         await one.crash()

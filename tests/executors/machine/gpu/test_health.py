@@ -30,8 +30,8 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.types import Beat, Gpu, JobProgress, Needs, PeerFacts
-from tests.executors.agents import node as agent
-from tests.executors.agents import program
+from tests.executors.agents import build_python_template
+from tests.executors.agents import run_agent_node as agent
 from tests.executors.nvml import Driver
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -202,7 +202,7 @@ async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp
     driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
     async with agent(tmp_path / "n", options=looking, gpus=NvmlScanner()) as one:
         cluster, suspects = one.cluster, one.agent.node.suspects
-        cluster.change_setting("template/broken", program(BROKEN))
+        cluster.change_setting("template/broken", build_python_template(BROKEN))
         for n in range(MIN_FAILED_ITEMS):
             cluster.add_work(f"w{n}", "broken", needs=Needs(gpus=1))
             job = cluster.place_work(f"w{n}", "n1", ("GPU-0",))

@@ -19,7 +19,7 @@ from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
 from statemachine.work import checkpoints
 from tests.executors.agent.runner.steps.test_checkpoints import ready, two_nodes
-from tests.executors.agents import OPTIONS, WAIT, AgentNode, node
+from tests.executors.agents import OPTIONS, WAIT, AgentNode, run_agent_node
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -70,10 +70,10 @@ def record_snapshots(worker: AgentNode) -> list[CheckpointSnapshot]:
 
 
 async def test_each_save_is_registered_once_also_by_a_restarted_agent(tmp_path: Path) -> None:
-    async with node(tmp_path, options=NEWEST) as worker:
+    async with run_agent_node(tmp_path, options=NEWEST) as worker:
         cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
         enable(cluster)
-        await worker.runs(WAIT)
+        await worker.start_program(WAIT)
         first = await save(cluster, directory, "1")
         snapshots = record_snapshots(worker)
         await wait_until_async(lambda: len(snapshots) >= 3)
@@ -92,11 +92,11 @@ async def test_each_save_is_registered_once_also_by_a_restarted_agent(tmp_path: 
 async def test_replication_is_off_until_the_level_and_the_setting_allow_it(
     tmp_path: Path, level: int, interval_ms: int
 ) -> None:
-    async with node(tmp_path, options=NEWEST) as worker:
+    async with run_agent_node(tmp_path, options=NEWEST) as worker:
         worker.cluster.apply_commands(RaiseFeatureLevel(level))
         worker.cluster.change_setting("timing", replace(QUICK, checkpoint_ms=interval_ms))
         snapshots = record_snapshots(worker)
-        await worker.runs(WAIT)
+        await worker.start_program(WAIT)
         (runner,) = worker.agent.runners.values()
         replicator = checkpoint_replication.CheckpointReplicator(runner)
         runner.started_at_s, started_at_s = -1e6, runner.started_at_s  # long overdue
@@ -116,7 +116,7 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
 ) -> None:
     async def scenario(cluster: MemoryCluster, first: AgentNode, second: AgentNode) -> None:
         enable(cluster)
-        job, blobs = await first.runs(RESUMES), first.agent.resources.store.blobs
+        job, blobs = await first.start_program(RESUMES), first.agent.resources.store.blobs
         digests = [await save(cluster, first.data_dir / "checkpoints/w", "1")]
         if damage == "unreadable":
             cluster.apply_commands(SaveCheckpoint(job.job, job.fence, blobs.add(b"no archive"), 10))
@@ -140,10 +140,10 @@ async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
 
 
 async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_checkpoint(tmp_path: Path) -> None:
-    async with node(tmp_path, options=NEWEST) as worker:
+    async with run_agent_node(tmp_path, options=NEWEST) as worker:
         cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
         enable(cluster)
-        job = await worker.runs(RESUMES)
+        job = await worker.start_program(RESUMES)
         digest = await save(cluster, directory, "1")
         (tmp_path / "draft").write_bytes(b"PK\x03\x04 and no end")
         (tmp_path / "draft").replace(directory / "step")
@@ -157,10 +157,10 @@ async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_check
 
 
 async def test_a_checkpoint_that_stays_half_written_is_reported_once(tmp_path: Path) -> None:
-    async with node(tmp_path, options=NEWEST) as worker:
+    async with run_agent_node(tmp_path, options=NEWEST) as worker:
         enable(worker.cluster)
         snapshots = record_snapshots(worker)
-        await worker.runs(f"file = open('checkpoint/net', 'w')\n{WAIT}")
+        await worker.start_program(f"file = open('checkpoint/net', 'w')\n{WAIT}")
         await wait_until_async(lambda: sum(bool(snapshot.problem) for snapshot in snapshots) >= 6)
         assert len(events(worker.cluster, "CheckpointNotSaved")) == 1
         assert not kept(worker.cluster)
@@ -175,12 +175,12 @@ async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_pa
 
     async with (
         httpx.AsyncClient(transport=httpx.MockTransport(refuse)) as http,
-        node(tmp_path, http=http, options=NEWEST) as worker,
+        run_agent_node(tmp_path, http=http, options=NEWEST) as worker,
     ):
         cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
         enable(cluster)
         cluster.apply_commands(JoinPeer("v1", 1, "boot", "voter", "http://v1:1", PeerFacts(feature_level=4)))
-        await worker.runs(WAIT)
+        await worker.start_program(WAIT)
         digest = await save(cluster, directory, "1")
         await wait_until_async(lambda: events(cluster, "CheckpointNotSaved"))
         assert requested.count(digest) >= checkpoint_replication.FAILURES_BEFORE_REPORT

@@ -24,7 +24,7 @@ from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import codec as settings_codec
-from tests.executors.agents import AgentNode, node, program, run
+from tests.executors.agents import AgentNode, build_python_template, run_agent_node, run_async_test
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -117,7 +117,7 @@ async def two_nodes(
 
     async with (
         httpx.AsyncClient(transport=httpx.MockTransport(serve)) as http,
-        node(tmp_path / "n1", http=http, **agent) as one,
+        run_agent_node(tmp_path / "n1", http=http, **agent) as one,
     ):
         other = AgentNode(one.cluster, tmp_path / "n2", peer="n2", address="http://n2:1", http=http, **agent)
         await other.wait_until_joined()
@@ -134,7 +134,7 @@ def ready(cluster: MemoryCluster) -> bool:
 
 def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
-        cluster.change_setting("template/t", program(COUNTS))
+        cluster.change_setting("template/t", build_python_template(COUNTS))
         cluster.add_work("w", "t")
         for peer, at in (("n1", one), ("n2", other)):
             job = cluster.place_work("w", peer)
@@ -149,12 +149,12 @@ def test_stopped_job_resumes_on_another_node(tmp_path: Path) -> None:
         assert cluster.work("w").metrics == {"count": "2"}
         assert not [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
 
-    run(lambda: two_nodes(tmp_path, go))
+    run_async_test(lambda: two_nodes(tmp_path, go))
 
 
 def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, _: AgentNode) -> None:
-        cluster.change_setting("template/t", program(COUNTS))
+        cluster.change_setting("template/t", build_python_template(COUNTS))
         cluster.add_work("w", "t")
         job = cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
@@ -163,12 +163,12 @@ def test_drain_deadline_requeues_work_with_its_checkpoint(tmp_path: Path) -> Non
         (file,) = [row for row in cluster.state.artifacts.values() if row.kind == "checkpoint"]
         assert (file.job, file.holders) == (job.job, ("n1",))
 
-    run(lambda: two_nodes(tmp_path, go))
+    run_async_test(lambda: two_nodes(tmp_path, go))
 
 
 def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
     async def go(cluster: MemoryCluster, one: AgentNode, other: AgentNode) -> None:
-        cluster.change_setting("template/t", program(COUNTS))
+        cluster.change_setting("template/t", build_python_template(COUNTS))
         cluster.add_work("w", "t")
         job = cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
@@ -181,7 +181,7 @@ def test_unavailable_checkpoint_does_not_block_the_job(tmp_path: Path) -> None:
         job = cluster.place_work("w", "n2")
         await other.wait_for_output(job.job, "up")
 
-    run(lambda: two_nodes(tmp_path, go))
+    run_async_test(lambda: two_nodes(tmp_path, go))
 
 
 async def test_a_checkpoint_is_there_for_the_next_attempt_and_goes_when_the_item_is_done(tmp_path: Path) -> None:
@@ -193,8 +193,8 @@ if not os.path.exists("checkpoint/half"):
 open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint/half").read()}}))
 """
 
-    async with node(tmp_path) as one:
-        one.cluster.change_setting("template/t", program(code))
+    async with run_agent_node(tmp_path) as one:
+        one.cluster.change_setting("template/t", build_python_template(code))
         one.cluster.add_work("w", "t")
         first = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[first.job].actual is Actual.FAILED)
@@ -212,7 +212,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
 
 
 async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         blobs, propose = one.agent.resources.store.blobs, one.cluster.propose
         swept: list[str] = []
 
@@ -223,7 +223,7 @@ async def test_a_checkpoint_stays_in_the_store_until_the_cluster_has_answered(tm
             return await propose(commands)
 
         one.cluster.propose = late
-        job = one.assign_job(program("open('checkpoint/half', 'w').write('half'); raise SystemExit(1)"))
+        job = one.assign_job(build_python_template("open('checkpoint/half', 'w').write('half'); raise SystemExit(1)"))
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         (digest,) = one.cluster.state.artifacts
         assert not swept

@@ -21,7 +21,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.settings.templates import Restart, Template
 from statemachine.types import Needs
 from statemachine.work.gang_members import gang_network
-from tests.executors.agents import OPTIONS, AgentNode, node, program, run
+from tests.executors.agents import OPTIONS, AgentNode, build_python_template, run_agent_node, run_async_test
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
@@ -87,7 +87,7 @@ async def rank_0_is_ready(cluster: MemoryCluster) -> None:
 
 def test_members_wait_for_each_other_even_across_an_agent_restart(tmp_path: Path) -> None:
     async def test() -> None:
-        template = program(MEETS, env={"PLACE": "{rank}/{nodes}"})
+        template = build_python_template(MEETS, env={"PLACE": "{rank}/{nodes}"})
         async with pair(tmp_path, template) as (cluster, first, second):
             await second.crash()
             place(cluster, "a", "b")
@@ -101,12 +101,12 @@ def test_members_wait_for_each_other_even_across_an_agent_restart(tmp_path: Path
             assert (work.status, work.grants, work.metrics["peer"]) == ("completed", 1, f"{LOOPBACK} 1/2")
             assert json.loads((second.folder("w.1.r1") / "spec.json").read_text())["rank"] == 1
 
-    run(test)
+    run_async_test(test)
 
 
 def test_a_member_at_the_barrier_is_released_when_the_item_is_cancelled(tmp_path: Path) -> None:
     async def test() -> None:
-        async with pair(tmp_path, program(MEETS)) as (cluster, first, second):
+        async with pair(tmp_path, build_python_template(MEETS)) as (cluster, first, second):
             await second.crash()
             place(cluster, "a", "b")
             await rank_0_is_ready(cluster)
@@ -115,12 +115,12 @@ def test_a_member_at_the_barrier_is_released_when_the_item_is_cancelled(tmp_path
             await wait_until_async(lambda: [job.actual for job in cluster.jobs_of("w")] == ["stopped", "stopped"])
             assert first.agent.status().started == 0
 
-    run(test)
+    run_async_test(test)
 
 
 def test_all_members_resume_from_the_checkpoint_of_rank_0_only(tmp_path: Path) -> None:
     async def test() -> None:
-        template = program(RESUMES, restart=Restart(on=("user",), delay_ms=0))
+        template = build_python_template(RESUMES, restart=Restart(on=("user",), delay_ms=0))
         async with pair(tmp_path, template) as (cluster, first, second):
             for name in ("w", "another-item"):
                 (first.data_dir / "checkpoints" / name).mkdir(parents=True)
@@ -137,7 +137,7 @@ def test_all_members_resume_from_the_checkpoint_of_rank_0_only(tmp_path: Path) -
             assert cluster.work("w").metrics["files"] == "of-rank-0"
             assert (first.data_dir / "checkpoints/another-item/stale").exists()
 
-    run(test)
+    run_async_test(test)
 
 
 @pytest.mark.parametrize(("interface", "network"), [(LOOPBACK, "test"), ("missing0", "")])
@@ -145,19 +145,19 @@ def test_a_node_announces_its_network_only_if_the_interface_has_an_address(
     tmp_path: Path, interface: str, network: str
 ) -> None:
     async def test() -> None:
-        async with node(tmp_path, options=replace(MEMBER, gang_interface=interface)) as member:
+        async with run_agent_node(tmp_path, options=replace(MEMBER, gang_interface=interface)) as member:
             assert gang_network(member.cluster.state.peers["n1"]) == network
 
-    run(test)
+    run_async_test(test)
 
 
 def test_only_rank_0_stores_its_training_state(tmp_path: Path) -> None:
     async def test() -> None:
         code = "import os; open('inputs/state/rank', 'w').write(os.environ['NODE_RANK'])" + MEETS
-        async with pair(tmp_path, program(code, env={"PLACE": ""}, state=True)) as (cluster, _, _):
+        async with pair(tmp_path, build_python_template(code, env={"PLACE": ""}, state=True)) as (cluster, _, _):
             place(cluster, "a", "b")
             await wait_until_async(lambda: all(job.finished_at_ms for job in cluster.jobs_of("w")))
             (state,) = cluster.state.jobs["w.1"].outputs
             assert BlobStore(tmp_path / "artifacts").digests() == {state.digest}
 
-    run(test)
+    run_async_test(test)

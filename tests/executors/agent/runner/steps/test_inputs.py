@@ -9,7 +9,7 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Input, PeerFacts
-from tests.executors.agents import GAMES, node, program, run
+from tests.executors.agents import GAMES, build_python_template, run_agent_node, run_async_test
 from tests.executors.holders import Holder
 from tests.support.memory_cluster import MemoryCluster
 from tests.support.waiting import wait_until_async
@@ -37,9 +37,9 @@ def test_inputs_come_from_another_node_and_are_listed_for_the_program(tmp_path: 
     holder = Holder(data)
 
     async def go() -> None:
-        async with node(tmp_path) as one:
+        async with run_agent_node(tmp_path) as one:
             digest = known(one.cluster, data, holder.address)
-            template = program(COPY)
+            template = build_python_template(COPY)
             template = Template(argv=(*template.argv, "{net}", "{inputs:old/}"))
             one.cluster.change_setting("template/t", template)
             one.cluster.add_work(
@@ -52,7 +52,7 @@ def test_inputs_come_from_another_node_and_are_listed_for_the_program(tmp_path: 
             await wait_until_async(lambda: one.cluster.state.artifacts[digest].holders == ("n1", "n2"))
 
     try:
-        run(go)
+        run_async_test(go)
     finally:
         holder.close()
 
@@ -62,9 +62,9 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
     holder = Holder(b"a modem")
 
     async def go() -> None:
-        async with node(tmp_path) as one:
+        async with run_agent_node(tmp_path) as one:
             digest = known(one.cluster, data, holder.address)
-            job = one.assign_job(program(GAMES), inputs=[Input("net", digest)])
+            job = one.assign_job(build_python_template(GAMES), inputs=[Input("net", digest)])
             await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
             row = one.cluster.state.jobs[job.job]
             assert row.error_class == "infrastructure"
@@ -74,15 +74,15 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
             assert one.agent.resources.store.blobs.path(digest) is None
 
     try:
-        run(go)
+        run_async_test(go)
     finally:
         holder.close()
 
 
 async def test_an_input_name_cannot_lead_out_of_its_folder(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
+    async with run_agent_node(tmp_path) as one:
         digest = one.agent.resources.store.blobs.add(b"x")
         one.cluster.apply_commands(RegisterArtifact(digest, 1, "model", "hex8_2p", "n1"))
-        job = one.assign_job(program(GAMES), inputs=[Input("a/../../../x", digest)])
+        job = one.assign_job(build_python_template(GAMES), inputs=[Input("a/../../../x", digest)])
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         assert "a/../../../x" in one.cluster.state.jobs[job.job].error

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from executors.tracking.reader import LossFileReader
-from tests.executors.agents import node, program, run
+from tests.executors.agents import build_python_template, run_agent_node, run_async_test
 from tests.support.waiting import wait_until_async
 
 #: Each step waits for a file that the test creates, which synchronizes the separate process with the test.
@@ -29,8 +29,8 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
         return [point.step for point in LossFileReader(tmp_path / "n").read_points("", "w")]
 
     async def go() -> None:
-        async with node(tmp_path / "n") as one:
-            one.cluster.change_setting("template/t", program(f"FOLDER = {str(tmp_path)!r}\n{TRAINS}"))
+        async with run_agent_node(tmp_path / "n") as one:
+            one.cluster.change_setting("template/t", build_python_template(f"FOLDER = {str(tmp_path)!r}\n{TRAINS}"))
             one.cluster.add_work("w", "t", work_type="training")
             one.cluster.add_work("other", "t", work_type="task")
             job = one.cluster.place_work("w", "n1")
@@ -46,7 +46,7 @@ def test_the_losses_of_a_training_are_kept_while_it_runs_and_to_its_end(
             await wait_until_async(lambda: steps() == [1, 2, 3])
             assert [path.name for path in (tmp_path / "n" / "losses" / "other").iterdir()] == ["w"]
 
-    run(go)
+    run_async_test(go)
 
 
 def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: Path) -> None:
@@ -56,11 +56,11 @@ def test_rows_that_a_metrics_file_had_before_the_job_are_not_recorded(tmp_path: 
     code = "import os; open('tree/log.csv', 'a').write('2,0.25\\n'); os.utime('tree/log.csv', (2**32, 2**32))"
 
     async def go() -> None:
-        async with node(tmp_path / "n") as trainer:
-            trainer.cluster.change_setting("template/t", program(code, tree=str(tree)))
+        async with run_agent_node(tmp_path / "n") as trainer:
+            trainer.cluster.change_setting("template/t", build_python_template(code, tree=str(tree)))
             trainer.cluster.add_work("w", "t", work_type="training")
             trainer.cluster.place_work("w", "n1")
             await wait_until_async(lambda: trainer.cluster.state.jobs["w.1"].finished_at_ms)
             assert [point.step for point in LossFileReader(tmp_path / "n").read_points("", "w")] == [2]
 
-    run(go)
+    run_async_test(go)

@@ -22,15 +22,23 @@ from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Restart
 from statemachine.types import Needs
-from tests.executors.agents import WAIT, AgentNode, node, program
-from tests.executors.flaky_programs import FLAKY, LATER, SOON, end_wait, place, restarting, starts
+from tests.executors.agents import WAIT, AgentNode, build_python_template, run_agent_node
+from tests.executors.flaky_programs import (
+    FLAKY,
+    LATER,
+    SOON,
+    assign_flaky_job,
+    is_waiting_for_restart,
+    list_start_dirs,
+    skip_restart_delay,
+)
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.support.waiting import wait_until_async
 
 
 async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 3, SOON)
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 3, SOON)
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work, row = one.cluster.work("w"), one.cluster.state.jobs[job.job]
         assert (work.attempts, work.counts, work.failed_on) == (1, {"games": 5}, ())
@@ -44,7 +52,7 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
         assert made.read_text() == "games of start 3"
         assert len(one.cluster.state.artifacts) == 1, "what the failed ones made is nowhere"
         folders = [f"w.1-{job.fence}", f"w.1-{job.fence}.1", f"w.1-{job.fence}.2"]
-        assert starts(tmp_path) == folders, "each in a folder of its own"
+        assert list_start_dirs(tmp_path) == folders, "each in a folder of its own"
         assert work.metrics == {"steps": "123"}, "and from the checkpoint of the one before"
         # The output folders are deleted after the report is acknowledged.
         await wait_until_async(lambda: not any((tmp_path / "jobs" / name / "out").exists() for name in folders))
@@ -59,15 +67,15 @@ async def test_program_that_succeeds_after_two_restarts_counts_once(tmp_path: Pa
 async def test_persistent_failure_is_reported_once_with_the_last_error(
     tmp_path: Path,
 ) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 99, SOON)
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 99, SOON)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
         assert add_restart_count_to_error(2, "") in row.error
         assert row.exit_code == 1
         assert "start 3 was in vain" in row.error
-        assert len(starts(tmp_path)) == 3
+        assert len(list_start_dirs(tmp_path)) == 3
         assert (one.cluster.work("w").attempts, one.cluster.work("w").failed_on) == (1, ("n1",))
         assert one.cluster.state.peers["n1"].failures == 1, "one attempt, one failure"
         assert one.agent.status().failed == 1
@@ -88,8 +96,8 @@ ONCE = [
 async def test_deterministic_failure_is_reported_without_a_restart(
     tmp_path: Path, error_class: str, code: str, restart: Restart | None, codes: dict[int, Any] | None
 ) -> None:
-    async with node(tmp_path) as one:
-        one.cluster.change_setting("template/t", program(code, restart=restart, exit_codes=codes or {}))
+    async with run_agent_node(tmp_path) as one:
+        one.cluster.change_setting("template/t", build_python_template(code, restart=restart, exit_codes=codes or {}))
         one.cluster.add_work("w", "t")
         job = one.cluster.place_work("w", "n1")
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -98,8 +106,10 @@ async def test_deterministic_failure_is_reported_without_a_restart(
 
 
 async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gone(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        one.cluster.change_setting("template/t", program(WAIT, restart=Restart(attempts=1, delay_ms=0, cap_ms=0)))
+    async with run_agent_node(tmp_path) as one:
+        one.cluster.change_setting(
+            "template/t", build_python_template(WAIT, restart=Restart(attempts=1, delay_ms=0, cap_ms=0))
+        )
         one.cluster.add_work("w", "t")
         job = one.cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
@@ -114,28 +124,28 @@ async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gon
 
 async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_path: Path) -> None:
     gpus = ScriptedGpus()
-    async with node(tmp_path, gpus=gpus) as one:
+    async with run_agent_node(tmp_path, gpus=gpus) as one:
         env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
-        one.cluster.change_setting("template/t", program(FLAKY, env=env, restart=SOON))
+        one.cluster.change_setting("template/t", build_python_template(FLAKY, env=env, restart=SOON))
         one.cluster.add_work("w", "t", needs=Needs(gpus=1))
         gpus.used = 70 << 30
         one.cluster.place_work("w", "n1", gpus=("GPU-0",))
-        await wait_until_async(lambda: restarting(one))
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         await wait_until_async(lambda: one.agent.node.unavailable_gpus)
         passes = one.agent.status().index
         await wait_until_async(lambda: one.agent.status().index > passes + 2)
-        assert len(starts(tmp_path)) == 1
+        assert len(list_start_dirs(tmp_path)) == 1
         gpus.used = 100 << 20
         await wait_until_async(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
 
 
 async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) -> None:
-    async with node(tmp_path, gpus=ScriptedGpus()) as one:
+    async with run_agent_node(tmp_path, gpus=ScriptedGpus()) as one:
         env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
-        one.cluster.change_setting("template/t", program(FLAKY, env=env, restart=LATER))
+        one.cluster.change_setting("template/t", build_python_template(FLAKY, env=env, restart=LATER))
         one.cluster.add_work("w", "t", needs=Needs(gpus=1))
         one.cluster.place_work("w", "n1", gpus=("GPU-0",))
-        await wait_until_async(lambda: restarting(one))
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         one.cluster.apply_commands(DrainGpu("n1", "GPU-0", True, "xid 79"))
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert "GPU-0" in one.cluster.state.jobs["w.1"].error
@@ -164,9 +174,9 @@ ENDS = [
 
 @pytest.mark.parametrize(("end", "reason"), [row[1:] for row in ENDS], ids=[row[0] for row in ENDS])
 async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path, end: Any, reason: str | None) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 2, LATER)
-        await wait_until_async(lambda: restarting(one))
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 2, LATER)
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         end(one, job)
         reason = reason or read_agent_view(one.cluster.state, "n1").closed
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
@@ -175,26 +185,26 @@ async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path
         assert reason
         assert reason in row.error
         assert "start 1 was in vain" in row.error
-        assert len(starts(tmp_path)) == 1
+        assert len(list_start_dirs(tmp_path)) == 1
         await wait_until_async(lambda: not one.agent.runners)
         saved = [a.kind for a in one.cluster.state.artifacts.values()]
         assert saved == ([] if one.cluster.work("w").status is WorkStatus.CANCELLED else ["checkpoint"])
 
 
 async def test_job_reassigned_during_a_restart_delay_is_dropped(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 2, LATER)
-        await wait_until_async(lambda: restarting(one))
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 2, LATER)
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         one.cluster.apply_commands(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
         await wait_until_async(lambda: not one.agent.runners)
-        assert len(starts(tmp_path)) == 1
+        assert len(list_start_dirs(tmp_path)) == 1
         assert not one.agent.resources.state_db.list_job_records()
 
 
 async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 2, LATER)
-        await wait_until_async(lambda: restarting(one))
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 2, LATER)
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         one.cluster.is_disconnected = True
         await wait_until_async(lambda: one.cluster.refused_heartbeats)
         assert one.agent.status().waiting == 1
@@ -204,13 +214,13 @@ async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) 
         one.cluster.is_disconnected = False
         await wait_until_async(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert one.cluster.state.jobs["w.1"].error_class == "cuda"
-        assert len(starts(tmp_path)) == 1
+        assert len(list_start_dirs(tmp_path)) == 1
 
 
 async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_path: Path) -> None:
-    async with node(tmp_path) as one:
-        job = place(one, tmp_path, 2, LATER)
-        await wait_until_async(lambda: restarting(one))
+    async with run_agent_node(tmp_path) as one:
+        job = assign_flaky_job(one, tmp_path, 2, LATER)
+        await wait_until_async(lambda: is_waiting_for_restart(one))
         read, old = one.cluster.read, await one.cluster.read(lambda state: None)
         stale = {}
 
@@ -222,9 +232,9 @@ async def test_restart_checks_the_cluster_state_despite_a_stale_local_view(tmp_p
         await wait_until_async(lambda: "view" in stale)
         assert old.index <= stale["view"].index
         one.cluster.apply_commands(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
-        end_wait(one)
+        skip_restart_delay(one)
         await wait_until_async(lambda: one.agent.status().waiting == 0)
         await wait_until_async(lambda: one.agent.status().preparing == 0)
         one.cluster.read = read
         await wait_until_async(lambda: not one.agent.runners)
-        assert len(starts(tmp_path)) == 1
+        assert len(list_start_dirs(tmp_path)) == 1

@@ -20,7 +20,7 @@ from statemachine.errors import Code, Rejected
 from statemachine.queries import node_job_assignments
 from statemachine.settings import Timing
 from statemachine.types import Beat
-from tests.executors.agents import UNTIL_GO, node
+from tests.executors.agents import UNTIL_GO, run_agent_node
 from tests.support import state_machine
 from tests.support.memory_cluster import QUICK
 from tests.support.waiting import wait_until_async
@@ -61,12 +61,12 @@ def preparing_runner() -> tuple[state_machine.StateMachineCluster, Any]:
 
 async def test_the_process_starts_with_the_full_lease_and_grace_period(tmp_path: Path) -> None:
     timing = replace(QUICK, start_within_ms=WINDOW_MS, lease_ms={"default": LEASE_MS})
-    async with node(tmp_path, timing) as one:
+    async with run_agent_node(tmp_path, timing) as one:
         facts = replace(one.cluster.state.peers["n1"].facts, feature_level=5)
         one.cluster.apply_commands(
             RecordHeartbeats((Beat("n1", one.agent.heartbeat.incarnation, facts),)), RaiseFeatureLevel(5)
         )
-        job = await one.runs(UNTIL_GO, grace_ms=2 * WINDOW_MS)
+        job = await one.start_program(UNTIL_GO, grace_ms=2 * WINDOW_MS)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual == "running")
         runner = one.agent.runners[job.job, job.fence]
         assert (job.lease_ms, runner.job.lease_ms, runner.assignment.job.lease_ms) == (WINDOW_MS, LEASE_MS, LEASE_MS)
