@@ -55,7 +55,7 @@ def run_idempotently(txn: Txn, cmd: IdempotentCommand, by: str = "") -> Any:
     cluster_control.refuse_expired_request(txn, cmd)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if by:
-        cluster_control.emit_operator_act(txn, by, cmd.command)
+        cluster_control.emit_operator_audit_event(txn, by, cmd.command)
     cluster_control.store_request_result(txn, cmd, Done(value))
     return value
 
@@ -67,7 +67,7 @@ def run_with_audit_event(txn: Txn, cmd: SignedCommand) -> Any:
         return run_idempotently(txn, cmd.command, cmd.by)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if cmd.by:
-        cluster_control.emit_operator_act(txn, cmd.by, cmd.command)
+        cluster_control.emit_operator_audit_event(txn, cmd.by, cmd.command)
     return value
 
 

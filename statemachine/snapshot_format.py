@@ -166,23 +166,23 @@ def write(frozen: FrozenState, head: SnapshotHeader, out: BinaryIO) -> bytes:
     """Write the snapshot to a stream and return its SHA-256 digest. The caller must sync the file to disk."""
     digest = hashlib.sha256()
 
-    def put(data: bytes) -> None:
+    def write_and_hash(data: bytes) -> None:
         digest.update(data)
         out.write(data)
 
-    def frame(value: object) -> None:
+    def write_frame(value: object) -> None:
         body = _encoder.encode(value)
-        put(len(body).to_bytes(4, "big") + body)
+        write_and_hash(len(body).to_bytes(4, "big") + body)
 
-    put(MAGIC)
-    frame(head)
+    write_and_hash(MAGIC)
+    write_frame(head)
     total = 0
     for name, rows in frozen.tables.items():
         total += len(rows)
         row_iterator = iter(rows)
         while batch := list(islice(row_iterator, FRAME_ROWS)):
-            frame((name, batch))
-    frame((_END, total))
+            write_frame((name, batch))
+    write_frame((_END, total))
     checksum = digest.digest()
     out.write(checksum)
     return checksum

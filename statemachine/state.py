@@ -441,11 +441,12 @@ class Txn:
 
     def optional_event_details(self, **detail: str) -> dict[str, str]:
         """Return the given event details if the cluster supports `EVENT_DETAILS`, and otherwise no details."""
-        return detail if self.cluster.supports(EVENT_DETAILS) else {}
+        # Nearly every job event comes through here or `work_event_details`, so both avoid the call of `supports`.
+        return detail if self.cluster.feature_level >= EVENT_DETAILS else {}
 
     def work_event_details(self, row: AddWork | Job) -> dict[str, str]:
         """Return the event details by which the events of an item and its jobs are filtered: work type and config."""
-        return {"type": row.work_type, "config": row.config} if self.cluster.supports(EVENT_DETAILS) else {}
+        return {"type": row.work_type, "config": row.config} if self.cluster.feature_level >= EVENT_DETAILS else {}
 
     def emit(self, kind: str, key: str, **detail: str) -> None:
         """Append an event to the ring buffer, omitting empty details. `kind` is the event's name in the past tense."""

@@ -30,7 +30,9 @@ def struct_type_at_level(kind: type[Struct], level: int) -> type[Struct]:
     """
     current_hints = get_type_hints(kind, include_extras=True)
     hints_at_level = {
-        name: _hint_at_level(hint, level) for name, hint in current_hints.items() if _annotated_level(hint) <= level
+        name: _convert_type_hint_to_level(hint, level)
+        for name, hint in current_hints.items()
+        if _read_since_level_annotation(hint) <= level
     }
     if hints_at_level == current_hints:
         return kind
@@ -88,19 +90,19 @@ def convert_to_lowest_feature_level(value: Struct) -> Struct:
     return convert_to_feature_level(value, minimum_feature_level(value))
 
 
-def _annotated_level(hint: Any) -> int:
+def _read_since_level_annotation(hint: Any) -> int:
     return max(
         (annotation.level for annotation in getattr(hint, "__metadata__", ()) if isinstance(annotation, SinceLevel)),
         default=BASE_LEVEL,
     )
 
 
-def _hint_at_level(hint: Any, level: int) -> Any:
+def _convert_type_hint_to_level(hint: Any, level: int) -> Any:
     """Return a type hint with every Struct type in it replaced by that type at a feature level."""
     if isinstance(hint, type) and issubclass(hint, Struct):
         return struct_type_at_level(hint, level)
     current_args = get_args(hint)
-    args_at_level = tuple(_hint_at_level(part, level) for part in current_args)
+    args_at_level = tuple(_convert_type_hint_to_level(part, level) for part in current_args)
     if args_at_level == current_args:
         return hint
     origin: Any = Union if isinstance(hint, UnionType) else get_origin(hint)

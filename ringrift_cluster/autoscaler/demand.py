@@ -21,7 +21,12 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
-from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
+from statemachine.work.eligibility import (
+    EXCLUSIVE_TYPES,
+    find_item_obstacle,
+    find_unavailable_input_obstacle,
+    placement_obstacle,
+)
 from statemachine.work.project_versions import version_for_new_job
 
 #: Maximum number of items examined per work type and config. The rest are assumed to be like the last one examined.
@@ -72,10 +77,12 @@ def pending_demands(state: State) -> list[WaitingDemand]:
         last_key = None
         for _, _, name in islice(group.queue, MAX_EXAMINED_ITEMS):
             item = state.work[name]
-            if not item.spec.template or item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs):
+            if not item.spec.template:
+                continue
+            if find_item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs):
                 continue
             # A rented machine is not known to be on a gang's network, so it would stay idle.
-            if input_obstacle(item, is_unavailable) or state.resource_needs(item.spec).nodes > 1:
+            if find_unavailable_input_obstacle(item, is_unavailable) or state.resource_needs(item.spec).nodes > 1:
                 continue
             last_key = program_of(work_type, item.spec.template, config), state.resource_needs(item.spec)
             counts[last_key] += 1

@@ -34,7 +34,13 @@ from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability, gang_members
-from statemachine.work.eligibility import Obstacle, input_obstacle, item_obstacle, peer_obstacle, placement_obstacle
+from statemachine.work.eligibility import (
+    Obstacle,
+    find_item_obstacle,
+    find_unavailable_input_obstacle,
+    peer_obstacle,
+    placement_obstacle,
+)
 from statemachine.work.project_versions import describe_build, programs_missing_on_nodes
 
 #: Maximum number of nodes examined per item, and of queues examined per node. Larger sets are sampled evenly.
@@ -199,7 +205,7 @@ class SchedulingExplainer:
     def _find_item_obstacle(self, item: Work) -> Obstacle | None:
         """Return the obstacle that blocks an item regardless of the available nodes, if there is one."""
         state = self._state
-        obstacle = item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs)
+        obstacle = find_item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs)
         if obstacle is None and not item.spec.template:
             messages = [
                 work_defaults.external_worker_note(state, item.spec),
@@ -208,7 +214,7 @@ class SchedulingExplainer:
             return Obstacle("unclaimed", "; ".join(messages))
         return (
             obstacle
-            or input_obstacle(item, partial(availability.is_artifact_unavailable, state))
+            or find_unavailable_input_obstacle(item, partial(availability.is_artifact_unavailable, state))
             or self._find_exclusive_item_conflict(item)
         )
 

@@ -57,7 +57,7 @@ def compute_node_bill(state: State, name: str, charges: Sequence[JobCharge], sin
 
 def cents_per_hour(state: State, name: str) -> float | None:
     """Return a machine's current hourly price, or None if it is unknown."""
-    microcents = prices.current_microcents(state, name)
+    microcents = prices.current_price_microcents(state, name)
     return None if microcents is None else microcents / prices.MICROCENTS_PER_CENT
 
 

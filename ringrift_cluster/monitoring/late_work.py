@@ -12,7 +12,7 @@ from statemachine.alarms.current import MAX_EXPLAINED
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.eligibility import item_obstacle, placement_obstacle
+from statemachine.work.eligibility import find_item_obstacle, placement_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: A game config is starved if its work waits for this multiple of `timing.alarm_after_ms` while other configs run.
@@ -99,7 +99,7 @@ def _first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]]) ->
     """Return the first runnable item in a queue. Earlier items may be blocked on other items indefinitely."""
     for _, _, name in islice(queue, MAX_ITEMS):
         item = state.work[name]
-        if item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs) is None:
+        if find_item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs) is None:
             return item
     return None
 

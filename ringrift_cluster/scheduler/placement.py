@@ -49,7 +49,7 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import availability
-from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle
+from statemachine.work.eligibility import EXCLUSIVE_TYPES, find_item_obstacle, find_unavailable_input_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of placements in one pass.
@@ -188,7 +188,7 @@ class SchedulingPass:
 
     def is_runnable(self, item: Work) -> bool:
         """Return whether a work item is ready to run, apart from needing a node and its input files."""
-        return item_obstacle(item, self.state.now_ms, self.state.work.get, self._count_live_jobs) is None
+        return find_item_obstacle(item, self.state.now_ms, self.state.work.get, self._count_live_jobs) is None
 
     def needs_gpu(self, item: Work) -> bool:
         return self.state.resource_needs(item.spec).gpus > 0
@@ -374,7 +374,7 @@ class _QueueScan:
             demand = self._demands.get((spec.template, spec.needs))
             if demand in plan.unmet:
                 continue
-            if plan.is_runnable(item) and not input_obstacle(item, plan.is_artifact_unavailable):
+            if plan.is_runnable(item) and not find_unavailable_input_obstacle(item, plan.is_artifact_unavailable):
                 yield item
 
 

@@ -35,8 +35,8 @@ from statemachine.work import availability
 from statemachine.work.eligibility import (
     EXCLUSIVE_TYPES,
     WHOLE_GPU_TYPES,
-    input_obstacle,
-    item_obstacle,
+    find_item_obstacle,
+    find_unavailable_input_obstacle,
     needs_whole_gpu,
     placeable_gpus,
     placement_obstacle,
@@ -105,9 +105,9 @@ def reserve_training(
 
 def _is_ready_to_run(state: State, item: Work, is_artifact_unavailable: Callable[[str], bool]) -> bool:
     """Return whether a work item waits for nothing but a node."""
-    if item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs):
+    if find_item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs):
         return False
-    return not input_obstacle(item, is_artifact_unavailable)
+    return not find_unavailable_input_obstacle(item, is_artifact_unavailable)
 
 
 def find_best_reservation(

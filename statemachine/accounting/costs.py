@@ -21,7 +21,7 @@ _UNKNOWN_MACHINE = (PricePeriod(0, None, False, 0, 0),)
 
 def hourly_price(state: State, peer: str) -> int | None:
     """Return a machine's hourly price in cents, rounded up, or None if the price is unknown."""
-    microcents = prices.current_microcents(state, peer)
+    microcents = prices.current_price_microcents(state, peer)
     return None if microcents is None else -(-microcents // prices.MICROCENTS_PER_CENT)
 
 

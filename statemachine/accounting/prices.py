@@ -34,7 +34,7 @@ def parse_microcents(price_per_hour: str) -> int:
     return int(Fraction(price_per_hour) * 100 * MICROCENTS_PER_CENT)
 
 
-def machine_microcents(machine: Machine | None, rental: Rental | None) -> int | None:
+def hourly_price_microcents(machine: Machine | None, rental: Rental | None) -> int | None:
     """Return a machine's hourly price in millionths of a cent, or None if the price is unknown."""
     rented = machine.rented if machine is not None else None
     source = rented or machine
@@ -51,9 +51,9 @@ def machine_microcents(machine: Machine | None, rental: Rental | None) -> int | 
     return None if cents is None else min(cents * MICROCENTS_PER_CENT, MAX_MICROCENTS)
 
 
-def current_microcents(state: State, name: str) -> int | None:
+def current_price_microcents(state: State, name: str) -> int | None:
     """Return a machine's current hourly price in millionths of a cent, or None if the price is unknown."""
-    return machine_microcents(state.machines().get(name), state.rentals.machines.get(name))
+    return hourly_price_microcents(state.machines().get(name), state.rentals.machines.get(name))
 
 
 def price_periods(state: State, name: str) -> tuple[PricePeriod, ...]:
@@ -64,7 +64,9 @@ def price_periods(state: State, name: str) -> tuple[PricePeriod, ...]:
     if peer is None:
         return ()
     facts = peer.facts
-    uptime = PricePeriod(peer.joined_at_ms, current_microcents(state, name), True, len(facts.gpus), facts.cpu_slots)
+    uptime = PricePeriod(
+        peer.joined_at_ms, current_price_microcents(state, name), True, len(facts.gpus), facts.cpu_slots
+    )
     if peer.status is PeerStatus.DEAD:
         return uptime, replace(uptime, since_ms=peer.heard_at_ms, billed=False)
     return (uptime,)
@@ -81,7 +83,7 @@ def overlapping_periods(
         start_ms, index = until_ms, index + 1
 
 
-def start_histories(txn: Txn) -> None:
+def start_price_histories(txn: Txn) -> None:
     """Start the history of every machine when the cluster reaches the level of `PRICE_HISTORY`."""
     for name in sorted(txn.peers.rows):
         txn.prices.put(name, PriceHistory(name, price_periods(txn.state, name)))
@@ -140,7 +142,7 @@ def _build_current_price_period(
     is_rented = rental is not None and not rental.gone and not rental.is_queued
     billed = is_rented or (peer is not None and peer.status is not PeerStatus.DEAD)
     gpus, cpu_slots = (len(peer.facts.gpus), peer.facts.cpu_slots) if peer is not None else (0, 0)
-    return PricePeriod(now_ms, machine_microcents(machine, rental), billed, gpus, cpu_slots)
+    return PricePeriod(now_ms, hourly_price_microcents(machine, rental), billed, gpus, cpu_slots)
 
 
 def _delete_expired_histories(txn: Txn, oldest_ms: int) -> None:

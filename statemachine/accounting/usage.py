@@ -32,7 +32,7 @@ def decayed_usage_ms(row: Usage, now_ms: int) -> int:
     return decayed_ms - decayed_ms * remainder_ms // (2 * HALF_LIFE_MS)
 
 
-def is_training_dominant(state: State, configs: Iterable[str]) -> bool:
+def is_training_usage_above_selfplay(state: State, configs: Iterable[str]) -> bool:
     """Return whether these configs have used more machine time for training than for self-play."""
     ms_by_work_type = Counter[str]()
     for config in configs:

@@ -24,7 +24,7 @@ def _last_copy_alarms(state: State) -> Iterator[Alarm]:
     stuck = []
     for name in sorted(state.index.draining_or_dead):
         peer = state.peers[name]
-        since_ms = _leaving_since_ms(state, peer)
+        since_ms = _node_departure_start_ms(state, peer)
         if since_ms is None:
             continue
         rows = last_copies.last_copies_on_node(state, peer.peer)
@@ -51,7 +51,7 @@ def _last_copy_alarms(state: State) -> Iterator[Alarm]:
     yield Alarm.of("last_copies", len(stuck), headline, details, waited_ms=waited_ms)
 
 
-def _leaving_since_ms(state: State, peer: Peer) -> int | None:
+def _node_departure_start_ms(state: State, peer: Peer) -> int | None:
     """Return the time of a node's drain or of a dead rented machine's last heartbeat, or None for other nodes."""
     if peer.ephemeral and peer.status is PeerStatus.DEAD:
         return None  # Its disk is gone, so there is nothing that an operator could do.

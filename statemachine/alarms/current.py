@@ -114,7 +114,7 @@ def _unavailable_champion_alarm(state: State, config: str, digest: str, count: i
     """Build the alert for champions whose file no node can serve, which blocks self-play and gating matches."""
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
     cause = f"the nodes that store it ({', '.join(holders)}) are unavailable" if holders else "no node stores it"
-    target = _rollback_target(state, config)
+    target = _find_rollback_target_model(state, config)
     rollback = (
         f"roll back to the latest available champion: ringrift-node models rollback {config} {target} --reason lost"
     )
@@ -124,7 +124,7 @@ def _unavailable_champion_alarm(state: State, config: str, digest: str, count: i
     return Alarm.of("unserved_champion", count, text, f"; start a node that has the file, or {alternative}")
 
 
-def _rollback_target(state: State, config: str) -> str:
+def _find_rollback_target_model(state: State, config: str) -> str:
     """Return the config's latest former champion whose file is available, or an empty string."""
     former = champion_history(state, config)[1:]
     return next(

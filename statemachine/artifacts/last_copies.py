@@ -88,7 +88,7 @@ def last_copies_on_node(state: State, node: str) -> list[Artifact]:
     return [state.artifacts[digest] for digest in sorted(exposed)]
 
 
-def durable_targets(state: State, digest: str) -> list[Peer]:
+def durable_upload_targets(state: State, digest: str) -> list[Peer]:
     """Return the nodes that an ephemeral node uploads a file to, best first: storage nodes, then voters."""
     label = state.artifact_rules.storage_label
     nodes = (peer for peer in remaining_nodes(state) if label in peer.facts.labels or peer.role == "voter")

@@ -94,7 +94,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
         txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.counts.get("games", 0)))
     elif kind == "model" and cmd.digest not in txn.models.rows:
         _add_model(txn, cmd, origin)
-        _add_missing_state(txn, cmd.config, origin)
+        _register_lost_training_state(txn, cmd.config, origin)
 
 
 def _restore_sequence_number(txn: Txn, origin: Origin) -> int:
@@ -106,7 +106,7 @@ def _restore_sequence_number(txn: Txn, origin: Origin) -> int:
     return origin.seq or txn.next_seq()
 
 
-def _add_missing_state(txn: Txn, config: str, origin: Origin) -> None:
+def _register_lost_training_state(txn: Txn, config: str, origin: Origin) -> None:
     """Register a model's state as lost, so that training does not mistake the config for one that never had a state."""
     digest, size_bytes = origin.state, origin.missing_state_bytes
     if digest and size_bytes is not None and digest not in txn.artifacts.rows:

@@ -238,13 +238,13 @@ def delete_artifact_record(txn: Txn, cmd: ForgetArtifact) -> bool:
     row = txn.artifacts.get(cmd.digest)
     if row is None:
         return False
-    refuse_if_needed(txn, row, readers=txn.state.index.readers.get(cmd.digest, 0))
+    refuse_deletion_if_in_use(txn, row, readers=txn.state.index.readers.get(cmd.digest, 0))
     txn.artifacts.delete(cmd.digest)
     txn.emit("ArtifactForgotten", cmd.digest, reason=cmd.reason)
     return True
 
 
-def refuse_if_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
+def refuse_deletion_if_in_use(txn: Txn, row: Artifact, *, readers: int) -> None:
     """Refuse to delete a file that is still needed. `readers` is the number of unfinished work items that read it."""
     digest, model = row.digest, txn.models.get(row.digest)
     if model is not None:

@@ -39,7 +39,7 @@ def remove_artifacts(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
                 Code.CONFLICT, f"artifact {row.digest} is playing in a running tournament; cancel the tournament first"
             )
         # The index still counts the items that are cancelled below.
-        artifact_registry.refuse_if_needed(
+        artifact_registry.refuse_deletion_if_in_use(
             txn, row, readers=state.index.readers.get(row.digest, 0) - released[row.digest]
         )
         txn.artifacts.delete(row.digest)

@@ -126,7 +126,7 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         missing_stores = []
         if copies:
             missing_stores = [store for store in stores if nodes_by_store[store] and store not in holding_stores]
-        endangered = evacuation.is_endangered(row)
+        endangered = evacuation.is_only_on_leaving_nodes(row)
         if missing <= 0 and not missing_stores and not endangered:
             continue
         sources, store_nodes = reachable_holders(state, row), find_object_store_proxy_nodes(state, row)
@@ -140,7 +140,7 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         planned = [copy(p.peer, p.address) for p in islice(candidates, max(missing, 0))]
         planned += [copy(store, "", via=_choose_uploader(row, nodes_by_store[store])) for store in missing_stores]
         if endangered:
-            evacuation.add(row, planned, copy)
+            evacuation.plan_evacuation_copy(row, planned, copy)
         else:
             regular_copies += planned
     urgent = sorted(evacuation.copies, key=lambda copy: last_copies.copy_priority(copy.kind))
@@ -158,21 +158,23 @@ class _EvacuationPlanner:
         self._remaining = last_copies.remaining_holders(state) if self._leaving else set()
         storage, machines = storage_nodes(state), state.machines()
 
-        def preference(peer: Peer) -> tuple[bool, bool, bool, str]:
+        def target_sort_key(peer: Peer) -> tuple[bool, bool, bool, str]:
             # Every node can reach the voters, and a rented machine may be the next to leave.
             rented = peer.peer in machines and machines[peer.peer].rented is not None
             return peer.peer not in storage, peer.role != "voter", rented, peer.peer
 
         nodes = last_copies.remaining_nodes(state) if self._leaving else []
-        self._targets = sorted((peer for peer in nodes if not peer.facts.not_ready), key=preference)
+        self._targets = sorted((peer for peer in nodes if not peer.facts.not_ready), key=target_sort_key)
         self._free_bytes = {peer.peer: _free_bytes(state, peer) for peer in self._targets}
         self._round = state.now_ms // (FALLBACK_FOR * state.artifact_rules.collect_ms)
 
-    def is_endangered(self, row: Artifact) -> bool:
+    def is_only_on_leaving_nodes(self, row: Artifact) -> bool:
         """Check whether a file would be lost with the leaving nodes."""
         return not self._leaving.isdisjoint(row.holders) and not last_copies.has_remaining_copy(row, self._remaining)
 
-    def add(self, row: Artifact, planned: list[PlannedCopy], copy_to: Callable[[str, str], PlannedCopy]) -> None:
+    def plan_evacuation_copy(
+        self, row: Artifact, planned: list[PlannedCopy], copy_to: Callable[[str, str], PlannedCopy]
+    ) -> None:
         """Add the regular copies of a file to the evacuation, plus one more if none of their targets has free space."""
         self.copies += planned
         candidates = [peer for peer in self._targets if peer.peer not in row.holders]
@@ -205,11 +207,11 @@ def _free_bytes(state: State, peer: Peer) -> int:
 def _choose_uploader(row: Artifact, store_nodes: list[Peer]) -> str:
     """Choose the node that uploads a file to an object store, preferring a node that already has the file."""
 
-    def order(peer: Peer) -> tuple[bool, bytes]:
+    def uploader_sort_key(peer: Peer) -> tuple[bool, bytes]:
         lacks_valid_copy = peer.peer not in row.holders or peer.peer in row.doubted
         return lacks_valid_copy, _rendezvous_hash(row.digest, peer.peer)
 
-    return min(store_nodes, key=order).peer
+    return min(store_nodes, key=uploader_sort_key).peer
 
 
 def _rendezvous_hash(digest: str, peer: str) -> bytes:

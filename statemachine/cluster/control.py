@@ -36,7 +36,7 @@ OPERATOR_ACTED = "OperatorActed"
 _results = msgspec.msgpack.Decoder(Done)
 
 
-def emit_operator_act(txn: Txn, by: str, cmd: Struct) -> None:
+def emit_operator_audit_event(txn: Txn, by: str, cmd: Struct) -> None:
     """Emit the audit event for an operator's command. The command's first field identifies its target."""
     target = str(getattr(cmd, cmd.__struct_fields__[0]))
     txn.emit(OPERATOR_ACTED, by, act=str(cmd.__struct_config__.tag), target=target)
@@ -170,7 +170,7 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
         txn.cluster = replace(cluster, feature_level=cmd.level)
         txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
         if cluster.feature_level < PRICE_HISTORY <= cmd.level:
-            prices.start_histories(txn)
+            prices.start_price_histories(txn)
         if cluster.feature_level < REGISTRATION_DEADLINES <= cmd.level:
             tokens.start_registration_deadlines(txn)
     return cmd.level

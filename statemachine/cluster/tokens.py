@@ -170,7 +170,7 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
         # A node that never registered may be permanent, and then no other machine may reclaim its ID once it runs.
         ephemeral = join_token.ephemeral if node_token.ended == NODE_NOT_REGISTERED else True
         return _store_token(txn, replace(row, ephemeral=ephemeral))
-    _refuse_foreign_id(txn, join_token, cmd.peer)
+    _refuse_node_id_in_use(txn, join_token, cmd.peer)
     if join_token.uses and join_token.used >= join_token.uses:
         raise Refused(
             Code.ILLEGAL_TRANSITION,
@@ -211,7 +211,7 @@ def start_registration_deadlines(txn: Txn) -> None:
             txn.tokens.change(name, expires_at_ms=txn.now_ms + REGISTRATION_MS)
 
 
-def _refuse_foreign_id(txn: Txn, join_token: Token, node: str) -> None:
+def _refuse_node_id_in_use(txn: Txn, join_token: Token, node: str) -> None:
     """Refuse an ID that is in use by a node of another origin, if either side is ephemeral."""
     peer, node_token = txn.peers.get(node), txn.tokens.get(node_token_name(node))
     has_valid_token = node_token is not None and not node_token.ended

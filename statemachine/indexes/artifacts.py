@@ -59,17 +59,17 @@ class ArtifactIndexes:
         if old_holders != new_holders:
             for holder in new_holders:
                 if holder not in old_holders:
-                    self._update_holder(holder, artifact, 1)
+                    self._update_holder_totals(holder, artifact, 1)
             for holder in old_holders:
                 if holder not in new_holders:
-                    self._update_holder(holder, artifact, -1)
+                    self._update_holder_totals(holder, artifact, -1)
         if new is not None and new.doubted:
             self.doubted.add(key)
         else:
             self.doubted.discard(key)
         return False
 
-    def _update_holder(self, holder: str, artifact: Artifact, delta: int) -> None:
+    def _update_holder_totals(self, holder: str, artifact: Artifact, delta: int) -> None:
         """Record that a holder gained (1) or lost (-1) a copy of an artifact."""
         digests = self.digests_by_holder.setdefault(holder, set())
         if delta > 0:

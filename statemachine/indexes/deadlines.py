@@ -49,16 +49,16 @@ def effective_deadline_ms(
 ) -> int:
     """Return a row's actual deadline, taking into account that a node's heartbeats renew the leases of its jobs."""
     if isinstance(row, Job):
-        return _job_deadline_ms(row, _renewed_at_ms(row, peers), timing, level)
+        return _job_deadline_ms(row, _lease_renewed_at_ms(row, peers), timing, level)
     return DUE_TIMES[table](row, timing, retention)
 
 
 def lease_end_ms(job: Job, peers: Mapping[str, Peer]) -> int:
     """Return the time on the cluster clock at which a job's lease expires."""
-    return _renewed_at_ms(job, peers) + job.lease_ms
+    return _lease_renewed_at_ms(job, peers) + job.lease_ms
 
 
-def _renewed_at_ms(job: Job, peers: Mapping[str, Peer]) -> int:
+def _lease_renewed_at_ms(job: Job, peers: Mapping[str, Peer]) -> int:
     peer = None if job.claim else peers.get(job.peer)
     return max(job.renewed_at_ms, peer.heard_at_ms) if peer else job.renewed_at_ms
 

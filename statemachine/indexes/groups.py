@@ -19,7 +19,7 @@ def adjust_count(counter: dict[K, int], key: K, by: int) -> None:
         del counter[key]
 
 
-def update_members(lists: dict[str, dict[str, None]], name: str, key: str, by: int) -> None:
+def add_or_remove_group_member(lists: dict[str, dict[str, None]], name: str, key: str, by: int) -> None:
     """Add a key to the named group (1) or remove it (-1). An empty group is removed."""
     members = lists.setdefault(name, {})
     if by > 0:

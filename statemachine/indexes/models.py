@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.indexes.groups import update_config_group, update_members, update_sorted_group
+from statemachine.indexes.groups import add_or_remove_group_member, update_config_group, update_sorted_group
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.branches import Branch
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -90,9 +90,9 @@ class ModelIndexes:
         config = new.spec.config
         self.rated.pop(self.root_config(config), None)
         if old is None:
-            update_members(self.tests, new.spec.candidate, key, 1)
+            add_or_remove_group_member(self.tests, new.spec.candidate, key, 1)
         was_open = old is not None and old.status in _OPEN_TEST
         is_open = new.status in _OPEN_TEST
         if was_open != is_open:
-            update_members(self.open_tests, config, key, 1 if is_open else -1)
+            add_or_remove_group_member(self.open_tests, config, key, 1 if is_open else -1)
         return False

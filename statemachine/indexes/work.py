@@ -8,7 +8,7 @@ from msgspec import UNSET
 
 from statemachine.commands.work import AddWork
 from statemachine.indexes.deadline_queue import DeadlineQueue
-from statemachine.indexes.groups import adjust_count, update_members, update_sorted_group
+from statemachine.indexes.groups import add_or_remove_group_member, adjust_count, update_sorted_group
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -151,9 +151,9 @@ class WorkIndexes(DeadlineQueue):
                 adjust_count(group.pending_by_requirements, (spec.template, spec.needs), 1)
         if was_open != is_open:
             if spec.inputs or item.window or spec.unique or spec.gauntlet:
-                self._update_open_item(key, item, 1 if is_open else -1)
+                self._update_unfinished_item_indexes(key, item, 1 if is_open else -1)
             if was_open:
-                self._remove_if_empty(spec.work_type, spec.config, group)
+                self._remove_group_if_empty(spec.work_type, spec.config, group)
         return True
 
     def _update_retained_references(self, old: Work | None, new: Work | None) -> None:
@@ -175,7 +175,7 @@ class WorkIndexes(DeadlineQueue):
                 # The dependency may have been retained only for this item, so check whether it can now be deleted.
                 self.schedule("work", name, 1)
 
-    def _update_open_item(self, key: str, item: Work, delta: int) -> None:
+    def _update_unfinished_item_indexes(self, key: str, item: Work, delta: int) -> None:
         """Update the indexes for an item that was queued (1) or has finished (-1)."""
         spec = item.spec
         for digest in item.reads:
@@ -186,7 +186,7 @@ class WorkIndexes(DeadlineQueue):
             else:
                 del self.unique[spec.unique]
         if spec.gauntlet:
-            update_members(self.gauntlet_work, spec.gauntlet, key, delta)
+            add_or_remove_group_member(self.gauntlet_work, spec.gauntlet, key, delta)
 
     def _get_or_create_group(self, work_type: str, config: str) -> WorkGroup:
         try:
@@ -195,7 +195,7 @@ class WorkIndexes(DeadlineQueue):
             group = self.classes.setdefault(work_type, {})[config] = WorkGroup(work_type, config)
             return group
 
-    def _remove_if_empty(self, work_type: str, config: str, group: WorkGroup) -> None:
+    def _remove_group_if_empty(self, work_type: str, config: str, group: WorkGroup) -> None:
         if group.live or any(group.counts.values()):
             return
         configs = self.classes[work_type]
@@ -219,13 +219,13 @@ class WorkIndexes(DeadlineQueue):
             group = self._get_or_create_group(job.work_type, job.config)
             if is_live:
                 group.live += 1
-                update_members(self.live_jobs, job.peer, key, 1)
+                add_or_remove_group_member(self.live_jobs, job.peer, key, 1)
             else:
                 group.live -= 1
-                update_members(self.live_jobs, job.peer, key, -1)
-                self._remove_if_empty(job.work_type, job.config, group)
+                add_or_remove_group_member(self.live_jobs, job.peer, key, -1)
+                self._remove_group_if_empty(job.work_type, job.config, group)
         if job.claim and (old is None or new is None):
-            update_members(self.claims, job.claim, key, 1 if old is None else -1)
+            add_or_remove_group_member(self.claims, job.claim, key, 1 if old is None else -1)
         return is_live
 
     def _update_stopping_count(self, old: Job | None, new: Job | None) -> None:

@@ -36,7 +36,7 @@ def _require_gang_membership(job: Job) -> Membership:
     return job.gang
 
 
-def record_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
+def mark_member_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
     """Record that a member has reached the start barrier, and open the barrier if it is the last one."""
     gang = _require_gang_membership(job)
     if job.desired is Desired.STOP:
@@ -75,7 +75,7 @@ def _stop_for_checkpoint_mismatch(txn: Txn, job: Job) -> None:
     stop_gang(txn, job, "released", "it could not restore the same checkpoint as the other members", PROGRAM_ERROR)
 
 
-def require_open_barrier(job: Job) -> None:
+def require_all_members_ready(job: Job) -> None:
     """Refuse a report that a member's program has run before all members were ready."""
     if not _require_gang_membership(job).may_start:
         raise Refused(Code.INVALID, f"job {job.job!r} cannot run before all members of its gang are ready")
@@ -83,12 +83,12 @@ def require_open_barrier(job: Job) -> None:
 
 def check_completion(job: Job, cmd: CompleteJob) -> None:
     """Refuse a member's success if it cannot be the result of a complete run."""
-    require_open_barrier(job)
+    require_all_members_ready(job)
     if cmd.stopped:
         raise Refused(Code.INVALID, f"job {job.job!r} belongs to a gang, which has no partial results; report a stop")
 
 
-def complete_other_rank(txn: Txn, job: Job, cmd: CompleteJob) -> None:
+def complete_nonzero_rank_job(txn: Txn, job: Job, cmd: CompleteJob) -> None:
     """Record the success of a member other than rank 0. Its outputs and counts are ignored."""
     txn.jobs.change(
         job.job, actual=Actual.SUCCEEDED, desired=Desired.STOP, finished_at_ms=txn.now_ms, exit_code=cmd.exit_code
@@ -107,13 +107,13 @@ def record_failure(txn: Txn, job: Job, error_class: str, reason: str, exit_code:
         precedence = INTERRUPTED
     else:
         precedence = PROGRAM_ERROR
-    if _attribute_failure(txn, job, error_class, reason, precedence):
+    if _record_as_gang_failure_cause(txn, job, error_class, reason, precedence):
         _stop_other_members(txn, job, _describe_member_failure(job, reason))
 
 
 def stop_gang(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> None:
     """Ask all members of a gang to stop, because of a problem with its live member `job`."""
-    if _attribute_failure(txn, job, error_class, reason, precedence):
+    if _record_as_gang_failure_cause(txn, job, error_class, reason, precedence):
         _stop_member(txn, txn.jobs.require(job.job), reason)
         _stop_other_members(txn, job, _describe_member_failure(job, reason))
 
@@ -125,7 +125,7 @@ def stop_gangs_on_node(txn: Txn, peer: str, error_class: str, reason: str) -> No
             stop_gang(txn, job, error_class, reason, NODE_LOSS)
 
 
-def stop_after_result(txn: Txn, job: Job) -> None:
+def stop_members_after_success(txn: Txn, job: Job) -> None:
     """Ask the remaining members to exit after rank 0 has succeeded. They have the usual grace period."""
     _stop_other_members(txn, job, "rank 0 has finished")
 
@@ -156,7 +156,7 @@ def finish_member(txn: Txn, job: Job, error_class: str) -> str:
     return retries.decide_retry(txn, culprit, failure.error_class, reason, was_stop_requested=False)
 
 
-def _attribute_failure(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> bool:
+def _record_as_gang_failure_cause(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> bool:
     """Make a live member's failure the cause of its gang's end. Return False if it is only a consequence."""
     if txn.work.require(job.work).status not in LIVE_WORK:
         return False

@@ -89,14 +89,14 @@ def record_job_status(txn: Txn, cmd: ReportJob) -> str:
 @handles(ReportMemberReady)
 def record_member_ready(txn: Txn, cmd: ReportMemberReady) -> str:
     """Record that a gang member waits at the start barrier. Return the job's desired state."""
-    gangs.record_ready(txn, require_current_fence(txn, cmd.job, cmd.fence), cmd)
+    gangs.mark_member_ready(txn, require_current_fence(txn, cmd.job, cmd.fence), cmd)
     return txn.jobs.require(cmd.job).desired
 
 
 def _mark_running(txn: Txn, row: Job) -> Job:
     """Mark a job as running, which counts as one attempt of its work item."""
     if row.gang:
-        gangs.require_open_barrier(row)
+        gangs.require_all_members_ready(row)
     _grant_full_lease(txn, row)
     now = txn.now_ms
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
@@ -249,9 +249,9 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     if job.gang:
         gangs.check_completion(job, cmd)
         if job.rank:
-            gangs.complete_other_rank(txn, job, cmd)
+            gangs.complete_nonzero_rank_job(txn, job, cmd)
             return {"published": False}
-        gangs.stop_after_result(txn, job)
+        gangs.stop_members_after_success(txn, job)
     checkpoints.delete_item_checkpoints(txn, work)
     now = txn.now_ms
     finished_job = txn.jobs.change(

@@ -78,7 +78,7 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
         return WorkStatus.FAILED
     timing = txn.state.timing
     delay = 0
-    if backoff_step := _backoff_step(txn, work, error_class, len(failed_on), was_stop_requested):
+    if backoff_step := _compute_backoff_step(txn, work, error_class, len(failed_on), was_stop_requested):
         delay = min(timing.backoff_ms * 2 ** (backoff_step - 1), timing.backoff_cap_ms)
         delay += _compute_backoff_jitter_ms(job.job, delay * timing.backoff_jitter_percent // 100)
     txn.work.change(work.work, status=WorkStatus.PENDING, ready_at_ms=txn.now_ms + delay)
@@ -107,7 +107,7 @@ def _was_killed_externally(job: Job) -> bool:
     return job.actual is Actual.FAILED and job.error_class in ("user", "oom") and job.exit_code in SIGNAL_EXIT_CODES
 
 
-def _backoff_step(txn: Txn, work: Work, error_class: str, failures: int, was_stop_requested: bool) -> int:
+def _compute_backoff_step(txn: Txn, work: Work, error_class: str, failures: int, was_stop_requested: bool) -> int:
     """Return the backoff step before the next attempt. Step 0 means no delay, and each step after 1 doubles it."""
     step = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
     unrequested_exit = not was_stop_requested and error_class in ("infrastructure", "preempted", "stopped")

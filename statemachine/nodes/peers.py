@@ -318,13 +318,13 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
     elif node.ephemeral:
         tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_EXPIRED)
         _delete_node(txn, node, "the ephemeral node is gone")
-    elif txn.cluster.supports(DEAD_NODE_RETENTION) and _may_have_last_trained_file(txn, node):
+    elif txn.cluster.supports(DEAD_NODE_RETENTION) and _may_hold_last_copy_of_model_or_state(txn, node):
         txn.peers.change(node.peer, retained_until_ms=now + RETAINED_NODE_CHECK_MS)
     else:
         _delete_node(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
 
 
-def _may_have_last_trained_file(txn: Txn, node: Peer) -> bool:
+def _may_hold_last_copy_of_model_or_state(txn: Txn, node: Peer) -> bool:
     """Return whether a model or a training state could be lost with the node, including its orphans after a restore."""
     state = txn.state
     is_awaited = node.peer in (txn.cluster.orphaned_states or {})

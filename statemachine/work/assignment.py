@@ -18,7 +18,13 @@ from statemachine.state import State, Txn
 from statemachine.transitions import handles
 from statemachine.types import Needs
 from statemachine.work import project_versions
-from statemachine.work.eligibility import EXCLUSIVE_TYPES, free_gpus, is_worker_eligible, item_obstacle, peer_obstacle
+from statemachine.work.eligibility import (
+    EXCLUSIVE_TYPES,
+    find_item_obstacle,
+    free_gpus,
+    is_worker_eligible,
+    peer_obstacle,
+)
 from statemachine.work.queue import check_transition
 from statemachine.work.window import all_item_inputs
 
@@ -64,7 +70,7 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
     exclusive: set[tuple[str, str]] = set()
     for _, _, name in _iterate_claimable_queue_entries(txn, cmd):
         item = txn.work.rows[name]
-        if item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.count_live_jobs) is not None:
+        if find_item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.count_live_jobs) is not None:
             continue
         spec = item.spec
         has_requirements = spec.needs is not None or spec.template
@@ -162,7 +168,7 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
     state = txn.state
     needs = state.resource_needs(item.spec)
     live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
-    obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.count_live_jobs)
+    obstacle = find_item_obstacle(item, txn.now_ms, txn.work.get, state.index.count_live_jobs)
     if obstacle is None:
         missing_programs = project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config)
         obstacle = peer_obstacle(peer, item.spec.work_type, needs, live_jobs, state.limits, missing_programs)

@@ -77,9 +77,10 @@ def has_later_stage(state: State, work: Work) -> bool:
 
 def training_item(state: State, work: Work) -> Work:
     """Return the training item that a stage after training follows. Any other item is returned unchanged."""
-    if not state.cluster.supports(STAGES_AFTER_TRAINING):
+    params = work.spec.params
+    if TRAINING_ITEM not in params or not state.cluster.supports(STAGES_AFTER_TRAINING):
         return work
-    return state.work.get(work.spec.params.get(TRAINING_ITEM, ""), work)
+    return state.work.get(params[TRAINING_ITEM], work)
 
 
 def list_item_and_later_stages(state: State, work: Work) -> list[Work]:

@@ -31,7 +31,7 @@ class Obstacle(Struct, frozen=True):
     detail: str
 
 
-def item_obstacle(
+def find_item_obstacle(
     work: Work, now_ms: int, get_work: Callable[[str], Work | None], live: Callable[[str, str], int]
 ) -> Obstacle | None:
     """Return the reason that a pending item cannot run on any node, if any. `live` counts jobs by type and config."""
@@ -52,7 +52,7 @@ def item_obstacle(
     return None
 
 
-def input_obstacle(work: Work, unserved: Callable[[str], bool]) -> Obstacle | None:
+def find_unavailable_input_obstacle(work: Work, unserved: Callable[[str], bool]) -> Obstacle | None:
     """Return an obstacle if one of an item's inputs is registered but no reachable node can serve it.
 
     This applies only to agents. Claims are not refused, because an external worker may have its own copy of the file.

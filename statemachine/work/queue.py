@@ -40,7 +40,7 @@ def _build_content_conflict_error(work: str) -> Refused:
 
 
 @handles(AddWork)
-def add(
+def add_work_item(
     txn: Txn, cmd: AddWork, takes: tuple[Take, ...] | UnsetType = UNSET, window: tuple[str, ...] | UnsetType = UNSET
 ) -> dict[str, object]:
     """Queue a work item. Adding an identical item with the same ID has no effect."""
@@ -102,13 +102,13 @@ def _to_stored_spec(cmd: AddWork) -> AddWork:
 
 
 @handles(AddWork3)
-def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
+def add_item_with_training_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     """Queue an item that reads the current training window of its config."""
     files = work_window.select_training_window(txn.state, cmd.config, cmd.window_games, only_available=True)
     window = tuple(file.digest for file in files)
     if not window:
         raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
-    return add(txn, _to_stored_spec(cmd), window=window)
+    return add_work_item(txn, _to_stored_spec(cmd), window=window)
 
 
 @handles(AddWork2)
@@ -136,7 +136,7 @@ def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
         if existing.takes == cmd.takes and original_spec == replace(spec, at_ms=0):
             return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _build_content_conflict_error(cmd.work)
-    response = add(txn, spec, cmd.takes)
+    response = add_work_item(txn, spec, cmd.takes)
     if error := add_dependency_outputs(txn, txn.work.require(cmd.work)):
         raise Refused(Code.INVALID, error)
     return response

@@ -103,7 +103,7 @@ def totals_with_shared_games(state: State, config: str) -> Totals | None:
     sharing_branches = _game_sharing_branches(state, branch)
     games = totals.games + sum(state.totals[row.branch].games for row in sharing_branches)
     new_games = games - totals.games_at_training
-    if usage.is_training_dominant(state, (config, *(row.branch for row in sharing_branches))):
+    if usage.is_training_usage_above_selfplay(state, (config, *(row.branch for row in sharing_branches))):
         new_games //= 1 + sum(row.status is BranchStatus.RUNNING for row in sharing_branches)
     positions = totals.positions + sum(state.totals[row.branch].positions for row in sharing_branches)
     return replace(totals, games=games, positions=positions, games_at_training=games - new_games)

@@ -75,7 +75,7 @@ def test_a_machine_is_billed_while_its_node_is_up_or_its_provider_lists_it():
 @pytest.mark.parametrize(("rental_cents", "microcents"), [(1, 420_000), (2, 2_000_000)])
 def test_a_rented_machine_has_its_exact_price_until_the_provider_raises_it(rental_cents, microcents):
     rented = st.Machine(rented=st.Rented("t", 1, price_per_hour="0.0042"))
-    assert prices.machine_microcents(rented, st.Rental("t", rental_cents, 0)) == microcents
+    assert prices.hourly_price_microcents(rented, st.Rental("t", rental_cents, 0)) == microcents
 
 
 def test_old_periods_and_the_histories_of_departed_machines_are_deleted(monkeypatch):

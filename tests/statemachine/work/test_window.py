@@ -10,7 +10,7 @@ from statemachine.commands.work import AddWork3, CancelWork
 from statemachine.errors import Code
 from statemachine.types import Input
 from statemachine.work import availability
-from statemachine.work.eligibility import input_obstacle
+from statemachine.work.eligibility import find_unavailable_input_obstacle
 from statemachine.work.window import name_window_inputs
 from tests.support.state_machine import (
     CONFIG,
@@ -63,10 +63,15 @@ def test_a_window_skips_lost_files_and_its_item_waits_for_one_that_is_lost_later
     cluster.apply_steps(DropHolder(digest_of("g1"), "b"), training(2))
     row = cluster.state.work["t"]
     assert row.window == (digest_of("g0"), digest_of("g2"))
-    assert input_obstacle(row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest)) is None
+    assert (
+        find_unavailable_input_obstacle(row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest))
+        is None
+    )
     cluster.apply_steps(DropHolder(digest_of("g0"), "a"))
     assert (
-        input_obstacle(row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest)).code
+        find_unavailable_input_obstacle(
+            row, lambda digest: availability.is_artifact_unavailable(cluster.state, digest)
+        ).code
         == "input_unserved"
     )
 
