@@ -77,7 +77,7 @@ def uses_unnamed_level(node: ast.AST) -> bool:
 
 def find_unnamed_levels(tree: ast.AST) -> Iterator[str]:
     for node in ast.walk(tree):
-        if uses_unnamed_level(node):
+        if isinstance(node, ast.expr | ast.stmt) and uses_unnamed_level(node):
             yield f"{node.lineno}: {ast.unparse(node)}"
 
 

@@ -55,7 +55,7 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
             assert cluster.running[name].status().role == "learner"
             adding = partial(RaftReplica.add_voter, voter=voter, request=f"r{name}")
             changed = await cluster.of_leader(adding)
-            assert changed.of(name) == voter
+            assert changed.find_voter(name) == voter
             assert (await cluster.of_leader(adding)).index == changed.index
         await cluster.all_count("a", "b", "c")
         await wait_until_async(
@@ -99,7 +99,7 @@ async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_pa
         for was in before:
             now = VoterInfo(was.node, cluster.voters[was.node], f"http://{was.node}.new", was.log_id)
             changed = await cluster.of_leader(partial(RaftReplica.add_voter, voter=now, request=f"r{was.node}"))
-            assert changed.of(was.node) == now
+            assert changed.find_voter(was.node) == now
             assert (await cluster.of_leader(partial(RaftReplica.add_voter, voter=now))).index == changed.index
         await cluster.all_count("a", "b", "c")
 

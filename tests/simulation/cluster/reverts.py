@@ -103,7 +103,13 @@ REVERTS = {
         },
     ),
     "stuck-node-is-chosen": Revert(Rule.PROGRESS, {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER}),
-    "unregistered-token-stays": Revert(Rule.LEFTOVERS, {"statemachine.cluster.tokens.REGISTRATION_DEADLINES": NEVER}),
+    "unregistered-token-stays": Revert(
+        Rule.LEFTOVERS,
+        {
+            "statemachine.cluster.tokens.REGISTRATION_DEADLINES": NEVER,
+            "statemachine.cluster.control.REGISTRATION_DEADLINES": NEVER,
+        },
+    ),
     "reclaimed-token-stays": Revert(
         Rule.LEFTOVERS, {"ringrift_cluster.autoscaler.reconcile._vanished_nodes": lambda *arguments: set()}
     ),
