@@ -54,8 +54,8 @@ class NodeAuth(httpx.Auth):
     """Adds this node's credentials to outgoing requests. Tokens are sent only to the base URLs in `voters`.
 
     If `requires_tls` is true, no token is ever sent unencrypted, not even a forwarded one, because nodes report their
-    own addresses. `may_borrow` decides whether the node may continue if its configured token is a named token rather
-    than the root token.
+    own addresses. `allows_named_token` decides whether the node may continue if its configured token is a named token
+    rather than the root token.
     """
 
     def __init__(
