@@ -250,7 +250,7 @@ class Agent:
         active_dirs = [
             Path(record.folder) for record in records if not record.is_reported and record.process.boot_id == boot_id
         ]
-        await self.resources.driver.claim(self.heartbeat.incarnation, active_dirs)
+        await self.resources.driver.claim_machine(self.heartbeat.incarnation, active_dirs)
 
     # --- Reconciliation ---
 

@@ -83,7 +83,7 @@ class NodeFactsCollector:
 
     def measure_initial_facts(self) -> PeerFacts:
         """Scan the GPUs for the first time, and return the node facts to send when joining the cluster. Blocking."""
-        facts, options = self._resources.driver.facts(), self._resources.options
+        facts, options = self._resources.driver.read_host_facts(), self._resources.options
         self._base = PeerFacts(
             hostname=facts.hostname,
             platform=facts.platform,
@@ -124,7 +124,7 @@ class NodeFactsCollector:
 
     def _build_node_facts(self) -> PeerFacts:
         floor = self._resources.options.disk_floor
-        disks = self._resources.driver.disks()
+        disks = self._resources.driver.measure_disk_space()
         was_low = bool(self._low_disk)
         shortages = (floor.low_disk_message(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
         self._low_disk = next(filter(None, shortages), "")
@@ -172,7 +172,7 @@ class NodeFactsCollector:
         if now - self._load_measured_s < LOAD_EVERY_S or state is None or not state.cluster.supports(LOAD_REPORTS):
             return
         self._load_measured_s = now
-        load = self._resources.driver.load()
+        load = self._resources.driver.measure_load()
         if load is not None:
             cpu_percent = round(load.cpu_busy_percent)
             step = max(self._base.ram_bytes // 20, 1)

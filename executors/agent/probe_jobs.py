@@ -56,13 +56,13 @@ class ProbeRunner:
             raise ProbeError(f"the test job did not start: {type(error).__name__}: {error}") from error
         finally:
             with contextlib.suppress(OSError):  # The periodic cleanup of job directories deletes any leftovers.
-                await self.driver.clear(folder, checkpoint=name)
+                await self.driver.delete_job_files(folder, checkpoint=name)
                 remove_tree(folder.path)
 
     async def _run_script_under_shim(
         self, folder: JobDir, script: str, timeout_s: float, env: Mapping[str, str]
     ) -> str:
-        program = self.driver.program_context(folder)
+        program = self.driver.build_program_context(folder)
         template = Template(argv=(self.python or program.python, "-c", script))
         inherited = {name: value for name, value in program.environ.items() if not name.startswith("RINGRIFT_")}
         order = ShimOrder(
@@ -74,18 +74,18 @@ class ProbeRunner:
             cpus=self.cpus,
         )
         variables = await asyncio.to_thread(self._prepare_job_directory, folder)
-        await self.driver.populate(folder, {}, template, None)
+        await self.driver.populate_job_dir(folder, {}, template, None)
         lease_ends_at_s = shim.seconds_since_boot() + timeout_s + 2 * LEASE_MARGIN_S
-        process = await self.driver.start(folder.path, order, lease_ends_at_s, variables)
+        process = await self.driver.start_shim(folder.path, order, lease_ends_at_s, variables)
         try:
-            await self.driver.wait(folder.path, process)
+            await self.driver.wait_for_shim_exit(folder.path, process)
         except asyncio.CancelledError:
             # If this fails, the probe is stopped when its lease expires.
             with contextlib.suppress(OSError, TimeoutError):
                 async with asyncio.timeout(LEASE_MARGIN_S):
-                    await asyncio.create_task(self.driver.end(folder.path, process))
+                    await asyncio.create_task(self.driver.kill_shim_and_job(folder.path, process))
             raise
-        await self.driver.collect(folder.path, template)
+        await self.driver.collect_outputs(folder.path, template)
         return await asyncio.to_thread(_read_probe_result, folder.path)
 
     def _prepare_job_directory(self, folder: JobDir) -> Mapping[str, str]:

@@ -296,7 +296,7 @@ class JobStartLimiter:
         return StartCapacity(
             processes=max_processes,
             starts=int(self._allowance),
-            fresh=resources.driver.free_jobs(),
+            fresh=resources.driver.count_free_job_slots(),
             wait=wait_reason,
             refusal=facts.not_ready or self.stale_view_reason(),
             unsettled_gpus=unsettled,

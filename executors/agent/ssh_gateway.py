@@ -147,7 +147,7 @@ class Gateway:
             transfers=asyncio.Semaphore(self._ssh_options.transfers),
             backoff=PeerBackoff(time.monotonic, random.Random()),
             limiter=RateLimiter(self._options.transfer_bytes_per_s),
-            room=self._remaining_job_slots,
+            count_free_job_slots=self._remaining_job_slots,
             checkpoints_kept_s=self._options.checkpoints_kept_s,
             poll_interval_s=self._poll_interval_s,
         )

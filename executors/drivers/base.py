@@ -1,8 +1,10 @@
 """The `Driver` interface, through which an agent runs jobs on a machine.
 
-    find -> has_ended                                                                        after a node restart
-    claim                                                                                    once per agent
-    populate -> start -> (renew, stop, kill, force_kill)* -> wait -> collect -> clear        for each job
+    after a node restart    find_running_shim, has_exit_record
+    once per agent          claim_machine
+    to start a job          populate_job_dir, start_shim
+    while the job runs      renew_lease, request_job_stop, request_job_kill, force_kill, wait_for_shim_exit
+    after the job exits     collect_outputs, delete_job_files
 
 A job directory is identified by its local path. A driver for a remote machine mirrors the remote directory to that
 path: logs and progress while the job runs, and the results after it exits. Code that reads the directory therefore
@@ -26,7 +28,8 @@ from statemachine.settings.templates import Template
 class Driver(Protocol):
     """Runs jobs on one machine.
 
-    `stop`, `kill`, `force_kill` and `renew` return immediately. The other methods may wait for the machine.
+    `request_job_stop`, `request_job_kill`, `force_kill` and `renew_lease` return immediately. The other methods may
+    wait for the machine.
     """
 
     #: Identifies the current boot of the machine.
@@ -36,34 +39,34 @@ class Driver(Protocol):
         """Return whether the machine responds. The agent sends no heartbeats while the machine is unreachable."""
         ...
 
-    def free_jobs(self) -> int:
+    def count_free_job_slots(self) -> int:
         """Return how many more jobs may start now. The machine's slot limits apply in addition."""
         ...
 
-    def facts(self) -> host.HostFacts:
+    def read_host_facts(self) -> host.HostFacts:
         """Return the machine properties that stay constant while the agent runs. This call blocks."""
         ...
 
-    def disks(self) -> tuple[host.DiskSpace, ...]:
+    def measure_disk_space(self) -> tuple[host.DiskSpace, ...]:
         """Return the disks that jobs write to, starting with the disk of the driver's machine. This call blocks."""
         ...
 
-    def load(self) -> host.Load | None:
+    def measure_load(self) -> host.Load | None:
         """Return the machine's load since the last call, or None if it is unknown."""
         ...
 
-    async def claim(self, incarnation: int, held: Collection[Path]) -> None:
+    async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
         """Take exclusive ownership of the machine, and kill all jobs except those in `held`.
 
         Called once, after the agent has joined the cluster and before it starts its first job. Raises OSError.
         """
         ...
 
-    def program_context(self, folder: JobDir) -> ProgramContext:
+    def build_program_context(self, folder: JobDir) -> ProgramContext:
         """Return the job directory, Python interpreter and base environment as seen by the job's process."""
         ...
 
-    async def populate(
+    async def populate_job_dir(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
         """Set up the job directory, inputs and checkpoint archive on the machine that runs the job.
@@ -72,7 +75,7 @@ class Driver(Protocol):
         """
         ...
 
-    async def start(
+    async def start_shim(
         self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         """Start the shim. `secrets` are environment variables for the job that must never be written to a file.
@@ -81,43 +84,43 @@ class Driver(Protocol):
         """
         ...
 
-    async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
+    async def find_running_shim(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
         """Return the job's running shim, if any. If the known PID is 0, search process environments for it."""
         ...
 
-    async def has_ended(self, folder: Path) -> bool:
+    async def has_exit_record(self, folder: Path) -> bool:
         """Return whether the job has an exit record."""
         ...
 
-    async def wait(self, folder: Path, process: ProcessIdentity) -> None:
+    async def wait_for_shim_exit(self, folder: Path, process: ProcessIdentity) -> None:
         """Wait until the shim exits."""
         ...
 
-    def stop(self, folder: Path, process: ProcessIdentity) -> None:
+    def request_job_stop(self, folder: Path, process: ProcessIdentity) -> None:
         """Signal the shim to stop its job gracefully."""
         ...
 
-    def kill(self, folder: Path, process: ProcessIdentity) -> None:
+    def request_job_kill(self, folder: Path, process: ProcessIdentity) -> None:
         """Signal the shim to kill its job immediately."""
         ...
 
     def force_kill(self, folder: Path, process: ProcessIdentity) -> None:
-        """Kill both the shim and its job. Use this if the shim ignored `kill`."""
+        """Kill both the shim and its job. Use this if the shim ignored `request_job_kill`."""
         ...
 
-    def renew(self, folder: Path, ends_at_s: float) -> None:
+    def renew_lease(self, folder: Path, ends_at_s: float) -> None:
         """Set the lease expiry, in seconds on the local boot-time clock. Raises OSError."""
         ...
 
-    async def end(self, folder: Path, process: ProcessIdentity) -> None:
+    async def kill_shim_and_job(self, folder: Path, process: ProcessIdentity) -> None:
         """Kill a shim and its job, and wait until both have exited."""
         ...
 
-    async def end_leftovers(self, folder: Path) -> bool:
+    async def kill_leftover_processes(self, folder: Path) -> bool:
         """Kill the remaining processes of a job whose shim has exited. Return False if any survived."""
         ...
 
-    async def collect(self, folder: Path, template: Template) -> None:
+    async def collect_outputs(self, folder: Path, template: Template) -> None:
         """Fetch a finished job's outputs into the local job directory, and kill processes that its shim left behind.
 
         Raises OSError if a required file cannot be fetched completely.
@@ -131,7 +134,7 @@ class Driver(Protocol):
         """
         ...
 
-    async def checkpoint(self, folder: JobDir) -> Path | None:
+    async def fetch_checkpoint_archive(self, folder: JobDir) -> Path | None:
         """Return a finished job's checkpoint archive, or None if its checkpoint directory is local. Raises OSError."""
         ...
 
@@ -139,6 +142,6 @@ class Driver(Protocol):
         """Run the template's result command and return its output. This call blocks. Raises NoUsableResult."""
         ...
 
-    async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
+    async def delete_job_files(self, folder: JobDir, *, checkpoint: str = "") -> None:
         """Delete a job's files except its logs. If `checkpoint` is a work item ID, delete that checkpoint too."""
         ...

@@ -34,27 +34,27 @@ class LocalDriver:
     def is_reachable(self) -> bool:
         return True
 
-    def free_jobs(self) -> int:
+    def count_free_job_slots(self) -> int:
         return sys.maxsize
 
-    def facts(self) -> host.HostFacts:
+    def read_host_facts(self) -> host.HostFacts:
         return host.read_host_facts(self._data_dir)
 
-    def disks(self) -> tuple[host.DiskSpace, ...]:
+    def measure_disk_space(self) -> tuple[host.DiskSpace, ...]:
         usage = shutil.disk_usage(self._data_dir)
         return (host.DiskSpace(usage.free, usage.total),)
 
-    def load(self) -> host.Load:
+    def measure_load(self) -> host.Load:
         return host.measure_machine_load()
 
-    async def claim(self, incarnation: int, held: Collection[Path]) -> None:
+    async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
         """Make the job directories private to this user. No other agent shares this data directory."""
         process_control.ensure_private_dir(self._data_dir / "jobs")
 
-    def program_context(self, folder: JobDir) -> ProgramContext:
+    def build_program_context(self, folder: JobDir) -> ProgramContext:
         return ProgramContext(folder.path, sys.executable, os.environ)
 
-    async def populate(
+    async def populate_job_dir(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
         populate_task = asyncio.ensure_future(run_in_thread_pool(self._starts, folder.populate, files, template, True))
@@ -65,7 +65,7 @@ class LocalDriver:
             await asyncio.wait([populate_task])
             raise
 
-    async def start(
+    async def start_shim(
         self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         def check_and_start_shim() -> ProcessIdentity:
@@ -74,46 +74,46 @@ class LocalDriver:
 
         return await run_in_thread_pool(self._starts, check_and_start_shim)
 
-    async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
+    async def find_running_shim(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
         if known.pid:
             return known if process_control.is_process_alive(known, self.boot_id) else None
         return await run_in_thread_pool(self._disk, process_control.find_shim, folder, self.boot_id)
 
-    async def has_ended(self, folder: Path) -> bool:
+    async def has_exit_record(self, folder: Path) -> bool:
         return shim_client.read_exit_record(folder) is not None
 
-    async def wait(self, folder: Path, process: ProcessIdentity) -> None:
+    async def wait_for_shim_exit(self, folder: Path, process: ProcessIdentity) -> None:
         await shim_client.wait_for_end(process, self.boot_id)
 
-    def stop(self, folder: Path, process: ProcessIdentity) -> None:
+    def request_job_stop(self, folder: Path, process: ProcessIdentity) -> None:
         process_control.request_graceful_stop(process, self.boot_id)
 
-    def kill(self, folder: Path, process: ProcessIdentity) -> None:
+    def request_job_kill(self, folder: Path, process: ProcessIdentity) -> None:
         process_control.request_job_kill(process, self.boot_id)
 
     def force_kill(self, folder: Path, process: ProcessIdentity) -> None:
         self._disk.submit(process_control.force_kill, process, folder, self.boot_id)
 
-    def renew(self, folder: Path, ends_at_s: float) -> None:
+    def renew_lease(self, folder: Path, ends_at_s: float) -> None:
         shim_client.renew_lease(folder, ends_at_s)
 
-    async def end(self, folder: Path, process: ProcessIdentity) -> None:
+    async def kill_shim_and_job(self, folder: Path, process: ProcessIdentity) -> None:
         await run_in_thread_pool(self._disk, process_control.kill_shim_and_job, process, folder, self.boot_id)
 
-    async def end_leftovers(self, folder: Path) -> bool:
+    async def kill_leftover_processes(self, folder: Path) -> bool:
         return await run_in_thread_pool(self._disk, process_control.kill_leftover_processes, folder, self.boot_id)
 
-    async def collect(self, folder: Path, template: Template) -> None:
+    async def collect_outputs(self, folder: Path, template: Template) -> None:
         await run_in_thread_pool(self._disk, collect.kill_leftover_processes, folder, self.boot_id)
 
     async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         return await run_in_thread_pool(self._disk, take_snapshot, folder.path, folder.work, previous)
 
-    async def checkpoint(self, folder: JobDir) -> Path | None:
+    async def fetch_checkpoint_archive(self, folder: JobDir) -> Path | None:
         return None
 
     def run_result_command(self, folder: Path, template: Template) -> bytes:
         return collect.run_result_command(folder, template.result)
 
-    async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
+    async def delete_job_files(self, folder: JobDir, *, checkpoint: str = "") -> None:
         await run_in_thread_pool(self._disk, folder.delete_all_but_logs, checkpoint=checkpoint)

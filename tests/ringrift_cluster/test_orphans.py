@@ -197,17 +197,17 @@ def test_the_search_for_states_reads_each_orphan_once_despite_an_error(
     async def go(nodes: StorageSite) -> None:
         await first_cluster(nodes)
         node = join(nodes, "new", level=level)
-        describe = node.storage.inventory.describe
+        describe_orphans = node.storage.inventory.describe_orphans
 
         async def fail_second_request(digests: Sequence[str]) -> list[OrphanedCopy]:
             requests.append(digests)
             if len(requests) == 2:
                 raise OSError("the disk does not respond")
             read_digests.extend(digests)
-            return await describe(digests)
+            return await describe_orphans(digests)
 
         monkeypatch.setattr("executors.agent.artifacts.orphans.METADATA_BATCH", 1)
-        monkeypatch.setattr(node.storage.inventory, "describe", fail_second_request)
+        monkeypatch.setattr(node.storage.inventory, "describe_orphans", fail_second_request)
         for _ in range(3):
             with suppress(OSError):
                 await check(node)

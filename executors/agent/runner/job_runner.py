@@ -160,11 +160,11 @@ class JobRunner:
             runner.phase = LocalJobPhase.REPORTED if record.is_reported else LocalJobPhase.WAITING
             return runner
         driver, path = resources.driver, runner.folder.path
-        runner.process = await driver.find(path, record.process)
+        runner.process = await driver.find_running_shim(path, record.process)
         if runner.process is None:
             runner.phase = LocalJobPhase.ENDED
-            if record.process.pid == 0 and not await driver.has_ended(path):
-                await driver.end_leftovers(path)
+            if record.process.pid == 0 and not await driver.has_exit_record(path):
+                await driver.kill_leftover_processes(path)
                 if runner.restarts.failure is None:
                     return None
                 runner.phase = LocalJobPhase.WAITING  # The job ran before, so it cannot be released. Retry the restart.
@@ -175,7 +175,8 @@ class JobRunner:
         if record.stop_cause:
             runner.phase = LocalJobPhase.STOPPING
             runner.stop_requests.stop_by_s = resources.clock.boot_s() + runner.grace_s
-            driver.stop(path, runner.process)  # The earlier node process may have died before sending the signal.
+            # The earlier node process may have died before sending the signal.
+            driver.request_job_stop(path, runner.process)
         return runner
 
     # --- Properties ---
@@ -232,7 +233,7 @@ class JobRunner:
         with tolerate_write_failure(*self.key):
             self.resources.state_db.record_stop_cause(*self.key, cause)
         if self.process is not None:
-            self.resources.driver.stop(self.folder.path, self.process)
+            self.resources.driver.request_job_stop(self.folder.path, self.process)
 
     def kill(self) -> None:
         """Kill the job process immediately. If the shim ignored an earlier request, kill the shim too."""
@@ -243,7 +244,7 @@ class JobRunner:
         if is_repeated:
             self.resources.driver.force_kill(self.folder.path, self.process)
         else:
-            self.resources.driver.kill(self.folder.path, self.process)
+            self.resources.driver.request_job_kill(self.folder.path, self.process)
 
     def kill_unassigned_job(self) -> None:
         """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""
@@ -267,7 +268,7 @@ class JobRunner:
     def renew_lease(self, ends_at_s: float) -> None:
         """Send the new lease expiry time to the shim."""
         try:
-            self.resources.driver.renew(self.folder.path, ends_at_s)
+            self.resources.driver.renew_lease(self.folder.path, ends_at_s)
         except OSError as error:
             # The shim stops the job when the previous lease expires, as the cluster expects.
             log.warning("event=lease_not_written job=%s error=%s", self.job.job, error)
@@ -356,7 +357,7 @@ class JobRunner:
             await self.report_to_cluster(ReportJob(*self.key, Actual.RUNNING, self.resources.clock.wall_ms()))
         if self.process is not None:
             async with replicate_checkpoints_in_background(self):
-                await self.resources.driver.wait(self.folder.path, self.process)
+                await self.resources.driver.wait_for_shim_exit(self.folder.path, self.process)
 
     # --- Reporting ---
 
@@ -394,7 +395,9 @@ class JobRunner:
                 self.runtime.failed_jobs += 1
         with tolerate_write_failure(*self.key):
             resources.state_db.mark_job_reported(*self.key)
-        await resources.driver.clear(self.folder, checkpoint=self.job.work if published or self.job.rank else "")
+        await resources.driver.delete_job_files(
+            self.folder, checkpoint=self.job.work if published or self.job.rank else ""
+        )
         self.phase = LocalJobPhase.REPORTED
         self.events.reconcile_requested.set()
 

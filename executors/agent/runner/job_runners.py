@@ -63,7 +63,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                     # Another release wrote this record. Kill the process, so that it cannot run in parallel with the
                     # work item's next job.
                     log.error("event=not_adopted job=%s error=%s", record.job, error)
-                    await resources.driver.end(Path(record.folder), record.process)
+                    await resources.driver.kill_shim_and_job(Path(record.folder), record.process)
             if runner is None:
                 resources.state_db.delete_job_record(record.job, record.fence)
                 continue

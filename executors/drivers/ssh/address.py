@@ -25,7 +25,7 @@ _SINGLE_VALUE_OPTIONS = {"-l": "users", "-p": "ports"}
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class SshLogin:
     """SSH login parameters. An empty field was not specified."""
 
     address: str
@@ -36,7 +36,7 @@ class Login:
     jump: str = ""
 
 
-def parse_login(text: str, port: int = PORT) -> Login:
+def parse_login(text: str, port: int = PORT) -> SshLogin:
     """Parse [USER@]ADDRESS[:PORT] or an `ssh` command. `port` is the separately specified port. Raises ValueError."""
     if len(text) > MAX_CHARS:
         raise ValueError(f"SSH address {text[:40]!r} is too long ({len(text)} characters); expected USER@ADDRESS:PORT")
@@ -69,7 +69,7 @@ def parse_login(text: str, port: int = PORT) -> Login:
     port_text = options.get("-p", str(PORT))
     if not port_text.isdecimal():
         raise ValueError(f"invalid port {port_text!r} in {text!r}: expected a number")
-    return Login(
+    return SshLogin(
         *split_address(host_and_port, int(port_text)),
         options.get("-l", ""),
         options.get("-i", ""),

@@ -61,7 +61,7 @@ def _find_key_in_agent(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> l
     return []
 
 
-def ordered_keys(
+def list_keys_to_offer(
     files: Sequence[Path], in_agent: Sequence[asyncssh.SSHKeyPair], *, identities_only: bool
 ) -> list[ClientKey]:
     """Return the usable keys of the files, followed by the agent's other keys unless `identities_only` is set.

@@ -91,7 +91,7 @@ class SshConnection:
         self._write_lock = asyncio.Lock()
         self._stderr = b""
         #: The reason that the connection was closed. Empty while it is open.
-        self.broken = ""
+        self.close_reason = ""
         self._tasks = [asyncio.create_task(self._read_response_frames()), asyncio.create_task(self._read_stderr())]
 
     @classmethod
@@ -114,8 +114,8 @@ class SshConnection:
 
     async def call(self, op: str, body: bytes = b"", *, within_s: float = RESPONSE_TIMEOUT_S, **fields: Any) -> Any:
         """Send a request and return the response, with its data in `body`. Raises HostUnreachable and RemoteError."""
-        if self.broken:
-            raise HostUnreachable(self.broken)
+        if self.close_reason:
+            raise HostUnreachable(self.close_reason)
         self._last_request_id += 1
         request_id = self._last_request_id
         response = self._pending_responses[request_id] = asyncio.get_running_loop().create_future()
@@ -127,10 +127,10 @@ class SshConnection:
                 header, data = await response
         except TimeoutError:
             self.abort(f"the host did not respond to the {op} request within {within_s:g} s")
-            raise HostUnreachable(self.broken) from None
+            raise HostUnreachable(self.close_reason) from None
         except connection_error_types() as error:
             self.abort(error_message(error))
-            raise HostUnreachable(self.broken) from error
+            raise HostUnreachable(self.close_reason) from error
         finally:
             self._pending_responses.pop(request_id, None)
         if "error" in header:
@@ -140,12 +140,12 @@ class SshConnection:
 
     def abort(self, reason: str) -> None:
         """Close the connection immediately and fail all pending requests."""
-        if not self.broken:
-            self.broken = reason or "the connection is closed"
+        if not self.close_reason:
+            self.close_reason = reason or "the connection is closed"
         self._connection.abort()
         for response in self._pending_responses.values():
             if not response.done():
-                response.set_exception(HostUnreachable(self.broken))
+                response.set_exception(HostUnreachable(self.close_reason))
                 # Mark the exception as retrieved. A caller that is still sending its request never awaits this future,
                 # and asyncio would log the exception as unhandled.
                 response.exception()
@@ -230,7 +230,7 @@ class SshLimits:
     backoff: PeerBackoff
     limiter: RateLimiter
     #: Returns how many more jobs may start across all hosts.
-    room: Callable[[], int]
+    count_free_job_slots: Callable[[], int]
     #: Maximum total size of the inputs that a host caches for later jobs.
     max_input_cache_bytes: int = 20 * host.GIB
     checkpoints_kept_s: float = 7 * 86_400.0
@@ -271,8 +271,8 @@ class HostRebooted(Exception):  # noqa: N818
 class ReconnectingConnection:
     """A connection to one host that reconnects after failures, until the host reboots.
 
-    `SshDriver.run` maintains the connection by calling `up`, and `lost` after a failure. All other code uses `call`.
-    Use the connection from only one event loop.
+    `SshDriver.run` maintains the connection by calling `ensure_connected`, and `close_and_back_off` after a failure.
+    All other code uses `call`. Use the connection from only one event loop.
     """
 
     def __init__(
@@ -292,7 +292,7 @@ class ReconnectingConnection:
         self._stopped = False
         #: Wakes the task that maintains the connection.
         self.wake = asyncio.Event()
-        self.update(hello)
+        self.update_clock_offset_and_disk(hello)
 
     @classmethod
     async def open(cls, name: str, target: SshTarget, limits: SshLimits) -> ReconnectingConnection:
@@ -305,13 +305,13 @@ class ReconnectingConnection:
                 continue
             return cls(name, target, limits, link, hello)
 
-    async def up(self) -> SshConnection:
+    async def ensure_connected(self) -> SshConnection:
         """Return the connection, reconnecting if necessary. Raises HostUnreachable, HostRebooted and RemoteError."""
         if self._link is not None:
             return self._link
         link, hello = await connect(self.name, self._target, self._limits)
         try:
-            self.update(hello)
+            self.update_clock_offset_and_disk(hello)
             if self.incarnation is not None:
                 await link.call("claim", incarnation=self.incarnation, held=None)
         except BaseException:
@@ -321,7 +321,7 @@ class ReconnectingConnection:
         self._ready.set()
         return link
 
-    async def lost(self, error: HostUnreachable) -> None:
+    async def close_and_back_off(self, error: HostUnreachable) -> None:
         """Close a failed connection and wait until the next attempt is due."""
         link, self._link = self._link, None
         self._ready.clear()
@@ -331,7 +331,7 @@ class ReconnectingConnection:
             await link.close()
         await asyncio.sleep(self._limits.backoff.remaining_backoff_s(self.name))
 
-    def end(self) -> None:
+    def stop_reconnecting(self) -> None:
         """Stop reconnecting, so that current and future calls fail instead of waiting for a connection."""
         self._stopped = True
         self._ready.set()
@@ -341,7 +341,7 @@ class ReconnectingConnection:
         if self._link is not None:
             await self._link.close()
 
-    def update(self, response: Mapping[str, Any]) -> None:
+    def update_clock_offset_and_disk(self, response: Mapping[str, Any]) -> None:
         """Update the clock offset and disk usage from a response. Raises HostRebooted."""
         if response["boot_id"] != self.boot_id:
             raise HostRebooted(f"{self.name} was rebooted")
@@ -351,7 +351,7 @@ class ReconnectingConnection:
         self._clock_offset_s = float(response["boot_s"]) - now
         self.disk = host.DiskSpace(*response["disk"])
 
-    def reached(self) -> bool:
+    def is_reachable(self) -> bool:
         return self._link is not None and self._limits.clock.boot_s() - self._last_response_s < REACHABLE_WINDOW_S
 
     def to_host_clock(self, at_s: float) -> float:
@@ -364,14 +364,14 @@ class ReconnectingConnection:
         Raises RemoteError, and HostUnreachable if reconnecting has stopped.
         """
         while True:
-            link = await self.connected()
+            link = await self.wait_for_connection()
             try:
                 return await link.call(op, body, **fields)
             except HostUnreachable:
-                self.cut(link)
+                self.request_reconnect(link)
 
-    async def connected(self) -> SshConnection:
-        """Wait for a connection and return it. Raises HostUnreachable after `end` has been called."""
+    async def wait_for_connection(self) -> SshConnection:
+        """Wait for a connection and return it. Raises HostUnreachable after `stop_reconnecting` has been called."""
         while True:
             await self._ready.wait()
             if self._stopped:
@@ -380,7 +380,7 @@ class ReconnectingConnection:
                 return self._link
             self._ready.clear()
 
-    def cut(self, link: SshConnection) -> None:
+    def request_reconnect(self, link: SshConnection) -> None:
         """Report that a request over `link` failed, so that the polling task reconnects."""
         if self._link is link and not self._stopped:
             self._ready.clear()

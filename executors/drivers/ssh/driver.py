@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 from executors.drivers.ssh.connection import ReconnectingConnection, RemoteError, SshConnection, SshLimits
-from executors.drivers.ssh.files import FileTransfer, output_pattern, result_output_globs, validate_output_path
+from executors.drivers.ssh.files import FileTransfer, resolve_output_glob, result_output_globs, validate_output_path
 from executors.drivers.ssh.login import HostUnreachable, SshTarget
 from executors.drivers.ssh.remote.files import CHECKPOINT_ARCHIVE, HostClaimedByOtherAgent
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
@@ -148,12 +148,12 @@ class SshDriver:
                 if self._superseded is not None:
                     raise self._superseded
                 try:
-                    link = await self._connection.up()
+                    link = await self._connection.ensure_connected()
                     has_more = await self._poll_host(link)
                     self._limits.backoff.record_success(self.name)
                     await self._run_periodic_tasks(link)
                 except HostUnreachable as error:
-                    await self._connection.lost(error)
+                    await self._connection.close_and_back_off(error)
                     continue
                 poll_interval_s = self._limits.poll_interval_s if self._jobs else IDLE_POLL_S
                 pause_s = 0.0 if has_more else poll_interval_s
@@ -162,7 +162,7 @@ class SshDriver:
                         await self._connection.wake.wait()
                 self._connection.wake.clear()
         finally:
-            self._connection.end()
+            self._connection.stop_reconnecting()
             for task in self._tasks:
                 task.cancel()
             await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -187,7 +187,7 @@ class SshDriver:
                 "files": await self._files.local_mirror_sizes(job.folder),
             }
         response = await link.call("poll", jobs=requests)
-        self._connection.update(response)
+        self._connection.update_clock_offset_and_disk(response)
         body, has_more = response["body"], False
         for name, job_status in response["jobs"].items():
             running_job = self._jobs.get(name)
@@ -195,11 +195,12 @@ class SshDriver:
             part, body = body[:size], body[size:]
             if running_job is None:
                 continue
-            has_more |= await self._files.mirror(running_job.folder, part, job_status["files"])
+            has_more |= await self._files.append_to_mirrored_files(running_job.folder, part, job_status["files"])
             if running_job.signal == requests[name]["signal"]:
                 running_job.signal = ""
             if not job_status["alive"]:
-                self._jobs.pop(name, None)  # `clear` may have removed the job during the await above.
+                # `delete_job_files` may have removed the job during the await above.
+                self._jobs.pop(name, None)
                 running_job.ended.set()
         return has_more
 
@@ -219,12 +220,12 @@ class SshDriver:
     # --- the machine -----------------------------------------------------------
 
     def is_reachable(self) -> bool:
-        return self._connection.reached()
+        return self._connection.is_reachable()
 
-    def free_jobs(self) -> int:
-        return self._limits.room()
+    def count_free_job_slots(self) -> int:
+        return self._limits.count_free_job_slots()
 
-    def facts(self) -> host.HostFacts:
+    def read_host_facts(self) -> host.HostFacts:
         hello = self._hello
         return host.HostFacts(
             hostname=str(hello["hostname"])[:256],
@@ -234,11 +235,11 @@ class SshDriver:
             disk_bytes=self._connection.disk.total_bytes,
         )
 
-    def disks(self) -> tuple[host.DiskSpace, ...]:
+    def measure_disk_space(self) -> tuple[host.DiskSpace, ...]:
         local_usage = shutil.disk_usage(self._data_dir)
         return self._connection.disk, host.DiskSpace(local_usage.free, local_usage.total)
 
-    def load(self) -> None:
+    def measure_load(self) -> None:
         """Return None, because the host reports only its static properties and its disk usage."""
 
     def scan(self) -> GpuScanResult:
@@ -250,27 +251,27 @@ class SshDriver:
     def close(self) -> None:
         """Do nothing, because there are no resources to release."""
 
-    async def claim(self, incarnation: int, held: Collection[Path]) -> None:
+    async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
         self._connection.incarnation = incarnation
         await self._connection.call(
             "claim", within_s=SLOW_REQUEST_TIMEOUT_S, incarnation=incarnation, held=[folder.name for folder in held]
         )
 
-    def program_context(self, folder: JobDir) -> ProgramContext:
+    def build_program_context(self, folder: JobDir) -> ProgramContext:
         environ = {str(k): str(v) for k, v in self._hello["environ"].items()}
         return ProgramContext(self._root / "jobs" / folder.path.name, str(self._hello["python"]), environ)
 
     # --- before the program -----------------------------------------------------------------------------------
 
-    async def populate(
+    async def populate_job_dir(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
         uploads = list(files.values())
         if checkpoint:
             uploads.append(checkpoint)
         for path in {path.name: path for path in uploads}.values():
-            await self._files.send(path)
-        program = self.program_context(folder)
+            await self._files.upload_artifact(path)
+        program = self.build_program_context(folder)
         private_dirs: list[str] = []
         if template.private:
             private_dirs = list(environment.private_directory_variables(program.folder).values())
@@ -296,21 +297,21 @@ class SshDriver:
             raise permanent_error(str(error)) if permanent_error else error from error
         folder.commit = str(response["commit"])
 
-    async def start(
+    async def start_shim(
         self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         fields = msgspec.to_builtins(order)
         while True:
             try:
                 async with asyncio.timeout(lease_ends_at_s - self._limits.clock.boot_s()):
-                    link = await self._connection.connected()
+                    link = await self._connection.wait_for_connection()
             except TimeoutError:
                 raise HostUnreachable(f"{self.name} did not respond before the lease expired") from None
             try:
                 lease = self._connection.to_host_clock(lease_ends_at_s)
                 response = await link.call("start", name=folder.name, order=fields, lease=lease, secrets=dict(secrets))
             except HostUnreachable:
-                self._connection.cut(link)
+                self._connection.request_reconnect(link)
                 continue
             except RemoteError as error:
                 if error.kind == ProgramNotInstalled.__name__:
@@ -325,7 +326,7 @@ class SshDriver:
 
     # --- while the program runs ----------------------------------------------------------------------------
 
-    async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
+    async def find_running_shim(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
         response = await self._connection.call("find", name=folder.name, pid=known.pid, ticks=known.ticks)
         return self._track_running_job(folder, response) if response["pid"] else None
 
@@ -335,17 +336,17 @@ class SshDriver:
         self._connection.wake.set()
         return self._jobs.setdefault(folder.name, RunningJob(folder, process)).process
 
-    async def has_ended(self, folder: Path) -> bool:
+    async def has_exit_record(self, folder: Path) -> bool:
         return bool((await self._connection.call("find", name=folder.name, pid=0, ticks=0))["ended"])
 
-    async def wait(self, folder: Path, process: ProcessIdentity) -> None:
+    async def wait_for_shim_exit(self, folder: Path, process: ProcessIdentity) -> None:
         if job := self._jobs.get(folder.name):
             await job.ended.wait()
 
-    def stop(self, folder: Path, process: ProcessIdentity) -> None:
+    def request_job_stop(self, folder: Path, process: ProcessIdentity) -> None:
         self._queue_job_signal(folder, "stop")
 
-    def kill(self, folder: Path, process: ProcessIdentity) -> None:
+    def request_job_kill(self, folder: Path, process: ProcessIdentity) -> None:
         self._queue_job_signal(folder, "kill")
 
     def _queue_job_signal(self, folder: Path, signal: str) -> None:
@@ -356,17 +357,17 @@ class SshDriver:
     def force_kill(self, folder: Path, process: ProcessIdentity) -> None:
         self._run_in_background(self._kill_remote_job(folder, process, obey=False))
 
-    def renew(self, folder: Path, ends_at_s: float) -> None:
+    def renew_lease(self, folder: Path, ends_at_s: float) -> None:
         if job := self._jobs.get(folder.name):
             job.lease_ends_at_s = ends_at_s
 
-    async def end(self, folder: Path, process: ProcessIdentity) -> None:
+    async def kill_shim_and_job(self, folder: Path, process: ProcessIdentity) -> None:
         await self._kill_remote_job(folder, process, obey=True)
 
     async def _kill_remote_job(self, folder: Path, process: ProcessIdentity, *, obey: bool) -> None:
         await self._connection.call("end", name=folder.name, pid=process.pid, ticks=process.ticks, obey=obey)
 
-    async def end_leftovers(self, folder: Path) -> bool:
+    async def kill_leftover_processes(self, folder: Path) -> bool:
         response = await self._connection.call("end_leftovers", name=folder.name)
         await self._fetch_final_output(folder)
         return bool(response["ended"])
@@ -384,25 +385,25 @@ class SshDriver:
 
     # --- after the program ------------------------------------------------------------------------------------
 
-    async def collect(self, folder: Path, template: Template) -> None:
+    async def collect_outputs(self, folder: Path, template: Template) -> None:
         name = folder.name
         exit_record = await self._fetch_final_output(folder)
         if exit_record is None or exit_record.get("error"):
             await self._connection.call("end_leftovers", name=name)
         if exit_record is None:
             return
-        result = await self._files.read(name, "result.json", MAX_RESULT_BYTES + 1)
+        result = await self._files.read_remote_file(name, "result.json", MAX_RESULT_BYTES + 1)
         if result is not None:
             await run_in_thread_pool(self._limits.disk, (folder / "result.json").write_bytes, result)
             globs = result_output_globs(result)
             directory_globs = list(globs)
         else:
-            globs = [output_pattern(rule.glob) for rule in template.outputs]
-            directory_globs = [output_pattern(rule.glob) for rule in template.outputs if rule.directory]
+            globs = [resolve_output_glob(rule.glob) for rule in template.outputs]
+            directory_globs = [resolve_output_glob(rule.glob) for rule in template.outputs if rule.directory]
         if globs:
             manifest = await self._connection.call("manifest", name=name, globs=globs)
             for path, size in sorted(manifest["files"].items()):
-                await self._files.fetch(folder, validate_output_path(path), int(size))
+                await self._files.download_output(folder, validate_output_path(path), int(size))
         if template.state and not exit_record.get("signal"):
             directory_globs.append(STATE_DIR)
         if directory_globs:
@@ -415,7 +416,7 @@ class SshDriver:
         )
         for path, (archive, size) in sorted(response["archives"].items()):
             target = folder / (path if path == STATE_DIR else validate_output_path(path))
-            await self._files.fetch(folder, validate_output_path(archive), int(size))
+            await self._files.download_output(folder, validate_output_path(archive), int(size))
             await run_in_thread_pool(self._limits.disk, _move_archive, folder / archive, target)
 
     async def _fetch_final_output(self, folder: Path) -> dict[str, Any] | None:
@@ -425,8 +426,10 @@ class SshDriver:
             files = await self._files.local_mirror_sizes(folder)
             request = {"pid": 0, "ticks": 0, "lease": 0.0, "signal": "", "files": files}
             response = await self._connection.call("poll", jobs={folder.name: request})
-            has_more = await self._files.mirror(folder, response["body"], response["jobs"][folder.name]["files"])
-        record = await self._files.read(folder.name, "exit.json", MAX_BODY_BYTES)
+            has_more = await self._files.append_to_mirrored_files(
+                folder, response["body"], response["jobs"][folder.name]["files"]
+            )
+        record = await self._files.read_remote_file(folder.name, "exit.json", MAX_BODY_BYTES)
         if record is not None:
             await run_in_thread_pool(
                 self._limits.disk, shim.write_atomically, str(folder / "exit.json"), record.decode("utf-8", "replace")
@@ -442,14 +445,14 @@ class SshDriver:
             str(response["fingerprint"]), int(response["size_bytes"]), str(response["problem"])
         )
         if snapshot.size_bytes:
-            await self._files.fetch(folder.path, SNAPSHOT, snapshot.size_bytes)
+            await self._files.download_output(folder.path, SNAPSHOT, snapshot.size_bytes)
         return snapshot
 
-    async def checkpoint(self, folder: JobDir) -> Path | None:
+    async def fetch_checkpoint_archive(self, folder: JobDir) -> Path | None:
         packed = await self._connection.call("pack", name=folder.path.name, within_s=SLOW_REQUEST_TIMEOUT_S)
         if not packed["size"]:
             return None
-        await self._files.fetch(folder.path, CHECKPOINT_ARCHIVE, int(packed["size"]))
+        await self._files.download_output(folder.path, CHECKPOINT_ARCHIVE, int(packed["size"]))
         return folder.path / CHECKPOINT_ARCHIVE
 
     def run_result_command(self, folder: Path, template: Template) -> bytes:
@@ -468,10 +471,10 @@ class SshDriver:
                 (await self._connection.call("ask", within_s=limit_s + SLOW_REQUEST_TIMEOUT_S, **request))["body"]
             )
         finally:
-            stderr = await self._files.read(folder.name, "result-command.log", MAX_BODY_BYTES)
+            stderr = await self._files.read_remote_file(folder.name, "result-command.log", MAX_BODY_BYTES)
             await run_in_thread_pool(self._limits.disk, (folder / "result-command.log").write_bytes, stderr or b"")
 
-    async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
+    async def delete_job_files(self, folder: JobDir, *, checkpoint: str = "") -> None:
         await run_in_thread_pool(self._limits.disk, folder.delete_all_but_logs, checkpoint=checkpoint)
         self._jobs.pop(folder.path.name, None)
         checkpoint_name = id_to_file_name(checkpoint) if checkpoint else ""

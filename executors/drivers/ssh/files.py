@@ -64,7 +64,7 @@ class FileTransfer:
         self._host = host
         self._upload_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def send(self, path: Path) -> None:
+    async def upload_artifact(self, path: Path) -> None:
         """Upload an artifact to the host, unless the host already has it. Raises OSError."""
         digest = path.name
         async with self._upload_locks.setdefault(digest, asyncio.Lock()), self._transfers:
@@ -74,7 +74,7 @@ class FileTransfer:
                     return
                 size = (await run_in_thread_pool(self._disk, path.stat)).st_size
                 is_first_attempt = retries_left == MAX_TRANSFER_ATTEMPTS - 1
-                resume_offset = contiguous_bytes(remote_status["partial"]) if is_first_attempt else 0
+                resume_offset = compute_resume_offset(remote_status["partial"]) if is_first_attempt else 0
                 requests = (self._upload_chunk(path, offset) for offset in range(resume_offset, size, CHUNK_BYTES))
                 async with aclosing(_run_calls_pipelined(requests)) as uploads:
                     async for _ in uploads:
@@ -94,7 +94,7 @@ class FileTransfer:
         await self._limiter.wait_for_bandwidth(len(data))
         await self._call("put", data, digest=path.name, offset=offset)
 
-    async def fetch(self, folder: Path, path: str, size: int) -> None:
+    async def download_output(self, folder: Path, path: str, size: int) -> None:
         """Download one output. The file gets its final name only after its digest is verified. Raises OSError."""
         target = folder / path
         # Allow one extra chunk, because the file may have grown since the host reported its size.
@@ -130,7 +130,7 @@ class FileTransfer:
         response = await self._call("get", name=name, path=path, offset=offset, most=CHUNK_BYTES)
         return bytes(response["body"][:CHUNK_BYTES])
 
-    async def read(self, name: str, path: str, max_bytes: int) -> bytes | None:
+    async def read_remote_file(self, name: str, path: str, max_bytes: int) -> bytes | None:
         """Return the beginning of a small remote file, up to the given size, or None if the file does not exist."""
         data = b""
         while len(data) < max_bytes:
@@ -147,7 +147,7 @@ class FileTransfer:
         """Return the local size of each mirrored file."""
         return await run_in_thread_pool(self._disk, mirrored_file_sizes, folder)
 
-    async def mirror(self, folder: Path, body: bytes, files: Mapping[str, Any]) -> bool:
+    async def append_to_mirrored_files(self, folder: Path, body: bytes, files: Mapping[str, Any]) -> bool:
         """Append the data from a poll to the mirrored files. Return whether the host has more data.
 
         Data that cannot be written locally is fetched again by the next poll.
@@ -184,7 +184,7 @@ def _escape_glob(path: str) -> str:
     return "".join(f"[{c}]" if c in "*?[" else c for c in path)
 
 
-def output_pattern(pattern: str) -> str:
+def resolve_output_glob(pattern: str) -> str:
     return pattern if pattern.split("/")[0] in collect.OTHER_DIRS else f"out/{pattern}"
 
 
@@ -196,7 +196,7 @@ def validate_output_path(path: str) -> str:
     return path
 
 
-def contiguous_bytes(size: int) -> int:
+def compute_resume_offset(size: int) -> int:
     """Return the offset up to which a partial file is known to have no gaps. Chunks can arrive out of order."""
     return max(size // CHUNK_BYTES - MAX_CHUNKS_IN_FLIGHT, 0) * CHUNK_BYTES
 

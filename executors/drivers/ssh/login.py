@@ -225,7 +225,7 @@ def _select_client_keys(
     if target.unattended:
         # A gateway offers its default key even if the configuration lists other keys.
         files.append(Path(DEFAULT_KEY).expanduser())
-    return client_keys.ordered_keys(files, in_agent, identities_only=configured.identities_only)
+    return client_keys.list_keys_to_offer(files, in_agent, identities_only=configured.identities_only)
 
 
 def _parse_pinned_key(host_key: str) -> list[asyncssh.SSHKey]:

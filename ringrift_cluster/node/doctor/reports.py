@@ -90,7 +90,7 @@ class NodeDiagnosticsRunner:
             detail = f"the gateway {gateway} has no SSH connection to {name}"
             fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
             return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
-        space = disk.check_free_space(agent.resources.driver.disks()[0], self._agents.disk_floor, name)
+        space = disk.check_free_space(agent.resources.driver.measure_disk_space()[0], self._agents.disk_floor, name)
         return [*await _check_agent(agent), space]
 
 

@@ -154,7 +154,7 @@ async def test_a_host_whose_agent_cannot_be_made_keeps_no_connection(
     monkeypatch.setattr(Gateway, "_create_host_agent", fails)
 
     async with run_ssh_gateway(server, tmp_path):
-        assert [bool(driver._connection._link.broken) for driver in drivers] == [True, False]
+        assert [bool(driver._connection._link.close_reason) for driver in drivers] == [True, False]
 
 
 async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd, tmp_path: Path) -> None:

@@ -84,7 +84,9 @@ async def save_checkpoint(runner: JobContext) -> None:
     """Store and register the contents of the checkpoint directory, so that the work item's next job can resume."""
     resources, checkpoint = runner.resources, runner.checkpoint
     try:
-        fetched = await runner.stop_requests.await_interruptible_step(resources.driver.checkpoint(runner.folder))
+        fetched = await runner.stop_requests.await_interruptible_step(
+            resources.driver.fetch_checkpoint_archive(runner.folder)
+        )
         if fetched is not None:
             await resources.run_in_disk_pool(checkpoint.unpack, fetched, "")
             await resources.run_in_disk_pool(fetched.unlink)  # The archive would count against the space for logs.

@@ -47,7 +47,7 @@ async def create_job_dir(runner: JobContext, prepared: PreparedJob) -> None:
         )
         checkpoint_archive = resources.store.blobs.path(checkpoint.digest) if checkpoint else None
         await runner.stop_requests.await_interruptible_step(
-            driver.populate(runner.folder, prepared.files, template, checkpoint_archive)
+            driver.populate_job_dir(runner.folder, prepared.files, template, checkpoint_archive)
         )
     except ProgramNotInstalled as error:
         _handle_missing_program(runner, error)
@@ -67,7 +67,7 @@ def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> N
 def _write_job_description(runner: JobContext, template: Template, prepared: PreparedJob) -> ShimOrder:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     resources, assignment = runner.resources, runner.assignment
-    program = resources.driver.program_context(runner.folder)
+    program = resources.driver.build_program_context(runner.folder)
     paths = runner.folder.prepare(assignment, prepared.files, template, program)
     gang_variables = interface_variables(resources.options.gang_interface) if runner.job.gang else {}
     order = templates.render(template, assignment.work.spec, runner.job, paths, {**program.environ, **gang_variables})
@@ -100,7 +100,7 @@ async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
         secrets = (
             await run_in_thread_pool(resources.start_pool, secrets_file.read, env_file) if env_file is not None else {}
         )
-        process = await driver.start(path, prepared.order, lease_ends_s, secrets)
+        process = await driver.start_shim(path, prepared.order, lease_ends_s, secrets)
     except InvalidTextError as error:
         runner.release_to_cluster(str(error))  # The node reports this error and accepts no jobs until it is fixed.
         raise JobPreparationCancelled(runner.stop_requests.cancel_reason) from error
@@ -112,7 +112,7 @@ async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
         await run_in_thread_pool(resources.start_pool, resources.state_db.record_shim_process, *runner.key, process)
     except StateDbError as error:
         # The work item will be requeued, so its unrecorded process must not keep running.
-        await driver.end(path, process)
+        await driver.kill_shim_and_job(path, process)
         message = f"the job was killed because its start could not be recorded: {error}"
         raise JobStartError("infrastructure", message) from error
     runner.process, runner.phase = process, LocalJobPhase.RUNNING

@@ -50,7 +50,7 @@ async def schedule_local_restart(runner: JobContext, outcome: JobOutcome) -> Non
     resources, path, failure, restarts = runner.resources, runner.folder.path, outcome.failure, runner.restarts
     exit_record = await resources.run_in_disk_pool(shim_client.read_exit_record, path)
     try:
-        all_exited = await runner.stop_requests.await_interruptible_step(resources.driver.end_leftovers(path))
+        all_exited = await runner.stop_requests.await_interruptible_step(resources.driver.kill_leftover_processes(path))
     except JobPreparationCancelled:
         return
     except OSError:
@@ -111,7 +111,7 @@ async def confirm_restart(runner: JobContext, prepared: PreparedJob) -> None:
     previous_dir = runner.folder
     runner.restarts.due_s = 0.0
     runner.switch_to_latest_job_dir()
-    await runner.resources.driver.clear(previous_dir)
+    await runner.resources.driver.delete_job_files(previous_dir)
 
 
 async def _check_restart_with_cluster(runner: JobContext) -> str:

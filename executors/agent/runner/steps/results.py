@@ -42,14 +42,14 @@ async def collect_job_outputs(runner: JobContext, outcome: JobOutcome) -> None:
     template, driver, path = runner.assignment.template, runner.resources.driver, runner.folder.path
     if not runner.stop_requests.disowned and template is not None:
         try:
-            await runner.stop_requests.await_interruptible_step(driver.collect(path, template))
+            await runner.stop_requests.await_interruptible_step(driver.collect_outputs(path, template))
         except JobPreparationCancelled:
             pass
         except OSError as error:
             outcome.record_failure(Failure("infrastructure", f"cannot fetch the job's outputs: {error}"))
             outcome.collected = False
     if runner.stop_requests.disowned:
-        await driver.end_leftovers(path)
+        await driver.kill_leftover_processes(path)
         outcome.failure, outcome.skip_remaining_steps = None, True
 
 

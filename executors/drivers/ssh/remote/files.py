@@ -38,21 +38,21 @@ class HostDir:
         process_control.ensure_private_dir(self.jobs)
         self._incarnation = -1
 
-    def job(self, name: str) -> Path:
+    def job_dir_path(self, name: str) -> Path:
         """Return the directory of a job. Raises ValueError."""
         return self.jobs / _validate_dir_name(name)
 
-    def checkpoint(self, name: str) -> Path:
+    def checkpoint_dir_path(self, name: str) -> Path:
         """Return the checkpoint directory that the jobs of a work item share. Raises ValueError."""
         return self.checkpoints / _validate_dir_name(name)
 
-    def file(self, digest: str) -> Path:
+    def input_file_path(self, digest: str) -> Path:
         """Return the path of an input file, which may not exist yet. Raises ValueError."""
         if len(digest) != 64 or not set(digest) <= set("0123456789abcdef"):
             raise ValueError(f"{digest!r} is not a valid SHA-256 digest")
         return self.files / digest
 
-    def disk(self) -> tuple[int, int]:
+    def measure_disk_space(self) -> tuple[int, int]:
         """Return the free and total bytes of the disk."""
         usage = shutil.disk_usage(self.path)
         return usage.free, usage.total
@@ -134,31 +134,31 @@ class InputFileCache:
     def __init__(self, root: HostDir) -> None:
         self._root = root
 
-    def do_have(self, digest: str) -> dict[str, Any]:
+    def get_upload_status(self, digest: str) -> dict[str, Any]:
         """Report whether the host has the complete file, and the size of any partial upload."""
-        path = self._root.file(digest)
+        path = self._root.input_file_path(digest)
         if path.is_file():
             os.utime(path)
             return {"whole": True, "partial": 0}
         partial = path.with_suffix(".partial")
         return {"whole": False, "partial": partial.stat().st_size if partial.exists() else 0}
 
-    def do_put(self, digest: str, offset: int, body: bytes = b"") -> dict[str, Any]:
-        handle = os.open(self._root.file(digest).with_suffix(".partial"), os.O_WRONLY | os.O_CREAT, 0o600)
+    def write_upload_chunk(self, digest: str, offset: int, body: bytes = b"") -> dict[str, Any]:
+        handle = os.open(self._root.input_file_path(digest).with_suffix(".partial"), os.O_WRONLY | os.O_CREAT, 0o600)
         try:
             os.pwrite(handle, body, offset)
         finally:
             os.close(handle)
         return {}
 
-    def do_verify(self, digest: str, size: int) -> dict[str, Any]:
+    def verify_upload(self, digest: str, size: int) -> dict[str, Any]:
         """Finalize an upload after all chunks have arrived. Delete the file if its digest does not match."""
-        path = self._root.file(digest)
+        path = self._root.input_file_path(digest)
         partial = path.with_suffix(".partial")
         if path.is_file():
             return {}
         os.truncate(partial, size)
-        if sha256(partial) != digest:
+        if compute_sha256(partial) != digest:
             partial.unlink()
             raise DigestMismatch(f"the uploaded file does not match its digest {digest}")
         partial.chmod(0o444)
@@ -182,7 +182,7 @@ class InputFileCache:
         return total
 
 
-def sha256(path: Path) -> str:
+def compute_sha256(path: Path) -> str:
     hasher = hashlib.sha256()
     with path.open("rb") as file:
         while chunk := file.read(1024 * 1024):

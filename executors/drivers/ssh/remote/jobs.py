@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from executors.drivers.ssh.remote.files import HostDir, pack_checkpoint, sha256
+from executors.drivers.ssh.remote.files import HostDir, compute_sha256, pack_checkpoint
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import checkpoint_archive, checkpoint_snapshot
 from executors.jobs.input_files import place_inputs
@@ -34,7 +34,7 @@ class JobRequestHandler:
         self._root = root
         self._boot_id = boot_id
 
-    def do_populate(
+    def populate_job_dir(
         self,
         name: str,
         private: list[str],
@@ -47,7 +47,7 @@ class JobRequestHandler:
         state: bool = False,
     ) -> dict[str, Any]:
         """Create a job directory, write its small text files, and link its inputs."""
-        folder = self._root.job(name)
+        folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name):
             if (folder / "order.json").exists():
                 # This is a duplicate request that was delayed in a dead connection.
@@ -55,21 +55,21 @@ class JobRequestHandler:
             if folder.exists():
                 remove_tree(folder)
             folder.mkdir(mode=0o700)
-            checkpoint_dir = self._root.checkpoint(checkpoint)
+            checkpoint_dir = self._root.checkpoint_dir_path(checkpoint)
             if packed and not checkpoint_archive.is_directory_up_to_date(checkpoint_dir, packed):
-                checkpoint_archive.unpack(self._root.file(packed), checkpoint_dir, packed)
+                checkpoint_archive.unpack(self._root.input_file_path(packed), checkpoint_dir, packed)
             commit = process_control.create_job_dir(folder, private, tree, checkpoint_dir, leave_out)
             for file, text in texts.items():
                 (folder / file).write_text(text)
-            files = {file: self._root.file(digest) for file, digest in links.items()}
+            files = {file: self._root.input_file_path(digest) for file, digest in links.items()}
             place_inputs(folder, files, state=state, stored=True)
         return {"commit": commit}
 
-    def do_start(
+    def start_shim(
         self, name: str, order: dict[str, Any], lease: float, secrets: dict[str, str] | None = None
     ) -> dict[str, Any]:
         """Start a job's shim. A retried request returns the shim that the first request started."""
-        folder = self._root.job(name)
+        folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name), self._root.hold_ownership_lock():
             if (folder / "order.json").exists():
                 time.sleep(shim.EXEC_DELAY_S)  # A new shim cannot be found by its environment until it has called exec.
@@ -82,9 +82,9 @@ class JobRequestHandler:
         threading.Thread(target=_reap_shim, args=(process.pid,), daemon=True).start()
         return {"pid": process.pid, "ticks": process.ticks}
 
-    def do_find(self, name: str, pid: int, ticks: int) -> dict[str, Any]:
+    def find_running_shim(self, name: str, pid: int, ticks: int) -> dict[str, Any]:
         """Find a job's running shim. If the known PID is 0, search process environments for it."""
-        folder = self._root.job(name)
+        folder = self._root.job_dir_path(name)
         recorded_process = ProcessIdentity(self._boot_id, pid, ticks)
         process = recorded_process if process_control.is_process_alive(recorded_process, self._boot_id) else None
         if not pid:
@@ -92,14 +92,14 @@ class JobRequestHandler:
         ended = (folder / "exit.json").exists()
         return {"pid": process.pid if process else 0, "ticks": process.ticks if process else 0, "ended": ended}
 
-    def do_poll(self, jobs: dict[str, dict[str, Any]]) -> tuple[dict[str, Any], bytes]:
+    def poll_jobs(self, jobs: dict[str, dict[str, Any]]) -> tuple[dict[str, Any], bytes]:
         """Renew leases, forward signals, and return new data from the mirrored files.
 
         An error in one job does not affect the other jobs.
         """
         statuses, parts, remaining_bytes = {}, [], MAX_POLL_BYTES
         for name, request in jobs.items():
-            folder = self._root.job(name)
+            folder = self._root.job_dir_path(name)
             process = ProcessIdentity(self._boot_id, request["pid"], request["ticks"])
             # Check before reading the files, so that the output of an exited job is complete.
             alive = process_control.is_process_alive(process, self._boot_id)
@@ -124,23 +124,23 @@ class JobRequestHandler:
         response = {
             "boot_id": self._boot_id,
             "boot_s": shim.seconds_since_boot(),
-            "disk": self._root.disk(),
+            "disk": self._root.measure_disk_space(),
             "jobs": statuses,
         }
         return response, b"".join(parts)
 
-    def do_end(self, name: str, pid: int, ticks: int, obey: bool) -> dict[str, Any]:
+    def kill_job(self, name: str, pid: int, ticks: int, obey: bool) -> dict[str, Any]:
         """Kill a job through its shim. If `obey` is false, the shim ignores signals and is killed directly."""
-        folder, process = self._root.job(name), ProcessIdentity(self._boot_id, pid, ticks)
+        folder, process = self._root.job_dir_path(name), ProcessIdentity(self._boot_id, pid, ticks)
         terminate = process_control.kill_shim_and_job if obey else process_control.force_kill
         return {"ended": terminate(process, folder, self._boot_id)}
 
-    def do_end_leftovers(self, name: str) -> dict[str, Any]:
-        return {"ended": process_control.kill_leftover_processes(self._root.job(name), self._boot_id)}
+    def kill_leftover_processes(self, name: str) -> dict[str, Any]:
+        return {"ended": process_control.kill_leftover_processes(self._root.job_dir_path(name), self._boot_id)}
 
-    def do_drop(self, name: str, checkpoint: str = "") -> dict[str, Any]:
+    def kill_and_delete_job(self, name: str, checkpoint: str = "") -> dict[str, Any]:
         """Kill a job's remaining processes and delete its directory."""
-        folder = self._root.job(name)
+        folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name):  # Wait until the job is not being created or started.
             if folder.exists():
                 if running_shim := process_control.find_shim(folder, self._boot_id):
@@ -148,23 +148,23 @@ class JobRequestHandler:
                 process_control.kill_leftover_processes(folder, self._boot_id)
                 remove_tree(folder)
         if checkpoint:
-            remove_tree(self._root.checkpoint(checkpoint))
+            remove_tree(self._root.checkpoint_dir_path(checkpoint))
         return {}
 
-    def do_pack(self, name: str) -> dict[str, Any]:
+    def pack_final_checkpoint(self, name: str) -> dict[str, Any]:
         """Archive a finished job's checkpoint into its directory. The size is 0 if there is no checkpoint."""
-        with self._root.hold_file_lock(self._root.job(name).name):
-            return {"size": pack_checkpoint(self._root.job(name))}
+        with self._root.hold_file_lock(self._root.job_dir_path(name).name):
+            return {"size": pack_checkpoint(self._root.job_dir_path(name))}
 
-    def do_snapshot(self, name: str, work: str, previous: str) -> dict[str, Any]:
+    def snapshot_checkpoint(self, name: str, work: str, previous: str) -> dict[str, Any]:
         """Archive a running job's checkpoint into its directory, if it has changed and is fully written."""
-        folder = self._root.job(name)
+        folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name):
             return checkpoint_snapshot.take_snapshot(folder, work, previous)._asdict()
 
-    def do_manifest(self, name: str, globs: list[str]) -> dict[str, Any]:
+    def list_output_files(self, name: str, globs: list[str]) -> dict[str, Any]:
         """Return the sizes of the regular files that match `globs`, including SQLite sidecar files."""
-        folder, sizes = self._root.job(name), {}
+        folder, sizes = self._root.job_dir_path(name), {}
         job_root = folder.resolve()
         for pattern in globs:
             for path in folder.glob(pattern):
@@ -177,9 +177,9 @@ class JobRequestHandler:
             )
         return {"files": sizes}
 
-    def do_pack_directories(self, name: str, globs: list[str]) -> dict[str, Any]:
+    def pack_output_directories(self, name: str, globs: list[str]) -> dict[str, Any]:
         """Pack the directories that match `globs`. Return the path and size of each archive, by directory."""
-        folder = self._root.job(name)
+        folder = self._root.job_dir_path(name)
         archives: dict[str, tuple[str, int]] = {}
         job_root = folder.resolve()
         with self._root.hold_file_lock(folder.name):
@@ -191,16 +191,16 @@ class JobRequestHandler:
                         archives[path.relative_to(folder).as_posix()] = archive, file.tell()
         return {"archives": archives}
 
-    def do_get(self, name: str, path: str, offset: int, most: int) -> tuple[dict[str, Any], bytes]:
-        with (self._root.job(name) / path).open("rb") as file:
+    def read_file_chunk(self, name: str, path: str, offset: int, most: int) -> tuple[dict[str, Any], bytes]:
+        with (self._root.job_dir_path(name) / path).open("rb") as file:
             file.seek(offset)
             return {}, file.read(min(most, MAX_BODY_BYTES))
 
-    def do_hash(self, name: str, path: str) -> dict[str, Any]:
-        return {"sha256": sha256(self._root.job(name) / path)}
+    def hash_job_file(self, name: str, path: str) -> dict[str, Any]:
+        return {"sha256": compute_sha256(self._root.job_dir_path(name) / path)}
 
-    def do_ask(self, name: str, argv: list[str], limit_s: float) -> tuple[dict[str, Any], bytes]:
-        return {}, process_control.run_result_command(self._root.job(name), argv, limit_s, MAX_BODY_BYTES)
+    def run_result_command(self, name: str, argv: list[str], limit_s: float) -> tuple[dict[str, Any], bytes]:
+        return {}, process_control.run_result_command(self._root.job_dir_path(name), argv, limit_s, MAX_BODY_BYTES)
 
 
 def _reap_shim(pid: int) -> None:

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -39,17 +40,37 @@ REQUEST_ERRORS = (OSError, ValueError, TypeError, AttributeError, LookupError, E
 
 
 class HostServer:
-    """Runs each request NAME on a thread, using the `do_NAME` method of this class, `InputFileCache` or
-    `JobRequestHandler`.
-    """
+    """Serves the requests of one connection. Each request runs on a thread."""
 
     def __init__(self, root: str, out: BinaryIO) -> None:
         self.root = HostDir(root)
         self._boot_id = _read_boot_id()
         self.inputs = InputFileCache(self.root)
         self.jobs = JobRequestHandler(self.root, self._boot_id)
-        parts = (self, self.inputs, self.jobs)
-        self._handlers = {name: getattr(part, name) for part in parts for name in dir(part) if name.startswith("do_")}
+        #: The handler of each request, by the request's `op`. The other fields of a request are keyword arguments.
+        self._handlers: dict[str, Callable[..., Any]] = {
+            "hello": self.describe_host,
+            "gpus": self.query_gpus,
+            "claim": self.claim_host,
+            "tidy": self.delete_old_files,
+            "have": self.inputs.get_upload_status,
+            "put": self.inputs.write_upload_chunk,
+            "verify": self.inputs.verify_upload,
+            "populate": self.jobs.populate_job_dir,
+            "start": self.jobs.start_shim,
+            "find": self.jobs.find_running_shim,
+            "poll": self.jobs.poll_jobs,
+            "end": self.jobs.kill_job,
+            "end_leftovers": self.jobs.kill_leftover_processes,
+            "drop": self.jobs.kill_and_delete_job,
+            "pack": self.jobs.pack_final_checkpoint,
+            "snapshot": self.jobs.snapshot_checkpoint,
+            "manifest": self.jobs.list_output_files,
+            "pack_directories": self.jobs.pack_output_directories,
+            "get": self.jobs.read_file_chunk,
+            "hash": self.jobs.hash_job_file,
+            "ask": self.jobs.run_result_command,
+        }
         self._out = out
         self._write_lock = threading.Lock()
 
@@ -71,15 +92,16 @@ class HostServer:
                     pool = slow_pool
                 else:
                     pool = default_pool
-                pool.submit(self._answer, *request)
+                pool.submit(self._handle_request, *request)
 
-    def _answer(self, request: dict[str, Any], body: bytes) -> None:
+    def _handle_request(self, request: dict[str, Any], body: bytes) -> None:
         request_id, response_body = request.pop("id"), b""
         try:
             if body:
                 request["body"] = body
-            response = self._handlers[f"do_{request.pop('op')}"](**request)
-            response, response_body = response if isinstance(response, tuple) else (response, b"")
+            response = self._handlers[request.pop("op")](**request)
+            if isinstance(response, tuple):
+                response, response_body = response
         except REQUEST_ERRORS as error:
             generic_kind = "ValueError" if isinstance(error, ValueError) else "OSError"
             kind = type(error).__name__ if isinstance(error, NAMED_ERRORS) else generic_kind
@@ -88,7 +110,7 @@ class HostServer:
             self._out.write(encode_frame({"id": request_id, **response}, response_body))
             self._out.flush()
 
-    def do_hello(self) -> dict[str, Any]:
+    def describe_host(self) -> dict[str, Any]:
         ram = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
         hidden_prefixes = ("SSH_", "RINGRIFT_")
         return {
@@ -101,12 +123,12 @@ class HostServer:
             "platform": f"{sys.platform}-{platform.machine()}",
             "cores": cgroups.usable_cores(),
             "ram_bytes": cgroups.usable_memory(ram),
-            "disk": self.root.disk(),
+            "disk": self.root.measure_disk_space(),
             "environ": {k: v for k, v in os.environ.items() if not k.startswith(hidden_prefixes)},
-            "gpus": self.do_gpus()["gpus"],
+            "gpus": self.query_gpus()["gpus"],
         }
 
-    def do_gpus(self) -> dict[str, Any]:
+    def query_gpus(self) -> dict[str, Any]:
         """Return the output of nvidia-smi, which is empty if nvidia-smi is not installed.
 
         The exit code is ignored, because a warning (such as a corrupt infoROM) can follow a complete GPU list.
@@ -126,15 +148,15 @@ class HostServer:
             return {"gpus": ""}
         return {"gpus": result.stdout.decode("utf-8", "replace")}
 
-    def do_claim(self, incarnation: int, held: list[str] | None) -> dict[str, Any]:
+    def claim_host(self, incarnation: int, held: list[str] | None) -> dict[str, Any]:
         """Take exclusive ownership of the host. If `held` is given, delete all jobs that are not in it."""
         self.root.claim(incarnation)
         stale_jobs = [] if held is None else [path for path in self.root.jobs.iterdir() if path.name not in held]
         for folder in stale_jobs:
-            self.jobs.do_drop(folder.name)
+            self.jobs.kill_and_delete_job(folder.name)
         return {"dropped": len(stale_jobs)}
 
-    def do_tidy(self, files_bytes: int, checkpoints_s: float) -> dict[str, Any]:
+    def delete_old_files(self, files_bytes: int, checkpoints_s: float) -> dict[str, Any]:
         """Evict unused inputs in LRU order, and delete old checkpoints."""
         remaining_bytes = self.inputs.evict_unused_files(files_bytes, checkpoints_s)
         delete_old_checkpoints(self.root, checkpoints_s)

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from executors.drivers.ssh.address import Login, host_address, parse_login
+from executors.drivers.ssh.address import SshLogin, host_address, parse_login
 from statemachine.settings import Host
 
 
@@ -46,17 +46,17 @@ def test_invalid_or_conflicting_port_is_rejected() -> None:
 @pytest.mark.parametrize(
     ("text", "login"),
     [
-        ("ubuntu@gpu-1:2200", Login("gpu-1", 2200, "ubuntu")),
-        ("ssh -p 2222 root@gpu-1 -L 8080:localhost:8080 -L 9090:localhost:9090", Login("gpu-1", 2222, "root")),
+        ("ubuntu@gpu-1:2200", SshLogin("gpu-1", 2200, "ubuntu")),
+        ("ssh -p 2222 root@gpu-1 -L 8080:localhost:8080 -L 9090:localhost:9090", SshLogin("gpu-1", 2222, "root")),
         ("ssh -i 'my key.pem' -J ann@door:22,inner -p2222 root@[fd00::7]",
-         Login("fd00::7", 2222, "root", "my key.pem", "ann@door:22,inner")),
-        ("root@fd00::7", Login("fd00::7", 22, "root")),
-        ("ssh \u2013p 2222 gpu-1 -l ann", Login("gpu-1", 2222, "ann")),
-        ("ssh -o Port=2200 -oUser=ann -o StrictHostKeyChecking=no gpu-1", Login("gpu-1", 2200, "ann")),
-        ("ssh://ann@gpu-1:2200/", Login("gpu-1", 2200, "ann")),
+         SshLogin("fd00::7", 2222, "root", "my key.pem", "ann@door:22,inner")),
+        ("root@fd00::7", SshLogin("fd00::7", 22, "root")),
+        ("ssh \u2013p 2222 gpu-1 -l ann", SshLogin("gpu-1", 2222, "ann")),
+        ("ssh -o Port=2200 -oUser=ann -o StrictHostKeyChecking=no gpu-1", SshLogin("gpu-1", 2200, "ann")),
+        ("ssh://ann@gpu-1:2200/", SshLogin("gpu-1", 2200, "ann")),
     ],
 )  # fmt: skip
-def test_commonly_pasted_login_formats_are_parsed(text: str, login: Login) -> None:
+def test_commonly_pasted_login_formats_are_parsed(text: str, login: SshLogin) -> None:
     assert parse_login(text) == login
 
 

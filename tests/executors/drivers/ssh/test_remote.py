@@ -25,7 +25,7 @@ from executors.drivers.ssh.connection import remote_module_sources
 from executors.drivers.ssh.driver import parse_nvidia_smi
 from executors.drivers.ssh.files import (
     FileTransfer,
-    contiguous_bytes,
+    compute_resume_offset,
     mirrored_file_sizes,
     result_output_globs,
     validate_output_path,
@@ -83,7 +83,7 @@ def test_a_warning_of_nvidia_smi_after_its_answer_hides_no_device(
     program.write_text(f"#!/bin/sh\necho '{lines}'\nexit {code}\n")
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    assert [gpu.uuid for gpu in parse_nvidia_smi(post.do_gpus()["gpus"], GIB).gpus] == ["GPU-a"]
+    assert [gpu.uuid for gpu in parse_nvidia_smi(post.query_gpus()["gpus"], GIB).gpus] == ["GPU-a"]
 
 
 @pytest.mark.parametrize("path", ["/etc/passwd", "../up", "out/../../x", "spec.json", "", "lib/x", "out/a\0b", "out"])
@@ -106,7 +106,7 @@ def test_outputs_that_a_result_names_are_patterns_that_fit_them_alone() -> None:
 
 def test_interrupted_transfer_resumes_before_the_in_flight_chunks() -> None:
     piece = 256 * 1024
-    assert [contiguous_bytes(size) for size in (0, piece, 8 * piece, 9 * piece + 5, 20 * piece)] == [
+    assert [compute_resume_offset(size) for size in (0, piece, 8 * piece, 9 * piece + 5, 20 * piece)] == [
         0,
         0,
         0,
@@ -138,26 +138,26 @@ def test_frames_that_are_too_large_or_cut_off_end_the_conversation() -> None:
 
 
 def test_data_that_does_not_match_its_digest_is_discarded(post: HostServer, tmp_path: Path) -> None:
-    post.inputs.do_put("a" * 64, 0, b"something else")
+    post.inputs.write_upload_chunk("a" * 64, 0, b"something else")
     with pytest.raises(DigestMismatch):
-        post.inputs.do_verify("a" * 64, 14)
-    assert post.inputs.do_have("a" * 64) == {"whole": False, "partial": 0}
+        post.inputs.verify_upload("a" * 64, 14)
+    assert post.inputs.get_upload_status("a" * 64) == {"whole": False, "partial": 0}
     for bad in ("../x", "A" * 64, ""):
         with pytest.raises(ValueError, match=re.escape(repr(bad))):
-            post.inputs.do_have(bad)
+            post.inputs.get_upload_status(bad)
 
 
 def test_names_of_attempts_stay_below_the_root(post: HostServer) -> None:
     for bad in ("..", "a/b", ""):
         with pytest.raises(ValueError, match=re.escape(repr(bad))):
-            post.jobs.do_drop(bad)
+            post.jobs.kill_and_delete_job(bad)
 
 
 def test_an_older_agent_cannot_claim_the_host_back(post: HostServer) -> None:
-    post.do_claim(5, [])
-    post.do_claim(5, None)
+    post.claim_host(5, [])
+    post.claim_host(5, None)
     with pytest.raises(HostClaimedByOtherAgent, match=r"\b5\b"):
-        post.do_claim(4, [])
+        post.claim_host(4, [])
 
 
 def order(argv: list[str], folder: Path) -> dict[str, object]:
@@ -166,24 +166,24 @@ def order(argv: list[str], folder: Path) -> dict[str, object]:
 
 
 def test_repeated_start_request_is_idempotent(post: HostServer, tmp_path: Path) -> None:
-    post.do_claim(1, [])
-    post.jobs.do_populate("w-1", [], "", "w", "", {"spec.json": "{}"}, {})
+    post.claim_host(1, [])
+    post.jobs.populate_job_dir("w-1", [], "", "w", "", {"spec.json": "{}"}, {})
     folder = tmp_path / "root/jobs/w-1"
     asked = order([sys.executable, "-c", "import time; time.sleep(60)"], folder)
-    made = [post.jobs.do_start("w-1", asked, shim.seconds_since_boot() + 60) for _ in range(2)]
+    made = [post.jobs.start_shim("w-1", asked, shim.seconds_since_boot() + 60) for _ in range(2)]
     assert made[0] == made[1]
-    assert post.jobs.do_find("w-1", 0, 0) == {**made[0], "ended": False}
-    post.jobs.do_drop("w-1")
+    assert post.jobs.find_running_shim("w-1", 0, 0) == {**made[0], "ended": False}
+    post.jobs.kill_and_delete_job("w-1")
     assert not folder.exists()
-    assert post.jobs.do_find("w-1", **made[0]) == {"pid": 0, "ticks": 0, "ended": False}
+    assert post.jobs.find_running_shim("w-1", **made[0]) == {"pid": 0, "ticks": 0, "ended": False}
 
 
 def test_a_program_on_a_host_gets_secrets_that_no_file_has(post: HostServer, tmp_path: Path) -> None:
-    post.do_claim(1, [])
-    post.jobs.do_populate("w-1", [], "", "w", "", {}, {})
+    post.claim_host(1, [])
+    post.jobs.populate_job_dir("w-1", [], "", "w", "", {}, {})
     folder = tmp_path / "root/jobs/w-1"
     asked = order([sys.executable, "-c", "import os; print(len(os.environ['KEY']))"], folder)
-    post.jobs.do_start("w-1", asked, shim.seconds_since_boot() + 60, {"KEY": "s3cret"})
+    post.jobs.start_shim("w-1", asked, shim.seconds_since_boot() + 60, {"KEY": "s3cret"})
     deadline = time.monotonic() + 60
     while not (folder / "exit.json").exists():
         assert time.monotonic() < deadline
@@ -200,14 +200,14 @@ def test_a_packed_checkpoint_that_leads_out_of_its_directory_is_refused(post: Ho
             member.type, member.linkname = kind, "/etc/passwd"
             tar.addfile(member)
         with pytest.raises(BadCheckpoint, match=re.escape(name)):
-            post.jobs.do_populate("w-1", [], "", "w", "a" * 64, {}, {})
+            post.jobs.populate_job_dir("w-1", [], "", "w", "a" * 64, {}, {})
 
 
 def test_a_database_is_copied_for_an_attempt_and_another_file_is_linked(post: HostServer, tmp_path: Path) -> None:
     files, digests = tmp_path / "root/files", {"games": "a" * 64, "model": "b" * 64}
     (files / digests["games"]).write_bytes(b"SQLite format 3\0 and more")
     (files / digests["model"]).write_bytes(b"a net")
-    post.jobs.do_populate("w-1", [], "", "w", "", {}, digests)
+    post.jobs.populate_job_dir("w-1", [], "", "w", "", {}, digests)
     inputs = tmp_path / "root/jobs/w-1/inputs"
     assert (inputs / "games").read_bytes() == b"SQLite format 3\0 and more"
     linked = {name: (inputs / name).samefile(files / digest) for name, digest in digests.items()}
@@ -220,8 +220,8 @@ def test_unused_inputs_are_evicted_least_recently_used_first(post: HostServer, t
     for number, digest in enumerate(digests):
         (files / digest).write_bytes(b"x" * 10)
         os.utime(files / digest, (number, number))
-    post.jobs.do_populate("w-1", [], "", "w", "", {}, {"model": digests[0]})
-    assert post.do_tidy(20, 1e9) == {"files_bytes": 20}
+    post.jobs.populate_job_dir("w-1", [], "", "w", "", {}, {"model": digests[0]})
+    assert post.delete_old_files(20, 1e9) == {"files_bytes": 20}
     assert sorted(path.name[0] for path in files.iterdir()) == ["a", "c"]
 
 
@@ -241,7 +241,7 @@ def test_recreated_file_is_fetched_from_the_start(post: HostServer, tmp_path: Pa
     folder.mkdir()
     (folder / "stdout.log").write_text("short")
     asked = {"pid": 0, "ticks": 0, "lease": 0, "signal": "", "files": {"stdout.log": 100, "stderr.log": 0}}
-    answer, body = post.jobs.do_poll({"w-1": asked})
+    answer, body = post.jobs.poll_jobs({"w-1": asked})
     assert (answer["jobs"]["w-1"]["files"]["stdout.log"], body) == ((0, 5, 5), b"short")
 
 
@@ -249,7 +249,7 @@ def test_error_is_returned_as_a_response_without_ending_the_server(tmp_path: Pat
     out = io.BytesIO()
     post = HostServer(str(tmp_path), out)
     for op in ("nonsense", "get", "hash"):
-        post._answer({"id": 7, "op": op, "name": "w", "path": "no", "offset": 0, "most": 1}, b"")
+        post._handle_request({"id": 7, "op": op, "name": "w", "path": "no", "offset": 0, "most": 1}, b"")
     out.seek(0)
     for _ in range(3):
         answer = read_frame(out)
@@ -262,7 +262,7 @@ def test_poll_and_start_respond_while_all_slow_threads_are_busy(
 ) -> None:
     monkeypatch.setattr(signal, "alarm", lambda seconds: None)
     busy = threading.Event()
-    monkeypatch.setattr(JobRequestHandler, "do_populate", lambda self: {"free": busy.wait(30)})
+    monkeypatch.setattr(JobRequestHandler, "populate_job_dir", lambda self: {"free": busy.wait(30)})
     (requests, asking), (answers, answering) = os.pipe(), os.pipe()
     ask, hear = os.fdopen(asking, "wb"), os.fdopen(answers, "rb")
     with ask, hear, os.fdopen(requests, "rb") as come, os.fdopen(answering, "wb") as go:
@@ -284,7 +284,7 @@ def test_two_connections_do_not_make_one_folder_at_the_same_time(post: HostServe
     made = tmp_path / "root/jobs/w-1/spec.json"
     with ThreadPoolExecutor(1) as other:
         with post.root.hold_file_lock("w-1"):
-            furnished = other.submit(post.jobs.do_populate, "w-1", [], "", "w", "", {"spec.json": "{}"}, {})
+            furnished = other.submit(post.jobs.populate_job_dir, "w-1", [], "", "w", "", {"spec.json": "{}"}, {})
             with pytest.raises(TimeoutError):
                 furnished.result(0.1)
             assert not made.exists()
@@ -298,7 +298,7 @@ def test_late_retry_does_not_prepare_an_attempt_that_has_started(post: HostServe
     folder.mkdir()
     (folder / "order.json").write_text("{}")
     with pytest.raises(ValueError, match="w-1"):
-        post.jobs.do_populate("w-1", [], "", "w", "", {}, {})
+        post.jobs.populate_job_dir("w-1", [], "", "w", "", {}, {})
     assert (folder / "order.json").exists()
 
 
@@ -312,7 +312,7 @@ def test_io_error_in_one_attempt_does_not_affect_the_others(post: HostServer, tm
     (jobs / "w-3").mkdir()
     (jobs / "w-3/progress.jsonl").write_text("{}")
     asked = {name: {**me, "files": {"progress.jsonl": 0}} for name in ("w-1", "w-2", "w-3")}
-    answer, body = post.jobs.do_poll(asked)
+    answer, body = post.jobs.poll_jobs(asked)
     files = [answer["jobs"][name]["files"]["progress.jsonl"] for name in asked]
     assert (files, body) == ([(0, 0, 0), (0, 0, 0), (0, 2, 2)], b"{}")
     assert (jobs / "w-3/lease").read_text() == "7.000\n"
@@ -326,10 +326,10 @@ async def test_log_is_requested_again_after_the_local_disk_was_full(tmp_path: Pa
         files = FileTransfer(nobody, disk, asyncio.Semaphore(1), RateLimiter(0), "h1")
         seen = {"stdout.log": (0, 3, 9), "stderr.log": (0, 2, 2)}
         (tmp_path / "stdout.log").symlink_to(tmp_path / "nowhere/at/all")
-        assert await files.mirror(tmp_path, b"abcde", seen) is False
+        assert await files.append_to_mirrored_files(tmp_path, b"abcde", seen) is False
         assert mirrored_file_sizes(tmp_path)["stderr.log"] == 2
         (tmp_path / "stdout.log").unlink()
-        assert await files.mirror(tmp_path, b"abc", {"stdout.log": (0, 3, 9)}) is True
+        assert await files.append_to_mirrored_files(tmp_path, b"abc", {"stdout.log": (0, 3, 9)}) is True
 
 
 @pytest.mark.parametrize("here", ["nothing", "half", "a hole"])
@@ -350,7 +350,7 @@ async def test_an_output_comes_in_order_and_goes_on_where_it_stopped(here: str, 
 
     with ThreadPoolExecutor(1) as disk:
         files = FileTransfer(host, disk, asyncio.Semaphore(1), RateLimiter(0), "h1")
-        await files.fetch(tmp_path, "out/games.npz", len(data))
+        await files.download_output(tmp_path, "out/games.npz", len(data))
     assert (tmp_path / "out/games.npz").read_bytes() == data
     assert asked[0] == len(left)
     assert (0 in asked) == (here != "half")

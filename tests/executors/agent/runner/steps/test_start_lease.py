@@ -93,7 +93,7 @@ async def test_a_refused_renewal_fails_the_start() -> None:
     async def refuse(command: RenewJobs) -> Rejected:
         return Rejected(Code.INTERNAL, "refused")
 
-    runner.report = refuse
+    runner.report_to_cluster = refuse
     with pytest.raises(JobStartError):
         await start_lease.require_full_lease(runner, PreparedJob())
 
