@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -15,7 +14,7 @@ from ringrift_cluster.replication.follower_replica import FollowerReplica
 from ringrift_cluster.replication.options import FollowerConfig
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
-from tests.support.feeding import Cluster
+from tests.support.fake_voters import FakeVoterGroup
 from tests.support.waiting import wait_until_async
 
 DEADLINE_S = 5.0
@@ -23,15 +22,11 @@ DEADLINE_S = 5.0
 wait_within_deadline = partial(wait_until_async, timeout_s=DEADLINE_S, interval_s=0.002)
 
 
-def run(scenario: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(asyncio.wait_for(scenario, 20.0))
-
-
-def item(name: str) -> bytes:
+def encode_add_work(name: str) -> bytes:
     return encode_command(AddWork(work=name, work_type="selfplay"))
 
 
-def config(cluster: Cluster, directory: Path, **changes: Any) -> FollowerConfig:
+def build_follower_config(cluster: FakeVoterGroup, directory: Path, **changes: Any) -> FollowerConfig:
     base = FollowerConfig(
         node_id="f1",
         voters=cluster.urls,
@@ -45,20 +40,22 @@ def config(cluster: Cluster, directory: Path, **changes: Any) -> FollowerConfig:
 
 
 @asynccontextmanager
-async def following(
-    cluster: Cluster, directory: Path, token: str = "", **changes: Any
+async def run_follower(
+    cluster: FakeVoterGroup, directory: Path, token: str = "", **changes: Any
 ) -> AsyncIterator[FollowerReplica]:
     async with cluster.http() as http:
         if token:
             http.headers["authorization"] = f"Bearer {token}"
-        replica = await FollowerReplica.start(config(cluster, directory, **changes), http, rng=random.Random(1))
+        replica = await FollowerReplica.start(
+            build_follower_config(cluster, directory, **changes), http, rng=random.Random(1)
+        )
         try:
             yield replica
         finally:
             await replica.stop()
 
 
-async def caught_up(replica: FollowerReplica, cluster: Cluster) -> None:
+async def wait_until_caught_up(replica: FollowerReplica, cluster: FakeVoterGroup) -> None:
     target = cluster.leader.machine.index
     assert await replica.wait_for(target, DEADLINE_S) >= target
     await wait_within_deadline(lambda: replica.status().ready)

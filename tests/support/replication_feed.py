@@ -14,14 +14,14 @@ from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID
 from ringrift_cluster.replication.protocol import StreamBatch
 from ringrift_cluster.replication.server import ReplicationApp
-from tests.support.feeding import Voter
-from tests.support.follower_replica import item
+from tests.support.fake_voters import FakeVoter
+from tests.support.follower_replica import encode_add_work
 from tests.support.streaming_transport import Pipe, Streaming
 
 ZERO = "00" * 32
 
 
-class Words:
+class FeedStream:
     """The messages of one stream, read on demand."""
 
     def __init__(self, chunks: AsyncIterator[bytes], pipe: Pipe) -> None:
@@ -59,11 +59,11 @@ class Words:
                 return found
 
 
-class Desk:
+class FeedServer:
     """A voter, its feed router, and helpers that send feed requests."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
-        self.voter = Voter("a", directory, keep=options.pop("keep", 1000))
+        self.voter = FakeVoter("a", directory, keep=options.pop("keep", 1000))
         self.router = ReplicationApp(self.voter, **options)
         #: Whether the clients' token is valid.
         self.good = True
@@ -76,7 +76,7 @@ class Desk:
 
     def commit(self, *names: str) -> None:
         for name in names:
-            self.voter.commit([item(name)])
+            self.voter.commit([encode_add_work(name)])
 
     def chain_at(self, index: int) -> str:
         (found,) = [a for a in self.voter.window.entries_after(index - 1) or [] if a.index == index]
@@ -95,10 +95,10 @@ class Desk:
     @asynccontextmanager
     async def listening(
         self, after: int = 0, chain: str = ZERO, seconds: float = 60.0, cluster: str = ""
-    ) -> AsyncIterator[Words]:
+    ) -> AsyncIterator[FeedStream]:
         params: dict[str, str | float] = {"after": after, "chain": chain, "seconds": seconds, "cluster": cluster}
         async with self.http.stream("GET", "/feed/entries", params=params) as response:
             assert response.status_code == 200, await response.aread()
             pipe = self._app.pipes[-1]
             async with aclosing(response.aiter_raw()) as chunks:
-                yield Words(chunks, pipe)
+                yield FeedStream(chunks, pipe)

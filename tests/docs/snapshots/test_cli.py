@@ -33,9 +33,9 @@ from statemachine.types import PeerFacts
 from tests.ringrift_cluster.config import test_settings
 from tests.ringrift_cluster.fleet import test_hosts_file, test_update
 from tests.ringrift_cluster.projects import test_adoption
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.served import served
+from tests.support.http_server import served
 
 #: runs one command per line, and returns the commands with their output and exit codes
 Shell = Callable[[str], str]
@@ -51,13 +51,13 @@ def neutral_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.fixture
-def voter(tmp_path: Path) -> Voter:
-    return Voter("a", tmp_path / "voter")
+def voter(tmp_path: Path) -> FakeVoter:
+    return FakeVoter("a", tmp_path / "voter")
 
 
 @pytest.fixture
-def shell(voter: Voter, tmp_path: Path) -> Iterator[Shell]:
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+def shell(voter: FakeVoter, tmp_path: Path) -> Iterator[Shell]:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
 
         def run(script: str) -> str:
             transcript = ""
@@ -79,13 +79,13 @@ def shell(voter: Voter, tmp_path: Path) -> Iterator[Shell]:
 
 
 @pytest.fixture
-def worker(voter: Voter) -> None:
+def worker(voter: FakeVoter) -> None:
     facts = PeerFacts(cpu_slots=4, feature_level=4, release="0.3.9")
     voter.run(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts), RaiseFeatureLevel(4))
 
 
 @pytest.fixture
-def fleet(voter: Voter) -> Fleet:
+def fleet(voter: FakeVoter) -> Fleet:
     """Give the voter a simulated fleet that has trained a champion."""
     simulated = Fleet(peers=4, level=4)
     while "connect4_2p" not in simulated.state.index.champions:
@@ -95,7 +95,7 @@ def fleet(voter: Voter) -> Fleet:
 
 
 @pytest.mark.usefixtures("worker")
-def test_work_items_and_nodes(shell: Shell, voter: Voter, snapshot: SnapshotAssertion) -> None:
+def test_work_items_and_nodes(shell: Shell, voter: FakeVoter, snapshot: SnapshotAssertion) -> None:
     transcript = shell("""
         status
         peers

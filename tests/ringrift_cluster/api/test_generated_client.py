@@ -12,7 +12,7 @@ import pytest
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from tests.support.endpoints import ENDPOINTS
-from tests.support.served import served
+from tests.support.http_server import served
 
 TOOLS = Path(__file__).parents[3] / ".venv-openapi" / "bin"
 #: The generator knows no other media types than JSON, text and binary data.

@@ -17,21 +17,21 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import Gpu, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
-from tests.support.feeding import Voter, services_of
-from tests.support.served import served
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Services, str]]:
     """Start one server for all tests. Each test installs its own voter."""
-    services = services_of(Voter("a", tmp_path_factory.mktemp("server")), {"a": "http://127.0.0.1:1"})
+    services = build_services(FakeVoter("a", tmp_path_factory.mktemp("server")), {"a": "http://127.0.0.1:1"})
     with served(create_app(services)) as url:
         yield services, url
 
 
 @pytest.fixture
-def voter(tmp_path: Path, server: tuple[Services, str]) -> Voter:
-    voter = Voter("a", tmp_path)
+def voter(tmp_path: Path, server: tuple[Services, str]) -> FakeVoter:
+    voter = FakeVoter("a", tmp_path)
     voter.run(
         RaiseFeatureLevel(2),
         JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-0"),))),
@@ -43,7 +43,7 @@ def voter(tmp_path: Path, server: tuple[Services, str]) -> Voter:
 
 
 @pytest.fixture
-def url(voter: Voter, server: tuple[Services, str]) -> str:
+def url(voter: FakeVoter, server: tuple[Services, str]) -> str:
     return server[1]
 
 

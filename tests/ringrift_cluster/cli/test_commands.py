@@ -24,7 +24,7 @@ from statemachine.commands.searches import BeginGeneration
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import MatchResult, Tally
 from tests.ringrift_cluster.cli.calls import UPGRADED, runner
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 root = app
@@ -139,7 +139,7 @@ CALLS: dict[tuple[str, ...], list[str]] = {
 
 @pytest.mark.parametrize("path", CALLS, ids=" ".join)
 def test_each_command_prints_text_for_people_and_json_for_programs(
-    path: tuple[str, ...], cli: Any, voter: Voter
+    path: tuple[str, ...], cli: Any, voter: FakeVoter
 ) -> None:
     cli("work", "add", "other", "--id", "w1")
     if path == ("work", "retry"):
@@ -172,7 +172,7 @@ def test_each_command_prints_text_for_people_and_json_for_programs(
     assert len(decoded) == 1 or path == ("events",)
 
 
-def test_the_matches_of_a_node_are_voided_from_the_command_line(cli: Any, voter: Voter) -> None:
+def test_the_matches_of_a_node_are_voided_from_the_command_line(cli: Any, voter: FakeVoter) -> None:
     tally = (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=0, draws=0),)
     voter.run(RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally), "gpu-9"))
     assert mentions(cli("matches", "void", "--node", "gpu-9", "--since", "2d", "--reason", "broken"), "1 gpu-9")
@@ -248,7 +248,7 @@ MAKERS |= {("artifacts", name) for name in ("orphans", "register", "purge")}
     ids=str,
 )
 def test_unknown_config_error_lists_existing_configs(
-    path: tuple[str, ...], option: Any, cli: Any, url: str, voter: Voter
+    path: tuple[str, ...], option: Any, cli: Any, url: str, voter: FakeVoter
 ) -> None:
     asked = ["--config"] if option.param_type_name == "option" else []
     voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))

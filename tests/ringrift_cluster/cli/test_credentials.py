@@ -16,9 +16,9 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import default_to_https
 from tests.ringrift_cluster.cli.calls import runner
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.messages import mentions
-from tests.support.served import served
 
 
 def test_a_token_is_not_taken_from_the_command_line() -> None:
@@ -53,7 +53,7 @@ def test_a_certificate_and_its_key_are_written_both_or_not_at_all(
 
 
 def test_no_token_is_made_when_the_disk_has_no_room_for_its_secret(
-    cli: Any, voter: Voter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cli: Any, voter: FakeVoter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -66,7 +66,7 @@ def test_no_token_is_made_when_the_disk_has_no_room_for_its_secret(
 
 
 def test_the_secret_of_a_token_is_shown_once_or_kept_in_a_file_for_its_owner(
-    cli: Any, voter: Voter, tmp_path: Path
+    cli: Any, voter: FakeVoter, tmp_path: Path
 ) -> None:
     secret = cli("token", "create", "t1", "--scope", "submit", "--expires-s", "60").split()[-1]
     (row,) = voter.machine.state.tokens.values()
@@ -137,7 +137,7 @@ def test_addresses_are_https_where_the_authority_is_known(tmp_path: Path) -> Non
 def test_a_token_comes_from_its_file_or_the_environment(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("right\n")
-    with served(create_app(services_of(Voter("a", tmp_path), {}, token="right"))) as url:
+    with served(create_app(build_services(FakeVoter("a", tmp_path), {}, token="right"))) as url:
         add = ["work", "add", "x", "--api", url]
         assert runner.invoke(app, add).exit_code == 1
         assert runner.invoke(app, [*add, "--token-file", str(token)]).exit_code == 0

@@ -26,9 +26,9 @@ from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Evidence
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.served import served
+from tests.support.http_server import served
 
 PAGE = Path(__file__).parents[3] / "docs" / "training" / "command-line.md"
 #: The config used in docs/training/command-line.md, and a config of the small cluster below.
@@ -62,8 +62,8 @@ def documented_commands() -> list[str]:
 
 @pytest.fixture
 def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    voter = Voter("a", tmp_path)
-    services = services_of(voter, {"a": "http://127.0.0.1:1"})
+    voter = FakeVoter("a", tmp_path)
+    services = build_services(voter, {"a": "http://127.0.0.1:1"})
     # The backup downloads the fleet's models, so they must exist.
     monkeypatch.setattr(
         "tests.support.fleet.digest_of", lambda text: services.files.blobs.add(text.encode().ljust(1000))

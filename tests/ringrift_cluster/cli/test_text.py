@@ -30,9 +30,9 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.replica import NoLeader
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.messages import mentions
-from tests.support.served import served
 
 #: A log that spans several response chunks, with characters of one to four bytes and an invalid UTF-8 byte.
 LOG = "".join(f"{n:05} " + "\u7881" * (n % 17) + "\u00e9\U0001f3b2\n" for n in range(9000)).encode() + b"\xff end\n"
@@ -42,7 +42,7 @@ LOG = "".join(f"{n:05} " + "\u7881" * (n % 17) + "\u00e9\U0001f3b2\n" for n in r
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A node with one failed job that has a log."""
     home = tmp_path_factory.mktemp("node")
-    voter = Voter("a", home)
+    voter = FakeVoter("a", home)
     folder = home / "jobs" / f"{id_to_file_name('w1.1')}-1"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_bytes(LOG)
@@ -53,7 +53,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     voter.run(AddWork("w1", "export", max_attempts=1), ClaimWork("c-1", "gpu-1"), FailJob("w1.1", 1, "user", error, 1))
     voter.run(AddWork("w2", "export", params={"note": "a\nb"}))
     voter.run(RegisterArtifact("a" * 64, 12, "other", "", "a"))
-    services = services_of(voter, {"a": "http://127.0.0.1:1"})
+    services = build_services(voter, {"a": "http://127.0.0.1:1"})
     services.files.logs = JobLogReader(home)
     with served(create_app(services)) as found:
         yield found
@@ -205,7 +205,7 @@ def test_cursor_control_characters_are_escaped() -> None:
 
 
 def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    voter, notices = Voter("a", tmp_path), []
+    voter, notices = FakeVoter("a", tmp_path), []
     voter.refusing = NoLeader("an election is running")
 
     def notice(text: str, err: bool = False) -> None:
@@ -215,7 +215,7 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(context, "print_text", notice)
     monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", 0.0)
     monkeypatch.setattr(context, "POLL_INTERVAL_S", 0.01)
-    with served(create_app(services_of(voter, {}))) as lonely:
+    with served(create_app(build_services(voter, {}))) as lonely:
         assert ringrift(lonely, "work", "add", "x").returncode == 0
         ((text, on_stderr),) = notices
         assert on_stderr

@@ -16,22 +16,22 @@ from ringrift_cluster.protocol.work import WorkFilter
 from ringrift_cluster.raft.options import RaftLimits
 from statemachine.replica import CommittedProposal
 from statemachine.types import JobProgress
-from tests.support.feeding import Voter, services_of
-from tests.support.served import served
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 
 
 @pytest.fixture
-def voter(tmp_path: Path) -> Voter:
-    return Voter("a", tmp_path)
+def voter(tmp_path: Path) -> FakeVoter:
+    return FakeVoter("a", tmp_path)
 
 
 @pytest.fixture
-def url(voter: Voter) -> Iterator[str]:
-    with served(create_app(services_of(voter, {}))) as url:
+def url(voter: FakeVoter) -> Iterator[str]:
+    with served(create_app(build_services(voter, {}))) as url:
         yield url
 
 
-def test_an_item_goes_from_the_queue_to_its_end_by_a_blocking_client(url: str, voter: Voter) -> None:
+def test_an_item_goes_from_the_queue_to_its_end_by_a_blocking_client(url: str, voter: FakeVoter) -> None:
     with Client(url) as cluster:
         added = cluster.work_add(NewWork(work_type="selfplay", config="hex8_2p", params={"games": 5}))
         assert cluster.work_add(NewWork(work_type="other", work_id="o1")).repeat is False
@@ -91,7 +91,7 @@ def test_a_list_has_the_rows_that_fit_however_far_apart_they_are(url: str, monke
         assert len(cluster.jobs(JobFilter(ended=True, limit=15)).ended_jobs) == 15
 
 
-def test_as_many_items_as_a_call_takes_leave_in_proposals_that_an_entry_holds(url: str, voter: Voter) -> None:
+def test_as_many_items_as_a_call_takes_leave_in_proposals_that_an_entry_holds(url: str, voter: FakeVoter) -> None:
     sizes: list[int] = []
     commit = voter.commit
 
@@ -151,7 +151,7 @@ async def test_events_are_followed_as_they_happen(url: str) -> None:
 
 
 def test_a_token_is_sent_and_a_wrong_one_is_refused(tmp_path: Path) -> None:
-    with served(create_app(services_of(Voter("a", tmp_path), {}, token="right"))) as url:
+    with served(create_app(build_services(FakeVoter("a", tmp_path), {}, token="right"))) as url:
         with Client(url, token="right") as cluster:
             cluster.work_add(NewWork(work_type="x", work_id="w1"))
         with Client(url, token="wrong") as cluster, pytest.raises(Unauthorized) as caught:
@@ -160,7 +160,7 @@ def test_a_token_is_sent_and_a_wrong_one_is_refused(tmp_path: Path) -> None:
 
 
 def test_token_is_stripped_of_invisible_characters_and_never_shown(tmp_path: Path) -> None:
-    with served(create_app(services_of(Voter("a", tmp_path), {}, token="der schlüssel"))) as url:
+    with served(create_app(build_services(FakeVoter("a", tmp_path), {}, token="der schlüssel"))) as url:
         with Client(url, token="\ufeffder schlüssel\r\n") as cluster:
             assert cluster.raft_state().role == "leader"
         with pytest.raises(ValueError, match="token") as caught:
@@ -168,7 +168,9 @@ def test_token_is_stripped_of_invisible_characters_and_never_shown(tmp_path: Pat
         assert "schlüssel" not in str(caught.value)
 
 
-async def test_a_write_to_a_voter_that_knows_no_leader_is_repeated_until_there_is_one(url: str, voter: Voter) -> None:
+async def test_a_write_to_a_voter_that_knows_no_leader_is_repeated_until_there_is_one(
+    url: str, voter: FakeVoter
+) -> None:
     voter.pretend(leader_id=None, role="candidate")
     async with AsyncClient(url) as cluster, asyncio.timeout(20):
         task = asyncio.create_task(cluster.work_add(NewWork(work_type="x", work_id="w1")))

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.api.app import create_app
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.pki import Authority
-from tests.support.served import served
 
 SERVERS = ("starlette", "fastapi", "uvicorn", "pysyncobj", "cryptography", "asyncssh", "pydantic")
 #: Prefixes of this project's own packages. Other packages may be loaded.
@@ -93,7 +93,7 @@ def test_printing_the_version_loads_no_command() -> None:
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with served(create_app(services_of(Voter("a", tmp_path_factory.mktemp("node")), {}))) as found:
+    with served(create_app(build_services(FakeVoter("a", tmp_path_factory.mktemp("node")), {}))) as found:
         yield found
 
 

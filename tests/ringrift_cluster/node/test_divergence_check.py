@@ -13,7 +13,7 @@ from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import PauseCluster
 from statemachine.entries import encode_entry
-from tests.support.feeding import Network, Voter
+from tests.support.fake_voters import FakeNetwork, FakeVoter
 from tests.support.messages import mentions
 
 PAUSE = encode_command(PauseCluster(paused=True))
@@ -32,7 +32,7 @@ def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tup
     """Return each of three voters' reports after a comparison round in which `strays` voters have diverged."""
 
     async def story() -> list[list[str]]:
-        voters = {name: Voter(name, tmp_path) for name in "abc"}
+        voters = {name: FakeVoter(name, tmp_path) for name in "abc"}
         leader = voters["a"]
         if not behind:
             leader.followers = [voters["b"], voters["c"]]
@@ -40,7 +40,7 @@ def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tup
         for n, voter in enumerate(voters.values()):
             if not behind:
                 voter.take(2, encode_entry(1, 50, [PAUSE if n < strays else RESUME]))
-        network = Network()
+        network = FakeNetwork()
         network.down.update(down)
         for name, voter in voters.items():
             network.add(name, ReplicationApp(voter))

@@ -16,7 +16,7 @@ from ringrift_cluster.security.secret_text import hash_secret
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.types import Scope
-from tests.support.feeding import Cluster
+from tests.support.fake_voters import FakeVoterGroup
 
 pytestmark = pytest.mark.anyio
 
@@ -27,7 +27,7 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(rejoin, "CHECK_INTERVAL_S", 0.001)
-    cluster = Cluster(tmp_path, token="root-token-of-this-cluster")
+    cluster = FakeVoterGroup(tmp_path, token="root-token-of-this-cluster")
     urls = {"a": cluster.urls["a"]}
     cluster.leader.run(RaiseFeatureLevel(2))
     (tmp_path / "node-token").write_text(NEWER_TOKEN)

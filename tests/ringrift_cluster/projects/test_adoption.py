@@ -26,9 +26,9 @@ from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import sticks
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.messages import mentions, raises_with
-from tests.support.served import served
 
 PROGRAMS = {
     "init.py": "import sys; open(sys.argv[1], 'w').write('net')",
@@ -296,10 +296,10 @@ def test_every_shipped_template_can_be_placed() -> None:
 
 
 @pytest.fixture
-def voter(tmp_path: Path) -> Iterator[tuple[Voter, str]]:
-    made = Voter("a", tmp_path / "voter")
+def voter(tmp_path: Path) -> Iterator[tuple[FakeVoter, str]]:
+    made = FakeVoter("a", tmp_path / "voter")
     made.run(RaiseFeatureLevel(2))
-    with served(create_app(services_of(made, {"a": "http://127.0.0.1:1"}))) as url:
+    with served(create_app(build_services(made, {"a": "http://127.0.0.1:1"}))) as url:
         yield made, url
 
 
@@ -309,7 +309,7 @@ def adopted(url: str, *words: str, code: int = 0, text: str | None = None) -> st
     return result.output
 
 
-def test_a_checkout_is_adopted_with_its_templates_and_config(checkout: Path, voter: tuple[Voter, str]) -> None:
+def test_a_checkout_is_adopted_with_its_templates_and_config(checkout: Path, voter: tuple[FakeVoter, str]) -> None:
     replica, url = voter
     words = (str(checkout), "--python", sys.executable)
     assert "config/hex8_2p" in adopted(url, *words, "--dry-run")
@@ -324,7 +324,7 @@ def test_a_checkout_is_adopted_with_its_templates_and_config(checkout: Path, vot
 
 
 def test_first_weights_that_another_config_has_are_refused_before_the_other_stages_run(
-    checkout: Path, voter: tuple[Voter, str]
+    checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
     replica, url = voter
     words = (str(checkout), "--python", sys.executable)
@@ -340,7 +340,7 @@ def test_first_weights_that_another_config_has_are_refused_before_the_other_stag
     assert {one.config for one in replica.machine.state.models.values()} == {"hex8_2p", "square8_2p"}
 
 
-def test_a_program_that_plays_no_baseline_gets_no_validation(checkout: Path, voter: tuple[Voter, str]) -> None:
+def test_a_program_that_plays_no_baseline_gets_no_validation(checkout: Path, voter: tuple[FakeVoter, str]) -> None:
     replica, url = voter
     (checkout / "match.py").write_text("import sys; open(sys.argv[1]), open(sys.argv[2]); print('3 won, 1 lost')")
     said = adopted(url, str(checkout), "--python", sys.executable)
@@ -349,7 +349,7 @@ def test_a_program_that_plays_no_baseline_gets_no_validation(checkout: Path, vot
 
 
 def test_another_checkout_of_the_same_name_gets_templates_of_its_own(
-    checkout: Path, tmp_path: Path, voter: tuple[Voter, str]
+    checkout: Path, tmp_path: Path, voter: tuple[FakeVoter, str]
 ) -> None:
     replica, url = voter
     other = tmp_path / "other" / checkout.name
@@ -366,7 +366,7 @@ def test_another_checkout_of_the_same_name_gets_templates_of_its_own(
     assert len([name for name in state.settings if name.startswith("template/")]) == 10
 
 
-def test_adopting_again_keeps_what_the_team_has_set(checkout: Path, voter: tuple[Voter, str]) -> None:
+def test_adopting_again_keeps_what_the_team_has_set(checkout: Path, voter: tuple[FakeVoter, str]) -> None:
     replica, url = voter
     words = (str(checkout), "--python", sys.executable)
     adopted(url, *words)
@@ -398,7 +398,7 @@ def test_adopting_again_keeps_what_the_team_has_set(checkout: Path, voter: tuple
 
 
 def test_stages_that_are_new_in_the_file_reach_a_config_that_somebody_has_changed(
-    checkout: Path, voter: tuple[Voter, str]
+    checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
     replica, url = voter
     replica.run(RaiseFeatureLevel(3))
@@ -441,7 +441,7 @@ def test_a_new_step_leaves_the_others_as_somebody_has_set_them() -> None:
 
 
 def test_the_templates_of_stages_that_work_are_set_when_another_one_fails(
-    checkout: Path, voter: tuple[Voter, str]
+    checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
     replica, url = voter
     (checkout / "play.py").write_text("raise SystemExit('no board')")
@@ -455,7 +455,7 @@ def test_the_templates_of_stages_that_work_are_set_when_another_one_fails(
 
 
 def test_somebody_who_has_no_file_is_asked_for_the_stages(
-    checkout: Path, voter: tuple[Voter, str], monkeypatch: pytest.MonkeyPatch
+    checkout: Path, voter: tuple[FakeVoter, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (checkout / manifest.FILE).unlink()
     monkeypatch.setattr(wizard, "should_run_wizard", lambda where: not (where / manifest.FILE).exists())

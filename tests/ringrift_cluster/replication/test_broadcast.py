@@ -11,14 +11,14 @@ import pytest
 from ringrift_cluster.replication import broadcast as module
 from ringrift_cluster.replication import protocol
 from tests.support.follower_replica import wait_within_deadline
-from tests.support.replication_feed import Desk, Words
+from tests.support.replication_feed import FeedServer, FeedStream
 
 BEAT_S = 0.02
 #: A heartbeat interval long enough that no heartbeat is sent during a test.
 NEVER_S = 60.0
 
 
-async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> list[Words]:
+async def crowd(stack: AsyncExitStack, desk: FeedServer, count: int) -> list[FeedStream]:
     """Open `count` follower streams that are caught up and share the broadcast."""
     made = [await stack.enter_async_context(desk.listening()) for _ in range(count)]
     for words in made:
@@ -28,7 +28,7 @@ async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> list[Words]:
 
 
 async def test_stream_sends_existing_entries_and_then_new_ones(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=NEVER_S)
     desk.commit("w1", "w2")
     async with desk.listening() as words:
         first = await words.next()
@@ -41,7 +41,7 @@ async def test_stream_sends_existing_entries_and_then_new_ones(tmp_path: Path) -
 
 
 async def test_individual_and_shared_streams_send_the_same_data(tmp_path: Path) -> None:
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     desk.commit(*(f"w{n}" for n in range(30)))
     async with desk.listening() as early, desk.listening(20, desk.chain_at(20)) as late:
         desk.commit(*(f"x{n}" for n in range(30)))
@@ -50,7 +50,7 @@ async def test_individual_and_shared_streams_send_the_same_data(tmp_path: Path) 
 
 
 async def test_burst_is_encoded_once_for_all_followers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S, delay_per_follower_s=0.01, max_batch_delay_s=0.2)
+    desk = FeedServer(tmp_path, keepalive_interval_s=NEVER_S, delay_per_follower_s=0.01, max_batch_delay_s=0.2)
     async with AsyncExitStack() as stack:
         followers = await crowd(stack, desk, 20)
         made: list[protocol.StreamBatch] = []
@@ -69,13 +69,13 @@ async def test_burst_is_encoded_once_for_all_followers(tmp_path: Path, monkeypat
 async def test_updates_are_batched_only_for_many_followers(tmp_path: Path) -> None:
 
     # The second group of followers joins the first, and both groups are counted.
-    async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> None:
+    async def crowd(stack: AsyncExitStack, desk: FeedServer, count: int) -> None:
         for _ in range(count):
             await stack.enter_async_context(desk.listening(*_newest(desk)))
         at_least = desk.router.streams
         await wait_within_deadline(lambda: len(desk.router._broadcast._broadcast_group) == at_least)
 
-    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S, delay_per_follower_s=0.001, max_batch_delay_s=0.03)
+    desk = FeedServer(tmp_path, keepalive_interval_s=NEVER_S, delay_per_follower_s=0.001, max_batch_delay_s=0.03)
     async with AsyncExitStack() as stack:
         await crowd(stack, desk, 3)
         desk.commit("w1")
@@ -87,13 +87,13 @@ async def test_updates_are_batched_only_for_many_followers(tmp_path: Path) -> No
         assert desk.router._broadcast._pause_s >= 0.03
 
 
-def _newest(desk: Desk) -> tuple[int, str]:
+def _newest(desk: FeedServer) -> tuple[int, str]:
     index = desk.voter.machine.index
     return (index, desk.chain_at(index)) if index else (0, "00" * 32)
 
 
 async def test_idle_voter_sends_its_position_in_each_heartbeat(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=BEAT_S)
     desk.commit("w1")
     async with desk.listening() as words:
         await words.next()
@@ -104,7 +104,7 @@ async def test_idle_voter_sends_its_position_in_each_heartbeat(tmp_path: Path) -
 
 
 async def test_an_index_without_an_entry_is_told_before_the_next_beat(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=NEVER_S)
     desk.commit("w1")
     async with AsyncExitStack() as stack:
         (words,) = await crowd(stack, desk, 1)
@@ -116,7 +116,7 @@ async def test_an_index_without_an_entry_is_told_before_the_next_beat(tmp_path: 
 
 
 async def test_follower_ahead_of_its_voter_is_notified_until_it_catches_up(tmp_path: Path) -> None:
-    desk, other = Desk(tmp_path, keepalive_interval_s=BEAT_S), Desk(tmp_path)
+    desk, other = FeedServer(tmp_path, keepalive_interval_s=BEAT_S), FeedServer(tmp_path)
     for one in (desk, other):
         one.commit("w1")
     other.commit("w2", "w3")
@@ -136,7 +136,7 @@ async def test_follower_ahead_of_its_voter_is_notified_until_it_catches_up(tmp_p
 
 
 async def test_follower_ahead_with_a_divergent_history_is_disconnected(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=BEAT_S)
     desk.commit("w1")
     async with desk.listening(2, "11" * 32) as words:
         await words.next()
@@ -145,7 +145,7 @@ async def test_follower_ahead_with_a_divergent_history_is_disconnected(tmp_path:
 
 
 async def test_slow_reader_receives_all_entries_without_buffering(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keep=20_000)
+    desk = FeedServer(tmp_path, keep=20_000)
     async with AsyncExitStack() as stack:
         slow, quick = await crowd(stack, desk, 2)
         count = 0
@@ -163,7 +163,7 @@ async def test_slow_reader_receives_all_entries_without_buffering(tmp_path: Path
 
 
 async def test_a_slow_reader_that_fell_out_of_the_window_is_ended(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keep=50)
+    desk = FeedServer(tmp_path, keep=50)
     async with AsyncExitStack() as stack:
         slow, quick = await crowd(stack, desk, 2)
         count = 0
@@ -181,7 +181,7 @@ async def test_a_slow_reader_that_fell_out_of_the_window_is_ended(tmp_path: Path
 
 @pytest.mark.parametrize("what", ["token", "time", "halted", "cluster", "history"])
 async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, what: str) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=BEAT_S)
     desk.commit("w1")
     async with AsyncExitStack() as stack:
         chain = desk.chain_at(1)
@@ -203,13 +203,13 @@ async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, wh
         assert not desk.router._broadcast._broadcast_group
 
 
-def _named(desk: Desk, chain: str, seconds: float) -> Any:
+def _named(desk: FeedServer, chain: str, seconds: float) -> Any:
     desk.voter.pretend(cluster_id="memory")
     return desk.listening(1, chain, seconds, cluster="memory")
 
 
 async def test_disconnected_follower_is_removed(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=BEAT_S)
     async with desk.listening() as words:
         await words.next()
         async with desk.listening() as other:
@@ -222,7 +222,7 @@ async def test_disconnected_follower_is_removed(tmp_path: Path) -> None:
 
 async def test_a_crowd_is_written_to_in_slices(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_STREAMS_PER_YIELD", 5)
-    desk = Desk(tmp_path, keepalive_interval_s=NEVER_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=NEVER_S)
     async with AsyncExitStack() as stack:
         followers = await crowd(stack, desk, 23)
         desk.commit("w1")
@@ -234,7 +234,7 @@ async def test_a_crowd_is_written_to_in_slices(tmp_path: Path, monkeypatch: pyte
 
 
 async def test_a_fault_of_the_writer_ends_the_streams(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    desk = Desk(tmp_path, keepalive_interval_s=BEAT_S)
+    desk = FeedServer(tmp_path, keepalive_interval_s=BEAT_S)
     async with AsyncExitStack() as stack:
         (words,) = await crowd(stack, desk, 1)
 

@@ -12,90 +12,97 @@ from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.errors import Done
 from statemachine.replica import Consistency, NoLeader, OutcomeUnknown, ReadOnly, Stale, caller_authorization
 from statemachine.types import Beat
-from tests.support.feeding import Cluster
-from tests.support.follower_replica import DEADLINE_S, caught_up, config, following, item, wait_within_deadline
+from tests.support.fake_voters import FakeVoterGroup
+from tests.support.follower_replica import (
+    DEADLINE_S,
+    build_follower_config,
+    encode_add_work,
+    run_follower,
+    wait_until_caught_up,
+    wait_within_deadline,
+)
 from tests.support.messages import mentions, naming
 
 
 async def test_proposal_result_is_immediately_readable(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
-        proposed = await replica.propose([item("mine"), item("mine-too")])
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
+        proposed = await replica.propose([encode_add_work("mine"), encode_add_work("mine-too")])
         assert all(isinstance(r, Done) for r in proposed.results)
         assert (await replica.read(lambda s: "mine" in s.work)).value
         assert replica.status().applied >= proposed.index
 
 
 async def test_a_proposal_goes_to_the_leader_first_and_to_the_others_when_it_is_away(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
-        await replica.propose([item("w1")])
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
+        await replica.propose([encode_add_work("w1")])
         cluster.net.take_down("a")
-        await replica.propose([item("w2")])
+        await replica.propose([encode_add_work("w2")])
     hosts = [r.url.host for r in cluster.net.requests if r.url.path == "/propose"]
     assert hosts[:2] == ["a", "a"]
     assert hosts[2] in ("b", "c")
 
 
 async def test_only_an_answer_that_was_lost_is_an_unknown_outcome(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
         cluster.net.deaf.add("a")
         with pytest.raises(OutcomeUnknown):
-            await replica.propose([item("w1")])
+            await replica.propose([encode_add_work("w1")])
         cluster.net.deaf.clear()
         cluster.net.take_down(*cluster.urls)
         with pytest.raises(NoLeader):
-            await replica.propose([item("w2")], timeout_s=0.3)
+            await replica.propose([encode_add_work("w2")], timeout_s=0.3)
         assert "w2" not in cluster.leader.machine.state.work
 
 
 async def test_no_leader_is_waited_for_within_the_timeout(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
         cluster.leader.refusing = NoLeader("an election is on")
-        task = asyncio.create_task(replica.propose([item("w1")]))
+        task = asyncio.create_task(replica.propose([encode_add_work("w1")]))
         await wait_within_deadline(lambda: sum(r.url.path == "/propose" for r in cluster.net.requests) >= 3)
         cluster.leader.refusing = None
         assert (await task).index > 0
         cluster.leader.refusing = NoLeader("an election is on")
         with pytest.raises(NoLeader, match="an election is on"):
-            await replica.propose([item("w2")], timeout_s=0.2)
+            await replica.propose([encode_add_work("w2")], timeout_s=0.2)
 
 
 async def test_follower_needs_an_authorized_token_to_follow_or_propose(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, token="right")
-    async with following(cluster, tmp_path / "f1", token="wrong") as replica:
+    cluster = FakeVoterGroup(tmp_path, token="right")
+    async with run_follower(cluster, tmp_path / "f1", token="wrong") as replica:
         await wait_within_deadline(lambda: mentions(replica.last_error, 401))
         with pytest.raises(ReadOnly, match=naming(401)):
-            await replica.propose([item("w1")])
+            await replica.propose([encode_add_work("w1")])
         assert replica.status().halted is None
-    async with following(cluster, tmp_path / "f2", token="right") as replica:
-        await caught_up(replica, cluster)
-        assert (await replica.propose([item("w1")])).index > 0
+    async with run_follower(cluster, tmp_path / "f2", token="right") as replica:
+        await wait_until_caught_up(replica, cluster)
+        assert (await replica.propose([encode_add_work("w1")])).index > 0
 
 
 async def test_forwarded_requests_use_the_callers_token(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, token="right")
-    async with following(cluster, tmp_path / "f", token="right") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path, token="right")
+    async with run_follower(cluster, tmp_path / "f", token="right") as replica:
+        await wait_until_caught_up(replica, cluster)
         caller_authorization.set("Bearer nobody")
         with pytest.raises(ReadOnly, match=naming(401)):
-            await replica.propose([item("w1")])
+            await replica.propose([encode_add_work("w1")])
         caller_authorization.set("")
-        assert (await replica.propose([item("w1")])).index > 0
+        assert (await replica.propose([encode_add_work("w1")])).index > 0
 
 
 async def test_a_linearizable_read_waits_for_a_barrier_through_the_log(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
         before = cluster.leader.machine.index
-        cluster.leader.commit([item("w1")])
+        cluster.leader.commit([encode_add_work("w1")])
         read = await replica.read(lambda s: "w1" in s.work, consistency=Consistency.LINEARIZABLE)
         assert read.value
         assert read.index >= before + 2
@@ -105,29 +112,31 @@ async def test_a_linearizable_read_waits_for_a_barrier_through_the_log(tmp_path:
 
 
 async def test_a_view_that_is_not_there_yet_is_waited_for_and_then_refused(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    cluster.leader.commit([item("w1")])
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    cluster.leader.commit([encode_add_work("w1")])
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
         task = asyncio.create_task(replica.read(lambda s: len(s.work), at_least=2, wait_s=DEADLINE_S))
-        cluster.leader.commit([item("w2")])
+        cluster.leader.commit([encode_add_work("w2")])
         assert (await task).value == 2
         with pytest.raises(Stale, match=naming(99)):
             await replica.read(lambda s: None, at_least=99, wait_s=0.01)
 
 
 async def test_a_follower_feeds_another_follower(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    cluster.leader.commit([item("w1")])
-    async with following(cluster, tmp_path / "f1") as first, cluster.http() as http:
-        await caught_up(first, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    cluster.leader.commit([encode_add_work("w1")])
+    async with run_follower(cluster, tmp_path / "f1") as first, cluster.http() as http:
+        await wait_until_caught_up(first, cluster)
         cluster.net.add("f1", ReplicationApp(first, keepalive_interval_s=0.05))
-        second_config = replace(config(cluster, tmp_path / "f2"), node_id="f2", voters={"f1": "http://f1:8770"})
+        second_config = replace(
+            build_follower_config(cluster, tmp_path / "f2"), node_id="f2", voters={"f1": "http://f1:8770"}
+        )
         second = await FollowerReplica.start(second_config, http)
         try:
-            await caught_up(second, cluster)
-            cluster.leader.commit([item("w2")])
-            await caught_up(second, cluster)
+            await wait_until_caught_up(second, cluster)
+            cluster.leader.commit([encode_add_work("w2")])
+            await wait_until_caught_up(second, cluster)
             assert second.status().contact_age_ms >= 0
             assert second.status().leader_id == "a"
         finally:
@@ -135,9 +144,9 @@ async def test_a_follower_feeds_another_follower(tmp_path: Path) -> None:
 
 
 async def test_heartbeats_reach_any_voter_and_return_the_index(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
         cluster.net.take_down(replica.voters.current_voter)
         index = await replica.record(Beat("f1", 7))
         assert index == cluster.leader.machine.index or index > 0
@@ -148,23 +157,23 @@ async def test_heartbeats_reach_any_voter_and_return_the_index(tmp_path: Path) -
 
 
 async def test_leadership_can_be_handed_over_from_a_follower(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
         assert await replica.transfer_leadership("b") == "b"
         with pytest.raises(NoLeader, match="zz"):
             await replica.transfer_leadership("zz")
 
 
 async def test_its_methods_may_be_awaited_on_another_loop(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path)
-    async with following(cluster, tmp_path / "f") as replica:
-        await caught_up(replica, cluster)
+    cluster = FakeVoterGroup(tmp_path)
+    async with run_follower(cluster, tmp_path / "f") as replica:
+        await wait_until_caught_up(replica, cluster)
         seen: list[object] = []
 
         def elsewhere() -> None:
             async def use() -> None:
-                seen.append((await replica.propose([item("w1")])).index)
+                seen.append((await replica.propose([encode_add_work("w1")])).index)
                 seen.append((await replica.read(lambda s: "w1" in s.work)).value)
 
             asyncio.run(use())

@@ -10,11 +10,11 @@ from ringrift_cluster.replication import protocol
 from statemachine.replica import Halted
 from statemachine.snapshot_format import read
 from tests.support.follower_replica import wait_within_deadline
-from tests.support.replication_feed import Desk
+from tests.support.replication_feed import FeedServer
 
 
 async def test_entries_after_a_position_come_in_order_with_their_chains(tmp_path: Path) -> None:
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     desk.commit("w1", "w2", "w3")
     batch = await desk.message()
     assert [f.index for f in batch.frames] == [1, 2, 3]
@@ -29,7 +29,7 @@ async def test_message_is_limited_in_bytes_and_reports_its_last_index(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(protocol, "TARGET_BATCH_BYTES", 1)
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     desk.commit("w1", "w2", "w3")
     batch = await desk.message()
     assert [f.index for f in batch.frames] == [1]
@@ -37,7 +37,7 @@ async def test_message_is_limited_in_bytes_and_reports_its_last_index(
 
 
 async def test_a_position_that_cannot_be_continued_is_refused_with_its_reason(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, keep=2)
+    desk = FeedServer(tmp_path, keep=2)
     desk.commit("w1", "w2", "w3", "w4")
     for params, code in (
         ({"after": 0}, protocol.ENTRIES_NOT_RETAINED),
@@ -65,12 +65,12 @@ async def test_a_position_that_cannot_be_continued_is_refused_with_its_reason(tm
     ],
 )
 async def test_invalid_feed_request_is_refused(params: dict[str, str], tmp_path: Path) -> None:
-    answer = await Desk(tmp_path).ask(**params)  # type: ignore[arg-type]
+    answer = await FeedServer(tmp_path).ask(**params)  # type: ignore[arg-type]
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
 
 
 async def test_followers_beyond_the_bound_are_sent_elsewhere(tmp_path: Path) -> None:
-    desk = Desk(tmp_path, max_streams=2)
+    desk = FeedServer(tmp_path, max_streams=2)
     desk.commit("w1")
     async with desk.listening(), desk.listening():
         refused = await desk.ask(seconds=10)
@@ -84,7 +84,7 @@ async def test_followers_beyond_the_bound_are_sent_elsewhere(tmp_path: Path) -> 
 
 
 async def test_a_snapshot_comes_whole_or_in_ranges_of_the_same_file(tmp_path: Path) -> None:
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     desk.commit("w1", "w2")
     whole = await desk.http.get("/feed/snapshot")
     head, machine = read(io.BytesIO(whole.content))
@@ -102,7 +102,7 @@ async def test_a_snapshot_comes_whole_or_in_ranges_of_the_same_file(tmp_path: Pa
 
 
 async def test_a_cluster_without_an_id_gives_no_snapshot_yet(tmp_path: Path) -> None:
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     desk.voter.pretend(cluster_id="")
     answer = await desk.http.get("/feed/snapshot")
     assert (answer.status_code, answer.json()["code"]) == (503, "not_ready")
@@ -110,7 +110,7 @@ async def test_a_cluster_without_an_id_gives_no_snapshot_yet(tmp_path: Path) -> 
 
 
 async def test_a_halted_voter_feeds_nobody(tmp_path: Path) -> None:
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     desk.voter.pretend(halted="the disk is full")
     answer = await desk.ask()
     assert (answer.status_code, answer.json()["detail"]) == (503, "the disk is full")
@@ -123,13 +123,13 @@ async def test_a_halted_voter_feeds_nobody(tmp_path: Path) -> None:
 
 
 async def test_the_feed_is_read_only_and_small(tmp_path: Path) -> None:
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     assert (await desk.http.post("/feed/entries")).status_code == 405
     assert (await desk.http.get("/feed/other")).status_code == 404
 
 
 async def test_closing_unsubscribes_from_the_voter_and_ends_all_streams(tmp_path: Path) -> None:
-    desk = Desk(tmp_path)
+    desk = FeedServer(tmp_path)
     desk.commit("w1")
     async with desk.listening() as words, desk.listening() as others:
         await words.next()

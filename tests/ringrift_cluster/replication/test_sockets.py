@@ -18,8 +18,8 @@ from ringrift_cluster.replication import protocol
 from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.types import Scope
-from tests.support.feeding import Voter, services_of
-from tests.support.follower_replica import item, wait_within_deadline
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.follower_replica import encode_add_work, wait_within_deadline
 
 ZERO = "00" * 32
 
@@ -47,9 +47,9 @@ def query(after: int = 0, chain: str = ZERO, seconds: float = 60.0) -> dict[str,
 
 
 async def test_stream_is_a_chunked_response_on_a_reusable_connection(tmp_path: Path) -> None:
-    voter = Voter("a", tmp_path)
-    voter.commit([item("w1")])
-    async with served(services_of(voter, {})) as port, httpx.AsyncClient() as http:
+    voter = FakeVoter("a", tmp_path)
+    voter.commit([encode_add_work("w1")])
+    async with served(build_services(voter, {})) as port, httpx.AsyncClient() as http:
         url = f"http://127.0.0.1:{port}{protocol.ENTRIES}"
         for life in range(2):
             found: list[int] = []
@@ -59,7 +59,7 @@ async def test_stream_is_a_chunked_response_on_a_reusable_connection(tmp_path: P
                 async for chunk in response.aiter_raw():
                     found += [frame.index for batch in messages.decode_batches(chunk) for frame in batch.frames]
                     if found == list(range(1, life + 2)):
-                        voter.commit([item(f"x{life}")])
+                        voter.commit([encode_add_work(f"x{life}")])
             assert not messages.has_partial_frame
             assert found == list(range(1, life + 3))
         (pool,) = http._transport._pool.connections  # type: ignore[attr-defined]
@@ -67,8 +67,8 @@ async def test_stream_is_a_chunked_response_on_a_reusable_connection(tmp_path: P
 
 
 async def test_stalled_reader_is_disconnected_and_uses_bounded_memory(tmp_path: Path) -> None:
-    voter = Voter("a", tmp_path, keep=100_000)
-    services = services_of(voter, {})
+    voter = FakeVoter("a", tmp_path, keep=100_000)
+    services = build_services(voter, {})
     async with served(services, ConnectionLimits(unread_s=1.0)) as port, httpx.AsyncClient() as http:
         deaf = socket.socket()
         deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -81,7 +81,7 @@ async def test_stalled_reader_is_disconnected_and_uses_bounded_memory(tmp_path: 
         async with http.stream("GET", f"http://127.0.0.1:{port}{protocol.ENTRIES}", params=query()) as response:
             messages, count = protocol.MessageDecoder(), 0
             for n in range(4_000):
-                voter.commit([item(f"w{n}")])
+                voter.commit([encode_add_work(f"w{n}")])
             async for chunk in response.aiter_raw():
                 count += sum(len(batch.frames) for batch in messages.decode_batches(chunk))
                 if count == 4_000:
@@ -94,10 +94,10 @@ async def test_stalled_reader_is_disconnected_and_uses_bounded_memory(tmp_path: 
 
 
 async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path) -> None:
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     own = CreateToken("node:f", Scope.NODE, hashlib.sha256(b"own").hexdigest(), "f")
     voter.commit([encode_command(own)])
-    async with served(services_of(voter, {}, token="right")) as port:
+    async with served(build_services(voter, {}, token="right")) as port:
         headers = {"authorization": "Bearer own"}
         async with (
             httpx.AsyncClient(headers=headers) as http,

@@ -14,9 +14,9 @@ from selenium import webdriver
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.schema.branches import BranchStatus
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.served import served
+from tests.support.http_server import served
 from tests.system.dashboard.page import Page
 
 GAME = "connect4_2p"
@@ -35,9 +35,9 @@ def fleet() -> Fleet:
 
 @pytest.fixture
 def url(fleet: Fleet, browser: webdriver.Chrome, tmp_path: Path) -> Iterator[str]:
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     voter.adopt(fleet.machine)
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield url
         browser.get("about:blank")
 

@@ -18,8 +18,8 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
+from tests.support.http_server import served
 from tests.support.node_processes import NodeProcess, TestCluster
-from tests.support.served import served
 from tests.system.dashboard.conftest import REBOUND
 from tests.system.dashboard.page import Page
 

@@ -15,8 +15,8 @@ from statemachine.commands.peers import DrainPeer, JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
+from tests.support.http_server import served
 from tests.support.memory_replica import MemoryReplica
-from tests.support.served import served
 from tests.system.dashboard.page import DIALOG, Page
 
 PREFIX = "/ringrift"

@@ -14,8 +14,8 @@ from ringrift_cluster.cli.app import app
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Gpu, Needs, PeerFacts
+from tests.support.http_server import served
 from tests.support.memory_replica import MemoryReplica
-from tests.support.served import served
 from tests.system.dashboard.page import Page
 
 GIB = 1 << 30

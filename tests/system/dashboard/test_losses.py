@@ -12,8 +12,8 @@ from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CONFIG
+from tests.support.http_server import served
 from tests.support.memory_replica import MemoryReplica
-from tests.support.served import served
 from tests.support.training_jobs import add_losses, begin_training
 from tests.system.dashboard.page import Page
 

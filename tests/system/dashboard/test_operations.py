@@ -27,9 +27,9 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.served import served
+from tests.support.http_server import served
 from tests.system.dashboard.page import DIALOG, Page, numbers
 from tests.system.dashboard.test_everywhere import TOO_WIDE
 
@@ -77,10 +77,10 @@ def url(fleet: Fleet, data_dir: Path, browser: webdriver.Chrome) -> Iterator[str
     async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         return POSITIONS
 
-    voter = Voter(NODE, data_dir)
+    voter = FakeVoter(NODE, data_dir)
     voter.adopt(fleet.machine)
     voter.says = replace(voter.says, voters=(NODE,), voters_heard=(NODE,))
-    services = services_of(voter, {NODE: "http://127.0.0.1:1"})
+    services = build_services(voter, {NODE: "http://127.0.0.1:1"})
     services.files.read_game = read_game
     bodies = {
         "branches/start": {"parent": GAME, "name": "slow", "changes": {"training.stage.params.learning_rate": 3e-4}},

@@ -22,8 +22,8 @@ from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Evidence, Scope
 from tests.ringrift_cluster.api.conftest import CONFIG, train
+from tests.support.http_server import served
 from tests.support.memory_replica import MemoryReplica
-from tests.support.served import served
 from tests.support.state_machine import build_pair_result
 from tests.support.waiting import wait_until
 from tests.system.dashboard.page import DIALOG, Page

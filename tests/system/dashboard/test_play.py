@@ -14,7 +14,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401 - a fixture
-from tests.support.served import served
+from tests.support.http_server import served
 from tests.support.waiting import wait_until
 from tests.system.dashboard.page import Page
 

@@ -20,8 +20,8 @@ from statemachine.settings.game_configs import Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Output
 from tests.ringrift_cluster.api.conftest import CONFIG
+from tests.support.http_server import served
 from tests.support.memory_replica import MemoryReplica
-from tests.support.served import served
 from tests.support.state_machine import change_setting
 from tests.system.dashboard.page import Page
 

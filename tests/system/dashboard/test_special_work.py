@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.client.operations.outputs import format_suffix
 from statemachine.commands.cluster import RaiseFeatureLevel
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.gangs import gang_item, gang_node, placed, start_gang
-from tests.support.served import served
+from tests.support.http_server import served
 from tests.support.state_machine import CONFIG, change_setting, define_game_config, given
 from tests.system.dashboard.page import DIALOG, Page
 
@@ -27,9 +27,9 @@ def url(page: Page, tmp_path: Path) -> Iterator[str]:
     cluster.apply_steps(define_game_config())
     config = replace(cluster.state.configs()[CONFIG], enabled=False, evaluation_only=True)
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     voter.adopt(cluster.machine)
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield url
         page.open("about:blank")
 

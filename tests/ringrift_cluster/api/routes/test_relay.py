@@ -50,8 +50,8 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts, Scope
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbeats, populate
+from tests.support.http_server import served
 from tests.support.memory_replica import MemoryReplica
-from tests.support.served import served
 from tests.support.waiting import wait_until_async
 
 wait_for_tunnel = partial(wait_until_async, timeout_s=30.0)

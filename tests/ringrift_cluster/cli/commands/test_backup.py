@@ -36,7 +36,7 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.snapshot_format import MAGIC, SnapshotDamaged
 from statemachine.types import Evidence, Output
 from tests.ringrift_cluster.cli.calls import runner
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.pipes import named_pipe
 from tests.support.state_machine import (
     CONFIG,
@@ -51,9 +51,9 @@ REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "pr
 
 
 @pytest.fixture
-def voter(tmp_path: Path, server: tuple[Services, str]) -> Voter:
+def voter(tmp_path: Path, server: tuple[Services, str]) -> FakeVoter:
     """A voter without the shared fixture's peer, which supports only feature level 1."""
-    voter, services = Voter("a", tmp_path), server[0]
+    voter, services = FakeVoter("a", tmp_path), server[0]
     services.replica, services.links.feed = voter, ReplicationApp(voter)
     return voter
 
@@ -64,7 +64,7 @@ def store(server: tuple[Services, str]) -> BlobStore:
 
 
 @pytest.fixture
-def digests(voter: Voter, store: BlobStore) -> dict[str, str]:
+def digests(voter: FakeVoter, store: BlobStore) -> dict[str, str]:
     """Give the cluster models, code and games; return their digests by name, which is also their content."""
     voter.run(RaiseFeatureLevel(3), define_template(), define_game_config())
     kinds = dict.fromkeys(("kept", "old", "previous", "champion", "candidate"), "model")
@@ -108,7 +108,7 @@ def test_restore_brings_back_the_files_that_training_needs(
 
 @pytest.mark.parametrize("is_newest_removed", [False, True])
 def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_champion(
-    cli: Any, voter: Voter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
+    cli: Any, voter: FakeVoter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
 ) -> None:
     voter.run(RaiseFeatureLevel(4), define_template(), define_game_config())
     digests = {}
@@ -228,7 +228,7 @@ def test_a_restore_that_fills_the_disk_leaves_no_voter_and_can_be_repeated(
 
 
 @pytest.mark.usefixtures("digests")
-def test_files_are_streamed(cli: Any, voter: Voter, store: BlobStore, file: Path) -> None:
+def test_files_are_streamed(cli: Any, voter: FakeVoter, store: BlobStore, file: Path) -> None:
     size_bytes = 64 << 20
     digest = store.add(bytes(size_bytes))
     voter.run(RegisterArtifact(digest, size_bytes, "model", CONFIG, "a"))

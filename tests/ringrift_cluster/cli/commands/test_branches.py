@@ -13,10 +13,10 @@ from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.protocol.problems import Problem
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
+from tests.support.http_server import served
 from tests.support.messages import mentions, raises_with
-from tests.support.served import served
 
 GAME = "connect4_2p"
 RATE = "training.stage.params.learning_rate"
@@ -34,9 +34,9 @@ def fleet() -> Fleet:
 
 @pytest.fixture
 def url(fleet: Fleet, tmp_path: Path) -> Iterator[str]:
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     voter.adopt(fleet.machine)
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield url
 
 

@@ -15,17 +15,17 @@ from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.commands.cluster import RaiseFeatureLevel
-from tests.support.feeding import Voter, services_of
-from tests.support.served import served
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 
 HEX = ("--openspiel", "hex( board_size = 3 )")
 
 
 @pytest.mark.parametrize("options", [(), ("--gpu", "--blocks", "0")])
 def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, options: tuple[str, ...]) -> None:
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     voter.run(RaiseFeatureLevel(3))
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url, Client(url) as client:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url, Client(url) as client:
 
         def create(*words: str, code: int = 0) -> str:
             result = CliRunner().invoke(app, ["games", "create", *words, *options], env={"RINGRIFT_API": url})

@@ -18,7 +18,7 @@ from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
 from tests.ringrift_cluster.cli.calls import UPGRADED
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.pipes import named_pipe
 
 CONFIG = "hex8_2p"
@@ -27,7 +27,7 @@ CONFIG = "hex8_2p"
 class Worker:
     """Completes work items with real files, as an external worker does."""
 
-    def __init__(self, voter: Voter, client: Client, folder: Path) -> None:
+    def __init__(self, voter: FakeVoter, client: Client, folder: Path) -> None:
         self.voter, self.client, self.folder = voter, client, folder
 
     def complete(self, work: str, files: dict[str, bytes], kind: str = "records", test: str = "") -> None:
@@ -42,7 +42,7 @@ class Worker:
 
 
 @pytest.fixture
-def worker(voter: Voter, url: str, tmp_path: Path) -> Iterator[Worker]:
+def worker(voter: FakeVoter, url: str, tmp_path: Path) -> Iterator[Worker]:
     voter.run(UPGRADED, RaiseFeatureLevel(4))
     with Client(url) as client:
         yield Worker(voter, client, tmp_path)
@@ -149,7 +149,7 @@ def test_a_model_directory_may_contain_blank_marker_files(cli: Any, worker: Work
     assert contents(here / "copy") == contents(here / "net")
 
 
-def test_unusable_models_and_unknown_configs_take_no_generation(cli: Any, voter: Voter, here: Path) -> None:
+def test_unusable_models_and_unknown_configs_take_no_generation(cli: Any, voter: FakeVoter, here: Path) -> None:
     cli("settings", "seed", "fleet")
     Path("empty").mkdir()
     Path("pointers").mkdir()

@@ -13,17 +13,17 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from statemachine.commands.artifacts import AddGames, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.messages import mentions
-from tests.support.served import served
 
 GAME = tuple(Position((text,), "text") for text in ("...", "x..", "xo."))
 
 
 def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     voter.run(*(RegisterArtifact(digit * 64, 9, "games", "hex8_2p", "a", {"games": 2}) for digit in "12"))
-    services = services_of(voter, {"a": "http://127.0.0.1:1"})
+    services = build_services(voter, {"a": "http://127.0.0.1:1"})
     asked = []
 
     async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
@@ -50,12 +50,12 @@ def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
 
 
 def test_files_are_listed_and_removed_by_name_or_digest_and_a_wrong_name_changes_nothing(tmp_path: Path) -> None:
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     first, second, third, other, upload = "a" * 64, "a" * 63 + "b", "c" * 64, "d" * 64, "e" * 64
     names = {first: "old.db", second: "twice.db", third: "twice.db"}
     voter.run(RaiseFeatureLevel(4), *(AddGames(digest, 9, "hex8_2p", "a", 2, name) for digest, name in names.items()))
     voter.run(AddGames(other, 9, "hex8_3p", "a", 2), RegisterArtifact(upload, 9, "input", "hex8_2p", "a"))
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
 
         def run(*words: str, code: int = 0) -> str:
             done = CliRunner().invoke(app, words, env={"RINGRIFT_API": url})

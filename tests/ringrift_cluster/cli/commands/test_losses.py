@@ -11,19 +11,19 @@ from executors.tracking.reader import LossFileReader
 from executors.tracking.tensorboard import ScalarPoint
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.messages import mentions
-from tests.support.served import served
 from tests.support.training_jobs import add_losses, begin_training, work_of
 
 CONFIG = "hex8_2p"
 
 
 def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
-    voter = Voter("a", tmp_path)
+    voter = FakeVoter("a", tmp_path)
     voter.run(begin_training(voter.run, CONFIG, 1, "a"))
     begin_training(voter.run, CONFIG, 2, "a")
-    services = services_of(voter, {"a": "http://127.0.0.1:1"})
+    services = build_services(voter, {"a": "http://127.0.0.1:1"})
     told = [
         ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0}),
         ScalarPoint(9, 1e9 + 60, {"policy_loss": float("nan")}),

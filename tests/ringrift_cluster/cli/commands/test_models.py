@@ -15,7 +15,7 @@ from statemachine.commands.work import AddWork, CancelWork, ClaimWork
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Input, Output
 from tests.ringrift_cluster.cli.calls import UPGRADED
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 
@@ -35,7 +35,7 @@ def test_models_are_brought_in_and_written_to_files(cli: Any, tmp_path: Path) ->
     assert "g7" in cli("models", "get", "hex8_2p", "g7", code=5)
 
 
-def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, voter: Voter) -> None:
+def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, voter: FakeVoter) -> None:
     model = Output("m.pt", "ab" * 32, 5, "model")
     games = Output("g.txt", "cd" * 32, 5, "games", {"games": 1_200})
     first, then = "c" * 40, f"{'d' * 40}-dirty"
@@ -73,7 +73,9 @@ def test_versions_that_would_be_called_alike_have_their_digests() -> None:
     assert mentions(labels[other], "b" * 12, other[:12])
 
 
-def test_games_that_a_team_has_count_for_the_training_of_their_config(cli: Any, voter: Voter, tmp_path: Path) -> None:
+def test_games_that_a_team_has_count_for_the_training_of_their_config(
+    cli: Any, voter: FakeVoter, tmp_path: Path
+) -> None:
     old, odd = tmp_path / "old.jsonl", tmp_path / "odd"
     old.write_text('{"moves": [1]}\n{"moves": [2]}\n{"moves": [1]}\n')
     odd.write_bytes(b"\0")

@@ -22,7 +22,7 @@ from statemachine.commands.peers import JoinPeer, LeavePeer
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 from tests.support.state_machine import digest_of
 
@@ -95,7 +95,9 @@ def test_a_drain_that_is_no_longer_watched_says_that_it_goes_on(cli: Any, monkey
     assert "ringrift-node undrain gpu-1" in said
 
 
-def test_a_drain_that_is_watched_returns_when_the_node_is_empty_and_it_can_be_retired(cli: Any, voter: Voter) -> None:
+def test_a_drain_that_is_watched_returns_when_the_node_is_empty_and_it_can_be_retired(
+    cli: Any, voter: FakeVoter
+) -> None:
     assert "gpu-1" in cli("drain", "gpu-1", "--deadline", "10m", "--monitor")
     assert json.loads(cli("drain", "gpu-1", "--monitor", "--json"))["running"] == 0
     refused = cli("retire", "gpu-1", code=1)
@@ -131,7 +133,7 @@ def test_monitoring_fails_when_copying_stalls() -> None:
 
 
 @pytest.fixture
-def stopped(cli: Any, voter: Voter) -> Voter:
+def stopped(cli: Any, voter: FakeVoter) -> FakeVoter:
     """Return a cluster whose drained node gpu-1 has the only copy of a model and has just become unreachable."""
     voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
     for words in (("drain", "gpu-1", "--monitor"), ("retire", "gpu-1")):
@@ -143,18 +145,18 @@ def stopped(cli: Any, voter: Voter) -> Voter:
     return voter
 
 
-def test_force_retires_a_node_with_a_last_copy(cli: Any, stopped: Voter) -> None:
+def test_force_retires_a_node_with_a_last_copy(cli: Any, stopped: FakeVoter) -> None:
     cli("retire", "gpu-1", "--force")
     assert stopped.machine.state.artifacts[MODEL].holders == ()
 
 
-def test_a_dead_node_is_retired_without_force(cli: Any, stopped: Voter) -> None:
+def test_a_dead_node_is_retired_without_force(cli: Any, stopped: FakeVoter) -> None:
     stopped.run(LeavePeer("gpu-1", 1))
     cli("retire", "gpu-1")
     assert "gpu-1" not in stopped.machine.state.peers
 
 
-def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: Voter) -> None:
+def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: FakeVoter) -> None:
     stopped.run(JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts()), AddHolder(MODEL, "b"))
     cli("retire", "gpu-1")
     assert stopped.machine.state.artifacts[MODEL].holders == ("b",)

@@ -18,8 +18,8 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from tests.executors import sticks
 from tests.ringrift_cluster.api.conftest import CONFIG, orders, replica, services, works_here  # noqa: F401 - fixtures
+from tests.support.http_server import served
 from tests.support.messages import mentions
-from tests.support.served import served
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ from statemachine.types import PeerFacts
 from statemachine.work import project_versions
 from tests.ringrift_cluster.controllers.evaluation.test_concurrency import GATE, LONG_TEST, Arena
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import (
     CONFIG,
     TEMPLATE,
@@ -52,7 +52,7 @@ summary = 'wins (?P<wins>\\d+) draws (?P<draws>\\d+) losses (?P<losses>\\d+)'
 
 
 @pytest.fixture
-def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voter: Voter) -> Path:
+def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voter: FakeVoter) -> Path:
     """A checkout with the branches `base` and `patch`, and a cluster at feature level 4."""
     facts = PeerFacts(cpu_slots=4, feature_level=4)
     voter.run(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
@@ -68,7 +68,7 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voter: Voter) ->
     return root
 
 
-def test_one_command_registers_a_project_and_tests_two_commits(cli: Any, voter: Voter, repository: Path) -> None:
+def test_one_command_registers_a_project_and_tests_two_commits(cli: Any, voter: FakeVoter, repository: Path) -> None:
     write(repository, "search.c", text="uncommitted")
     cli("abtest", "start", "chess", "git:patch,Skill Level=3,Hash=64", "git:base", "--id", "t")
     state = voter.machine.state
@@ -94,7 +94,7 @@ def test_one_command_registers_a_project_and_tests_two_commits(cli: Any, voter: 
 
 
 def test_a_new_commit_does_not_displace_its_opponent(
-    cli: Any, voter: Voter, repository: Path, monkeypatch: pytest.MonkeyPatch
+    cli: Any, voter: FakeVoter, repository: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(project_versions, "MAX_LISTED_VERSIONS", 3)
     for number in range(2):

@@ -9,7 +9,7 @@ import pytest
 from ringrift_cluster.cli.app import app
 from statemachine.commands.searches import BeginGeneration
 from tests.ringrift_cluster.cli.calls import runner
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 
@@ -17,7 +17,9 @@ from tests.support.messages import mentions
     ("written", "told"),
     [("-0.5", "-0.5"), ("-3", "-3.0"), ("\u22120,25", "-0.25"), ("0,05", "0.05"), ("12.5k", "12500.0")],
 )
-def test_the_value_of_a_candidate_is_read_as_people_write_it(written: str, told: str, cli: Any, voter: Voter) -> None:
+def test_the_value_of_a_candidate_is_read_as_people_write_it(
+    written: str, told: str, cli: Any, voter: FakeVoter
+) -> None:
     cli("search", "start", "--space", "x=\u22121..1_000", "--id", "s0")
     voter.run(BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""))
     cli("search", "report", "s0", "1", "0", written)
@@ -31,13 +33,13 @@ def test_invalid_search_range_shows_the_expected_syntax() -> None:
     assert (said.exit_code, mentions(said.output, "lg log")) == (2, True)
 
 
-def test_a_search_is_given_by_its_space_or_by_a_file(cli: Any, voter: Voter) -> None:
+def test_a_search_is_given_by_its_space_or_by_a_file(cli: Any, voter: FakeVoter) -> None:
     cli("search", "start", "--file", "-", text='{"search_id": "s0", "space": {"x": {"low": 1, "high": 2}}}')
     assert "s0" in voter.live_state().searches
     assert "--space" in cli("search", "start", code=2)
 
 
-def test_a_choice_may_have_dots_and_a_decimal_comma_is_told(cli: Any, voter: Voter) -> None:
+def test_a_choice_may_have_dots_and_a_decimal_comma_is_told(cli: Any, voter: FakeVoter) -> None:
     cli("search", "start", "--id", "s0", "--space", "net=../a.pt|../b.pt")
     assert voter.live_state().searches["s0"].spec.space[0].choices == ("../a.pt", "../b.pt")
     for written in ("0,1..0,5", "0.1..0,5", "0.1..0.5,start=0,2"):
@@ -53,7 +55,7 @@ def test_the_newest_search_is_shown_when_none_is_named(cli: Any) -> None:
     assert mentions(cli("search", "show", "olt", code=5), "olt old")
 
 
-def test_a_search_file_may_spell_numbers_as_table_tools_export_them(cli: Any, voter: Voter) -> None:
+def test_a_search_file_may_spell_numbers_as_table_tools_export_them(cli: Any, voter: FakeVoter) -> None:
     text = '{"search_id": "s0", "generations": 20.0, "target": null, "space": {"x": {"low": "0.001", "high": 2}}}'
     cli("search", "start", "--file", "-", text=text)
     spec = voter.live_state().searches["s0"].spec

@@ -17,7 +17,7 @@ from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Gpu, Needs
 from tests.ringrift_cluster.cli.calls import UPGRADED
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 
@@ -41,14 +41,14 @@ def test_true_and_false_are_read_in_any_letter_case(cli: Any) -> None:
         assert f'"dry_run": {typed.lower()}' in cli("settings", "get", "autoscaling")
 
 
-def test_scaling_that_is_off_names_a_command_that_turns_it_on(cli: Any, voter: Voter) -> None:
+def test_scaling_that_is_off_names_a_command_that_turns_it_on(cli: Any, voter: FakeVoter) -> None:
     (command,) = re.findall("`ringrift-node (.*?)`", DISABLED_MESSAGE)
     voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli(*command.split())
     assert '"enabled": true' in cli("settings", "get", "autoscaling")
 
 
-def test_one_field_of_a_setting_is_changed_and_the_others_stay(cli: Any, voter: Voter) -> None:
+def test_one_field_of_a_setting_is_changed_and_the_others_stay(cli: Any, voter: FakeVoter) -> None:
     cli("settings", "seed", "demo")
     before = voter.machine.state.config("hex8_3p")
     assert before is not None
@@ -61,7 +61,7 @@ def test_one_field_of_a_setting_is_changed_and_the_others_stay(cli: Any, voter: 
     assert voter.machine.state.config("hex8_3p") == wanted
 
 
-def test_a_field_that_holds_text_takes_what_looks_like_a_number(cli: Any, voter: Voter) -> None:
+def test_a_field_that_holds_text_takes_what_looks_like_a_number(cli: Any, voter: FakeVoter) -> None:
     cli("settings", "set", "template/train", '{"argv": ["train", "{dropout}"], "defaults": {"lr": "0.1"}}')
     cli("settings", "change", "template/train", "env.X=1", 'env.Y="2"', "env.Z=true", "defaults.lr=5", "private=true")
     train = voter.machine.state.template("train")
@@ -69,7 +69,9 @@ def test_a_field_that_holds_text_takes_what_looks_like_a_number(cli: Any, voter:
     assert (train.env, train.defaults, train.private) == ({"X": "1", "Y": "2", "Z": "true"}, {"lr": "5"}, True)
 
 
-def test_a_parameter_that_a_template_does_not_have_is_refused_with_those_that_it_has(cli: Any, voter: Voter) -> None:
+def test_a_parameter_that_a_template_does_not_have_is_refused_with_those_that_it_has(
+    cli: Any, voter: FakeVoter
+) -> None:
     cli("settings", "seed", "demo")
     stage = "training.stage.params"
     said = cli("settings", "change", "config/hex8_3p", "weight=7", f"{stage}.dropout=0.2", code=2)
@@ -80,12 +82,12 @@ def test_a_parameter_that_a_template_does_not_have_is_refused_with_those_that_it
     assert (config.training.stage.params["learning_rate"], config.weight == 7) == ("0.2", False)
 
 
-def test_one_of_several_words_is_taken_in_any_letter_case(cli: Any, voter: Voter) -> None:
+def test_one_of_several_words_is_taken_in_any_letter_case(cli: Any, voter: FakeVoter) -> None:
     cli("settings", "seed", "Demo")
     assert set(voter.machine.state.configs()) == {"connect4_2p", "square8_2p", "hex8_3p"}
 
 
-def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, voter: Voter) -> None:
+def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, voter: FakeVoter) -> None:
     shown = cli("feature-level")
     assert mentions(shown, "2 3 gpu-1")
     assert "ringrift-node feature-level 3" not in shown
@@ -97,7 +99,7 @@ def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, 
         assert json.loads(cli("feature-level", "--json"))["level"] == level
 
 
-def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: Voter) -> None:
+def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: FakeVoter) -> None:
     voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli("settings", "set", "controller/population", '{"enabled": false}')
     cli("settings", "set", "template/probe", '{"argv": ["probe"]}')
@@ -106,7 +108,7 @@ def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: Voter)
     assert set(voter.machine.state.settings) == {"template/probe"}
 
 
-def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: Voter, tmp_path: Path) -> None:
+def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: FakeVoter, tmp_path: Path) -> None:
     cli("settings", "set", "template/probe", '{"argv": ["probe"]}')
     before = voter.machine.state.template("probe")
     assert before is not None
@@ -116,7 +118,7 @@ def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: Voter, tmp_pa
     assert voter.machine.state.template("probe") == replace(before, argv=("other",))
 
 
-def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, voter: Voter) -> None:
+def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, voter: FakeVoter) -> None:
     def price_after(field: str) -> float | None:
         cli("settings", "change", "machine/gpu-1", field)
         machine = json.loads(cli("settings", "show", "machine/gpu-1", "--json"))["value"]
@@ -132,7 +134,7 @@ def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, vo
 
 
 def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
-    cli: Any, voter: Voter, monkeypatch: pytest.MonkeyPatch
+    cli: Any, voter: FakeVoter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent, change_setting = [], Client.change_setting
 
@@ -147,7 +149,7 @@ def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
     assert [(value["cents"], "price_per_hour" in value) for value in sent] == [(38, False)]
 
 
-def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: Voter) -> None:
+def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: FakeVoter) -> None:
     facts = replace(UPGRADED.facts, cpu_slots=1, gpus=(Gpu("GPU-0", memory_bytes=1 << 34),))
     voter.run(replace(UPGRADED, facts=facts), RaiseFeatureLevel(4))
     cli("settings", "change", "billing", "currency=EUR")

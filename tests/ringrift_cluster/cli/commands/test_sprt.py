@@ -20,7 +20,7 @@ from statemachine.commands.plans import RecordMeeting
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, TellCandidate
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import MatchResult, PeerFacts, Tally
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.state_machine import build_pair_result, digest_of, model_file
 
 CONFIG = "connect4_2p"
@@ -28,19 +28,19 @@ START = ("abtest", "start", CONFIG, "heuristic", "random", "--id", "t")
 
 
 @pytest.fixture(autouse=True)
-def _seeded(cli: Any, voter: Voter) -> None:
+def _seeded(cli: Any, voter: FakeVoter) -> None:
     facts = PeerFacts(cpu_slots=4, feature_level=4)
     voter.run(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
     cli("settings", "seed", "demo")
 
 
-def complete(voter: Voter, item: AddWork, **result: Any) -> None:
+def complete(voter: FakeVoter, item: AddWork, **result: Any) -> None:
     voter.run(item, ClaimWork(f"claim-{item.work}", "worker", (item.work_type,)))
     job = voter.machine.state.jobs[f"{item.work}.1"]
     voter.run(CompleteJob(job.job, job.fence, **result))
 
 
-def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter: Voter, url: str) -> None:
+def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter: FakeVoter, url: str) -> None:
     cli(*START, "--sprt", "-1.75,0.25", "--normalized")
     results = [
         build_pair_result("heuristic", "random", wins=2, draws=1),
@@ -80,7 +80,7 @@ def test_released_options_start_a_two_sided_test(cli: Any) -> None:
     assert json.loads(cli(*START[:-1], "fixed", "--fixed", "--json"))["sprt"] is None
 
 
-def test_invalid_sprt_options_start_nothing(cli: Any, voter: Voter) -> None:
+def test_invalid_sprt_options_start_nothing(cli: Any, voter: FakeVoter) -> None:
     for options in ("2,0", "2", "0,nan", "0,1,5", "0,2 --fixed", "0,2 --elo 35"):
         assert "--sprt" in cli(*START, "--sprt", *options.split(), code=2)
     assert "--sprt" in cli(*START, "--normalized", code=2)
@@ -89,7 +89,7 @@ def test_invalid_sprt_options_start_nothing(cli: Any, voter: Voter) -> None:
     assert not voter.machine.state.plans
 
 
-def test_a_gauntlet_shows_its_history_and_can_be_cancelled(cli: Any, voter: Voter, url: str) -> None:
+def test_a_gauntlet_shows_its_history_and_can_be_cancelled(cli: Any, voter: FakeVoter, url: str) -> None:
     model = digest_of("new")
     complete(voter, AddWork("train", "training", CONFIG), outputs=(model_file("new"),))
     voter.run(StartGauntlet("gate", CONFIG, model, "random"))
@@ -114,7 +114,7 @@ def test_clamped_elo_values_are_printed_as_open_intervals() -> None:
     assert format_elo_interval(-2000, -712.2) == "-712 or less"
 
 
-def test_a_search_takes_names_with_spaces_and_shows_its_estimate(cli: Any, voter: Voter) -> None:
+def test_a_search_takes_names_with_spaces_and_shows_its_estimate(cli: Any, voter: FakeVoter) -> None:
     cli("settings", "set", "template/probe", '{"argv": ["probe", "{Skill Level}"]}')
     cli("search", "start", "--space", "Skill Level=0..20,integer", "--template", "probe", "--measure", "x", "--id", "s")
     voter.run(

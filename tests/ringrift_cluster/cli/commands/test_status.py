@@ -22,7 +22,7 @@ from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.schema.cluster import Event
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 
@@ -50,7 +50,7 @@ def test_what_matters_is_told_without_each_item(cli: Any) -> None:
         assert any(part.lower() in kind.lower() for kind in KINDS)
 
 
-def test_events_are_listed_since_a_number_or_for_a_time(voter: Voter, cli: Any) -> None:
+def test_events_are_listed_since_a_number_or_for_a_time(voter: FakeVoter, cli: Any) -> None:
     def queued(*since: str) -> list[str]:
         return cli("events", "--kinds", "WorkQueued", *since).splitlines()  # type: ignore[no-any-return]
 
@@ -123,7 +123,7 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
     assert "--check" in next(line for line in cli("status").splitlines() if line.startswith("!"))
 
 
-def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_busy(cli: Any, voter: Voter) -> None:
+def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_busy(cli: Any, voter: FakeVoter) -> None:
     facts = PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-1", memory_bytes=2**34),))
     voter.run(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", facts))
     voter.run(ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1)))
@@ -133,7 +133,7 @@ def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_busy(cli: Any, vot
     assert any(mentions(line, "1 allocated 2 utilization 0") for line in lines)
 
 
-def test_status_names_silent_nodes_and_since_when(cli: Any, voter: Voter) -> None:
+def test_status_names_silent_nodes_and_since_when(cli: Any, voter: FakeVoter) -> None:
     voter.run(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", PeerFacts()))
     voter.run(LeavePeer("gpu-2", 1, "its machine was given back"))
     assert "why gpu-1" not in cli("status")
@@ -147,7 +147,7 @@ def test_status_names_silent_nodes_and_since_when(cli: Any, voter: Voter) -> Non
     assert any(mentions(line, "! 3 ringrift-node nodes") for line in cli("status").splitlines())
 
 
-def test_a_check_fails_while_something_wants_attention(cli: Any, voter: Voter) -> None:
+def test_a_check_fails_while_something_wants_attention(cli: Any, voter: FakeVoter) -> None:
     cli("status", "--check")
     cli("pause", "--reason", "new cables")
     assert "new cables" in cli("status", "--check", code=1)
@@ -183,7 +183,7 @@ def test_why_waits_only_briefly_for_the_gpus_of_a_node(cli: Any, monkeypatch: py
     assert limit_s <= 1
 
 
-def test_the_list_of_nodes_has_the_disk_that_each_has_left_for_work(voter: Voter, cli: Any) -> None:
+def test_the_list_of_nodes_has_the_disk_that_each_has_left_for_work(voter: FakeVoter, cli: Any) -> None:
     for name, free in (("gpu-2", 3 << 30), ("gpu-3", 0)):
         facts = PeerFacts(disk_bytes=9 << 30, disk_free_bytes=free, release="0.2.0")
         voter.run(JoinPeer(name, 1, "boot", "follower", f"http://{name}:8770", facts))

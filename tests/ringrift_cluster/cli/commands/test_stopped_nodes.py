@@ -8,11 +8,11 @@ from typing import Any
 
 from ringrift_cluster.raft.log_store import HighWaterMark, encode_high_water_mark, read_high_water_mark
 from statemachine.snapshot_format import build_header, freeze_state, write
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 
-def test_a_dump_is_the_same_from_a_node_and_from_a_followers_file(cli: Any, voter: Voter, tmp_path: Path) -> None:
+def test_a_dump_is_the_same_from_a_node_and_from_a_followers_file(cli: Any, voter: FakeVoter, tmp_path: Path) -> None:
     cli("work", "add", "x", "--id", "w1")
     live = json.loads(cli("state", "dump", "--json"))
     file = tmp_path / "f" / "feed" / "follower.snap"
@@ -48,7 +48,7 @@ def test_a_backup_is_verified_and_becomes_a_new_cluster(cli: Any, tmp_path: Path
     assert "w1" in stored["tables"]["work"]
 
 
-def test_a_backup_that_was_cut_short_leaves_the_earlier_one(cli: Any, tmp_path: Path, voter: Voter) -> None:
+def test_a_backup_that_was_cut_short_leaves_the_earlier_one(cli: Any, tmp_path: Path, voter: FakeVoter) -> None:
     file = tmp_path / "state.backup"
     file.write_bytes(b"earlier")
     whole = voter.snapshot_file

@@ -10,11 +10,11 @@ from executors.jobs.job_dir import id_to_file_name
 from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
 from statemachine.commands.work import ClaimWork
 from statemachine.types import Needs
-from tests.support.feeding import Voter
+from tests.support.fake_voters import FakeVoter
 from tests.support.messages import mentions
 
 
-def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: Any, voter: Voter) -> None:
+def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: Any, voter: FakeVoter) -> None:
     cli("work", "add", "--file", "-", text='{"work_type": "selfplay", "work_id": "w1", "max_attempts": 1}')
     assert "ringrift-node logs" not in cli("work", "show", "w1")
     voter.run(ClaimWork("c-1", "gpu-1"))
@@ -24,14 +24,14 @@ def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: An
     assert "ringrift-node logs w1.1" in shown
 
 
-def test_an_item_that_runs_says_for_how_long(cli: Any, voter: Voter) -> None:
+def test_an_item_that_runs_says_for_how_long(cli: Any, voter: FakeVoter) -> None:
     cli("work", "add", "selfplay", "--id", "w1")
     voter.run(ClaimWork("c-1", "gpu-1"), ReportJob("w1.1", 1, "running"))
     voter.tick(2_000)
     assert "  2 s" in cli("work", "show", "w1")
 
 
-def test_jobs_say_how_often_their_program_was_started_again(cli: Any, voter: Voter) -> None:
+def test_jobs_say_how_often_their_program_was_started_again(cli: Any, voter: FakeVoter) -> None:
     cli("work", "add", "selfplay", "--id", "w1")
     voter.run(ClaimWork("c-1", "gpu-1"))
     voter.run(RestartJob("w1.1", 1, 2, "cuda", "CUDA error: lost"))
@@ -39,7 +39,7 @@ def test_jobs_say_how_often_their_program_was_started_again(cli: Any, voter: Vot
     assert mentions(shown, "2 cuda")
 
 
-def test_an_item_names_its_files_and_needs(cli: Any, voter: Voter, tmp_path: Path) -> None:
+def test_an_item_names_its_files_and_needs(cli: Any, voter: FakeVoter, tmp_path: Path) -> None:
     options = [
         "-i",
         f"a={'0' * 64}",
@@ -59,7 +59,7 @@ def test_an_item_names_its_files_and_needs(cli: Any, voter: Voter, tmp_path: Pat
     assert mentions(cli("work", "add", "x", "--needs", "gpu=1", code=2), "gpu gpus")
 
 
-def test_many_items_come_from_a_count_a_file_or_stdin(cli: Any, voter: Voter, tmp_path: Path) -> None:
+def test_many_items_come_from_a_count_a_file_or_stdin(cli: Any, voter: FakeVoter, tmp_path: Path) -> None:
     assert mentions(cli("work", "add", "x", "--id", "n", "--count", "3"), 3)
     assert len(voter.machine.state.work) == 3
     file = tmp_path / "items.json"
@@ -72,7 +72,7 @@ def test_many_items_come_from_a_count_a_file_or_stdin(cli: Any, voter: Voter, tm
     assert "none.json" in cli("work", "add", "--file", "none.json", code=2)
 
 
-def test_items_of_a_table_that_was_saved_as_json_are_read_as_they_were_meant(cli: Any, voter: Voter) -> None:
+def test_items_of_a_table_that_was_saved_as_json_are_read_as_they_were_meant(cli: Any, voter: FakeVoter) -> None:
     cells = (
         '{"work_type":"x","work_id":"t%d","priority":%s,"ttl_seconds":null,"params":{"games":50.0,"rate":0.5,"x":null}}'
     )
@@ -83,7 +83,7 @@ def test_items_of_a_table_that_was_saved_as_json_are_read_as_they_were_meant(cli
     assert "$[0].priority" in cli("work", "add", "--file", "-", text="[" + cells % (9, "60.5") + "]", code=2)
 
 
-def test_a_log_is_printed_and_followed_to_its_end(cli: Any, voter: Voter, tmp_path: Path) -> None:
+def test_a_log_is_printed_and_followed_to_its_end(cli: Any, voter: FakeVoter, tmp_path: Path) -> None:
     folder = tmp_path / "jobs" / f"{id_to_file_name('w1.1')}-7"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_text("one\ntwo\nthree\n")

@@ -19,9 +19,9 @@ from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.types import PeerFacts
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.served import served
+from tests.support.http_server import served
 
 NODE = "127.0.0.1:8770"
 
@@ -29,14 +29,14 @@ NODE = "127.0.0.1:8770"
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     fleet = Fleet(peers=0)
-    voter = Voter("a", tmp_path_factory.mktemp("node"))
+    voter = FakeVoter("a", tmp_path_factory.mktemp("node"))
     fleet.join("gpu-1", PeerFacts(cpu_slots=1))
     for _ in range(4):
         fleet.turn()
     voter.adopt(fleet.machine)
     voter.run(AddWork("sp-1", "export"), JoinPeer(NODE, 1, "boot", "follower", "http://a", PeerFacts()))
     voter.run(StartBranches((BranchSpec("hex8_3p.slow", "hex8_3p", "slow", {"weight": "5"}, anew=True),)))
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as found:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
         yield found
 
 

@@ -21,9 +21,9 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.searches import BeginGeneration
 from statemachine.types import MatchResult, Tally, is_valid_id
 from tests.ringrift_cluster.cli.test_commands import CALLS
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.populated_state import NODES, gpus, populated
-from tests.support.served import served
 
 #: Substitutions for the arguments of CALLS in this cluster.
 HERE = {"gpu-1": NODES[0], "GPU-0": gpus(NODES[0])[0].uuid, "connect4_2p": "hex8_2p"}
@@ -53,10 +53,10 @@ PREPARED = (
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     home = tmp_path_factory.mktemp("node")
-    voter = Voter("a", home)
+    voter = FakeVoter("a", home)
     voter.adopt(populated())
     (home / "hosts.yaml").write_text(HOSTS)
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as found:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
         for words in (*PREPARED, ("fleet", "import", str(home / "hosts.yaml"))):
             done = CliRunner().invoke(app, [*words], env={"RINGRIFT_API": found})
             assert done.exit_code == 0, done.output

@@ -20,8 +20,8 @@ from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.settings import Machine
 from statemachine.types import VoterInfo
 from tests.support import state_machine as steps
-from tests.support.feeding import Voter, services_of
-from tests.support.served import served
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 
 WHEEL = Wheel("ringrift_cluster-9.0-py3-none-any.whl", b"")
 OLD_KEY = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
@@ -47,7 +47,7 @@ class ReadyNodeShell:
 class ReinstalledFleet:
     """A cluster whose inventory has `OLD_KEY` for each machine, although all machines now present `NEW_KEY`."""
 
-    def __init__(self, voter: Voter) -> None:
+    def __init__(self, voter: FakeVoter) -> None:
         self._voter = voter
         #: The machines on which a login has succeeded.
         self.logins: set[str] = set()
@@ -72,7 +72,7 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
     async def fetch_unknown_key(machine: Machine, access: SshAccessOptions) -> str:
         return "" if machine.host_key else NEW_KEY
 
-    voter = Voter("a", tmp_path / "voter")
+    voter = FakeVoter("a", tmp_path / "voter")
     voters = [VoterInfo(name, f"127.0.0.1:{n}", f"http://127.0.0.1:{n + 3}") for n, name in enumerate("abc", 1)]
     voter.run(*(steps.node(name, feature_level=4) for name in "abc"), ConfigureVoters(tuple(voters)))
     voter.run(RaiseFeatureLevel(2), RaiseFeatureLevel(3))
@@ -84,7 +84,7 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
     monkeypatch.setattr(SshMachineConnection, "open", fleet.open_shell)
     monkeypatch.setattr("ringrift_cluster.fleet.runner.fetch_host_key_if_unknown", fetch_unknown_key)
     monkeypatch.setattr("ringrift_cluster.fleet.workflows.install.find_or_build_wheel", lambda source: WHEEL)
-    with served(create_app(services_of(voter, {}, token="root-token-of-this-cluster"))) as url:
+    with served(create_app(build_services(voter, {}, token="root-token-of-this-cluster"))) as url:
         cluster_files = OwnCluster.for_current_user()
         make_authority_files(cluster_files.certs)
         cluster_files.token.write_text("root-token-of-this-cluster")

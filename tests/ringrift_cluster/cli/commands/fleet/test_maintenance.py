@@ -48,8 +48,8 @@ from statemachine.replica import VoterState
 from statemachine.settings import Machine, Rented
 from statemachine.types import Scope, VoterInfo
 from tests.support import state_machine as steps
-from tests.support.feeding import Voter, services_of
-from tests.support.served import served
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 
 MODEL = steps.digest_of("model")
 ROOT_TOKEN = "root-token-of-this-cluster"
@@ -59,7 +59,7 @@ NAMES = ("a", "b", "c", "gpu-1")
 class Site:
     """A cluster with the voters a, b and c and the follower gpu-1, and the directories of their machines."""
 
-    def __init__(self, folder: Path, voter: Voter, url: str, ports: list[int]) -> None:
+    def __init__(self, folder: Path, voter: FakeVoter, url: str, ports: list[int]) -> None:
         self.folder, self.voter, self.url = folder, voter, url
         self.own = OwnCluster(folder / "operator")
         self.running: set[str] = set()
@@ -144,15 +144,15 @@ class LocalShell:
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Voter, str]]:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[FakeVoter, str]]:
     """Serve one application for all tests, because creating it is slow."""
-    voter = Voter("a", tmp_path_factory.mktemp("voter"))
+    voter = FakeVoter("a", tmp_path_factory.mktemp("voter"))
 
     async def voter_states() -> list[VoterState]:
         return [VoterState(name, "voter", 0, 0, 0) for name in "abc"]
 
     voter.voter_states = voter_states  # type: ignore[method-assign]
-    with served(create_app(services_of(voter, {}, token=ROOT_TOKEN))) as url:
+    with served(create_app(build_services(voter, {}, token=ROOT_TOKEN))) as url:
         yield voter, url
 
 
@@ -167,7 +167,7 @@ def listeners() -> Iterator[list[socket.socket]]:
 
 @pytest.fixture
 def site(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: tuple[Voter, str], listeners: list[socket.socket]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: tuple[FakeVoter, str], listeners: list[socket.socket]
 ) -> Site:
     voter, url = server
     voter.adopt(type(voter.machine)())

@@ -20,15 +20,15 @@ from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.support.feeding import Voter, services_of
+from tests.support.fake_voters import FakeVoter, build_services
+from tests.support.http_server import served
 from tests.support.messages import mentions
-from tests.support.served import served
 
 
 class Shell:
     """The commands of an operator, and the state that they change."""
 
-    def __init__(self, url: str, voter: Voter) -> None:
+    def __init__(self, url: str, voter: FakeVoter) -> None:
         self._url = url
         self.voter = voter
 
@@ -52,9 +52,9 @@ class Shell:
 
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
-    voter = Voter("a", tmp_path / "voter")
+    voter = FakeVoter("a", tmp_path / "voter")
     voter.run(RaiseFeatureLevel(3))
-    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield Shell(url, voter)
 
 

@@ -29,11 +29,11 @@ from tests.support.streaming_transport import Pipe, Streaming
 
 
 @dataclass(frozen=True)
-class File:
+class FakeSnapshotFile:
     path: Path
 
 
-class Voter(MemoryReplica):
+class FakeVoter(MemoryReplica):
     """A voter that applies entries at once, keeps a feed window and writes snapshots. `follow` shares a log."""
 
     def __init__(self, node_id: str, directory: Path, *, keep: int = 1000) -> None:
@@ -42,7 +42,7 @@ class Voter(MemoryReplica):
         self.window = EntryBuffer(keep, 1 << 30)
         self.snapshots = 0
         self.beats: list[Beat] = []
-        self.followers: list[Voter] = []
+        self.followers: list[FakeVoter] = []
         #: The number of Raft indexes without an application entry, as left by no-ops.
         self.gap = 0
 
@@ -85,21 +85,21 @@ class Voter(MemoryReplica):
     def unsubscribe(self, ticket: int) -> None:
         self.window.unsubscribe(ticket)
 
-    async def snapshot_file(self, max_behind: int = 5_000) -> File:
+    async def snapshot_file(self, max_behind: int = 5_000) -> FakeSnapshotFile:
         self.snapshots += 1
         path = self.directory / f"{self.says.node_id}-{self.machine.index}.snap"
         frozen = freeze_state(self.machine)
         with path.open("wb") as out:
             write(frozen, build_header(frozen, self.says.cluster_id, self.says.voters), out)
         frozen.release()
-        return File(path)
+        return FakeSnapshotFile(path)
 
     async def record(self, beat: Beat) -> int:
         self.beats.append(beat)
         return self.commit(()).index
 
 
-class Network(httpx.AsyncBaseTransport):
+class FakeNetwork(httpx.AsyncBaseTransport):
     """Routes requests to applications by host. Hosts in `down` refuse connections; `cut` truncates responses."""
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class _Cut(httpx.AsyncByteStream):
             raise httpx.ReadError("the connection broke", request=self._request)
 
 
-class Lazily:
+class LazyApp:
     """An application that is created on its first request, because creation is slow."""
 
     def __init__(self, make: Callable[[], Any]) -> None:
@@ -168,7 +168,7 @@ class Lazily:
         await self._app(scope, receive, send)
 
 
-def services_of(replica: Voter, urls: dict[str, str], *, token: str | None = None) -> Services:
+def build_services(replica: FakeVoter, urls: dict[str, str], *, token: str | None = None) -> Services:
     """Build the services that a node passes to its HTTP application."""
     return Services(
         replica=replica,
@@ -183,12 +183,12 @@ def services_of(replica: Voter, urls: dict[str, str], *, token: str | None = Non
     )
 
 
-class Cluster:
+class FakeVoterGroup:
     """Three voters that share one log on an in-memory network. Voter `a` is the leader."""
 
     def __init__(self, directory: Path, *, keep: int = 1000, token: str | None = None) -> None:
-        self.net = Network()
-        self.voters = {name: Voter(name, directory, keep=keep) for name in ("a", "b", "c")}
+        self.net = FakeNetwork()
+        self.voters = {name: FakeVoter(name, directory, keep=keep) for name in ("a", "b", "c")}
         self.leader = self.voters["a"]
         self.leader.followers = [self.voters["b"], self.voters["c"]]
         self.urls = {name: f"http://{name}:8770" for name in self.voters}
@@ -196,7 +196,7 @@ class Cluster:
             if voter is not self.leader:
                 voter.pretend(leader_id="a", role="voter")
                 voter.propose = self.leader.propose  # type: ignore[method-assign]
-            self.net.add(name, Lazily(lambda voter=voter: create_app(services_of(voter, self.urls, token=token))))
+            self.net.add(name, LazyApp(lambda voter=voter: create_app(build_services(voter, self.urls, token=token))))
 
     def http(self) -> httpx.AsyncClient:
         return httpx.AsyncClient(transport=self.net)
