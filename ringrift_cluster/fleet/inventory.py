@@ -104,7 +104,7 @@ def should_run_node(machine: Machine) -> bool:
     return machine.takes_part and has_ready_status(machine)
 
 
-def fleet(state: State) -> Fleet:
+def build_fleet_view(state: State) -> Fleet:
     """Return all machines with their nodes, and the nodes that match no machine."""
     machines = state.machines()
     nodes_by_machine = dict(_match_machines_to_nodes(machines, state.peers))

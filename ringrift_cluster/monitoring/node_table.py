@@ -59,7 +59,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
                 unreachable += row.capacity
     alive = [peer for peer in peers if peer.status is PeerStatus.ALIVE and not peer.left]
     with_address = (peer for peer in sorted(alive, key=lambda peer: peer.peer not in voters) if peer.address)
-    machines = inventory.fleet(state).machines
+    machines = inventory.build_fleet_view(state).machines
     return rows, NodeSummary(
         at_ms=state.now_ms,
         capacity=Capacity(

@@ -30,7 +30,7 @@ _INSTALLER_LOCK = threading.Lock()
 @router.get("/fleet", dependencies=[READ])
 def list_machines(state: CurrentState, query: Query[View]) -> Fleet:
     """List all machines and whether their nodes are up."""
-    return inventory.fleet(state)
+    return inventory.build_fleet_view(state)
 
 
 @router.get(

@@ -65,7 +65,7 @@ def plan_restore(
     """
     saved_fleet = read_saved_inventory(cluster_files)
     # The saved inventory also has the machines that were added or moved after the backup.
-    views = {view.name: view for view in (*inventory.fleet(state).machines, *saved_fleet.machines)}
+    views = {view.name: view for view in (*inventory.build_fleet_view(state).machines, *saved_fleet.machines)}
     fleet = Fleet(list(views.values()), [])
     saved_entries = read_optional_text(cluster_files.voters).split()
     old_voters = [parse_member(entry) for entry in (*inventory.format_voter_entries(state.voters), *saved_entries)]

@@ -46,7 +46,7 @@ async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_
     site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=1)))
     restore(site)
     await site.wait(70)
-    assert (site.cloud.destroyed, inventory.fleet(site.state).unknown_machines) == (0, earlier)
+    assert (site.cloud.destroyed, inventory.build_fleet_view(site.state).unknown_machines) == (0, earlier)
     assert site.first_alerts["unknown_machines"] == 4
     assert 60 * len(earlier) in numbers_in(site.alerts()["unknown_machines"].headline)
     assert site.scaler.decision.spent.hour == 60 * len(earlier)
@@ -67,7 +67,7 @@ async def test_at_level_4_the_price_history_of_a_terminated_machine_reveals_the_
     site.cloud.machines[LATER] = ProviderInstance(LATER)
     restore(site)
     await site.wait(1)
-    assert inventory.fleet(site.state).unknown_machines == [LATER]
+    assert inventory.build_fleet_view(site.state).unknown_machines == [LATER]
 
 
 async def test_machines_of_an_earlier_id_use_up_the_budget():

@@ -316,7 +316,7 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     await site.poll(times=100, each_ms=MINUTE_MS)
     assert list(site.cloud.machines) == [name, "rented-other-1"]
     state = site.replica.machine.state
-    assert inventory.fleet(state).unknown_machines == [name]
+    assert inventory.build_fleet_view(state).unknown_machines == [name]
     assert "unknown_machines" in {alarm.kind for alarm in active_alarms(state)}
     assert f"ringrift-node fleet terminate {name}" in site.report.does
     site.replica.run(change_setting(f"machine/{name}", Machine(rented=Rented("", ending="an operator gave it back"))))

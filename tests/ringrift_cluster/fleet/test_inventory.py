@@ -61,7 +61,7 @@ def test_inventory_is_compared_with_running_nodes():
         ),
         LeavePeer("left", 1, "SIGTERM"),
     )
-    found = inventory.fleet(cluster.state)
+    found = inventory.build_fleet_view(cluster.state)
     assert {view.name: (view.node_id, view.state) for view in found.machines} == {
         "up": ("up", "up"),
         "drained": ("drained", "up, drained"),
