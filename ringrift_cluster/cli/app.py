@@ -206,7 +206,10 @@ def _handle_completion_option(ctx: click.Context, param: click.Parameter, wanted
     if wanted:
         from ringrift_cluster.cli.core import completion
 
-        (completion.install if param.name == "install_completion" else completion.print_completion_script)()
+        if param.name == "install_completion":
+            completion.install_completion_script()
+        else:
+            completion.print_completion_script()
         ctx.exit()
 
 
@@ -251,7 +254,7 @@ def __getattr__(name: str) -> Any:
     return root
 
 
-def run() -> None:
+def run_command_line() -> None:
     """Run the command-line interface and exit the process."""
     completion_request = os.environ.get("_RINGRIFT_NODE_COMPLETE", "")
     if completion_request.startswith("complete_"):

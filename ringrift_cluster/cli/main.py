@@ -51,10 +51,10 @@ def main() -> None:
     sys.modules["httpx._main"] = None  # type: ignore[assignment]
     # Imports create only long-lived objects, so garbage collection is disabled until the command runs.
     gc.disable()
-    from ringrift_cluster.cli.app import run
+    from ringrift_cluster.cli.app import run_command_line
 
     try:
-        run()
+        run_command_line()
     except RuntimeError as error:
         # `Path.expanduser` raises this error.
         if "home directory" not in str(error):

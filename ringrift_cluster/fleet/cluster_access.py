@@ -24,7 +24,7 @@ class ClusterAccess(Protocol):
         ...
 
     @property
-    def ca(self) -> Path | None:
+    def ca_certificate_path(self) -> Path | None:
         """The cluster's CA certificate file, or None if the cluster does not use TLS."""
         ...
 

@@ -267,7 +267,7 @@ def restore_backup_to_data_dir(
     in that case.
     """
     from ringrift_cluster.raft.errors import RaftError
-    from ringrift_cluster.raft.recovery import restore_from_backup as begin
+    from ringrift_cluster.raft.recovery import restore_from_backup
 
     member = parse_first_voter(cluster, "--cluster", tls=tls)
     with open_backup(file) as verified:
@@ -281,7 +281,7 @@ def restore_backup_to_data_dir(
                 backup_archive.extract_artifacts(verified.path, manifest, BlobStore(folder))
 
         try:
-            new_cluster = begin(
+            new_cluster = restore_from_backup(
                 data_dir, convert_member_to_voter_info(member), contents.header, contents.machine, add_files
             )
         except SnapshotDamaged as error:
@@ -290,7 +290,7 @@ def restore_backup_to_data_dir(
         except (RaftError, OSError) as error:
             raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
 
-    def lines(_: object) -> Iterable[Printable]:
+    def format_result(_: object) -> Iterable[Printable]:
         yield from _format_file_table(manifest.files)
         if contents.manifest is None:
             yield "this backup has no models and no code; they must come from surviving nodes or a bucket"
@@ -298,7 +298,7 @@ def restore_backup_to_data_dir(
         yield "then run `ringrift-node retire NODE` for each lost node, so that no work waits for its files"
 
     _warn_about_missing_artifacts(manifest)
-    emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
+    emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, format_result)
 
 
 def describe_restored_cluster(new_cluster: RecoveredClusterInfo, member: Member, data_dir: Path) -> Iterable[Printable]:

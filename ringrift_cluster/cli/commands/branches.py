@@ -101,11 +101,15 @@ def _format_branch_started(result: BranchesStarted, config: str, name: str) -> I
         yield "the branch already exists; no new runs were started"
     if result.controls:
         yield f"compared with {format_count(len(result.controls), 'control run')}: {', '.join(result.controls)}"
-    hours = f" of {result.gpu_hours:g} GPU hours{' each' if len(runs) > 1 else ''}" if result.gpu_hours else ""
-    until = "" if hours else ", until cancelled"
+    if not result.gpu_hours:
+        budget = ", until cancelled"
+    elif len(runs) > 1:
+        budget = f" of {result.gpu_hours:g} GPU hours each"
+    else:
+        budget = f" of {result.gpu_hours:g} GPU hours"
     others = " and its other branches" if result.sharing > len(runs) + 1 else ""
     sharing = f"{result.sharing} configs, including the parent{others}, share the parent's machines equally"
-    yield f"{format_count(len(runs), 'run')}{hours}{until}; {sharing}"
+    yield f"{format_count(len(runs), 'run')}{budget}; {sharing}"
     yield f"ringrift-node branch show {config} {name}"
 
 

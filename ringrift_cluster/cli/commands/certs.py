@@ -177,7 +177,8 @@ def revoke_by_node_or_serial(
     try:
         new_crl = revoke_certificates(authority, old_crl, [int(serial, 16) for serial in selected], reason, utc_now())
         revoked_serials = revoked_serial_numbers(new_crl)
-        added = [s for s in selected if old_crl is None or int(s, 16) not in revoked_serial_numbers(old_crl)]
+        previously_revoked = frozenset() if old_crl is None else revoked_serial_numbers(old_crl)
+        added = [serial for serial in selected if int(serial, 16) not in previously_revoked]
     except CertificateError as error:
         raise fail(f"{path}: {error}.", EXIT_USAGE) from error
     if added:
@@ -225,13 +226,19 @@ def show_certificates(
     emit(certificates, as_json, _format_certificate_table)
 
 
+def _format_certificate_role(cert: CertificateFile) -> str:
+    if cert.facts.authority:
+        return "authority"
+    return "voter" if cert.facts.voter else "node"
+
+
 def _format_certificate_table(value: list[CertificateFile]) -> Iterable[Printable]:
     yield Table.from_objects(
         value,
         "file node role valid_for hosts serial=facts.serial",
         {
             "node": lambda cert: cert.facts.node_id or "-",
-            "role": lambda cert: "authority" if cert.facts.authority else "voter" if cert.facts.voter else "node",
+            "role": _format_certificate_role,
             "hosts": lambda cert: " ".join(cert.facts.hosts),
             "valid_for": lambda cert: "revoked" if cert.revoked else f"{cert.facts.days_left} d",
         },

@@ -80,11 +80,10 @@ def create_openspiel_game_config(
     if is_new:
         for template_name, template in openspiel_settings.build_openspiel_job_templates().items():
             _create_setting(call.client, f"template/{template_name}", template, by)
-    if not (
-        _create_setting(call.client, setting, config, by)
-        if is_new
-        else _equals_stored_config(existing[setting], config)
-    ):
+        has_this_config = _create_setting(call.client, setting, config, by)
+    else:
+        has_this_config = _equals_stored_config(existing[setting], config)
+    if not has_this_config:
         raise fail(
             f"the game config {name} already exists with other settings; choose another name, "
             f"or edit it with `ringrift-node settings change {setting}`.",

@@ -48,26 +48,27 @@ def list_cluster_events(
     """List events, newest last."""
     after, max_age_s = _parse_since(since)
     if last is None:
-        last = 0 if call.as_json or since or not sys.stdout.isatty() else max(get_terminal_size().lines - 2, 1)
-    found = False
+        shows_all = call.as_json or since or not sys.stdout.isatty()
+        last = 0 if shows_all else max(get_terminal_size().lines - 2, 1)
+    has_events = False
     clock_ms = 0 if call.as_json else call.client.raft_state().clock_ms
     for event in call.client.events(
         since=after,
         last=last,
         max_age_s=max_age_s,
         follow=follow,
-        kinds=[kinds, IMPORTANT * important],
+        kinds=[kinds, IMPORTANT if important else ""],
         work_type=work_type,
         config=config,
         key=key,
     ):
-        found = True
+        has_events = True
         if call.as_json:
             emit_json(event)
         else:
             line = format_event_line(event, clock_ms)
             print_text(re.sub(DIGEST, lambda match: shorten_digest(match[0]), line) if sys.stdout.isatty() else line)
-    if not found:
+    if not has_events:
         click.echo("ringrift-node: no matching events", err=True)
 
 

@@ -35,6 +35,7 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.client.operations.outputs import GamesKind
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.games import GamesFile, ShownGame
@@ -112,9 +113,10 @@ def list_game_files(
     ] = None,
 ) -> None:
     """List the game files of a config, newest first."""
-    page = call.client.games(
-        config, limit=limit, after=after, kind=None if records is None else "records" if records else "games"
-    )
+    kind: GamesKind | None = None
+    if records is not None:
+        kind = "records" if records else "games"
+    page = call.client.games(config, limit=limit, after=after, kind=kind)
     cells: Cells = {"digest": lambda row: row.file[:12]}
     note = f"more files are available; continue with --after {page.next}" if page.next else ""
     call.emit_list(page, "digest games model name created=created_at_ms:ago kind", cells, note=note, config=config)
@@ -252,9 +254,9 @@ def _import_game_file(
 
 
 def _format_import_summary(added: GameImportSummary) -> Iterable[Printable]:
-    def left_out(result: FileImportResult) -> str:
+    def format_skipped_games(result: FileImportResult) -> str:
         return result.reason or ", ".join(f"{reason}: {count}" for reason, count in result.left_out.items())
 
-    yield Table.from_objects(added.files, "file games left_out", {"left_out": left_out})
+    yield Table.from_objects(added.files, "file games left_out", {"left_out": format_skipped_games})
     hint = f"; run `ringrift-node pipeline {added.config}` to see the training status" if added.games else ""
     yield f"{format_count(added.games, 'game')} added{hint}"

@@ -61,13 +61,13 @@ def print_join_command(
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
     urls = {voter.node_id: urlsplit(voter.address) for voter in call.client.voters().voters if voter.address}
-    if call.ca is None or not urls or not call.client.token_own().name:
+    if call.ca_certificate_path is None or not urls or not call.client.token_own().name:
         raise fail(
             "join-command requires a cluster with TLS and tokens, because machines download code from it; see"
             " `ringrift-node certs --help`, and set RINGRIFT_TLS_CA.",
             EXIT_USAGE,
         )
-    ca = extract_certificates(call.ca.read_text(encoding="ascii", errors="replace"))
+    ca = extract_certificates(call.ca_certificate_path.read_text(encoding="ascii", errors="replace"))
     request = NewToken(
         name=name or f"join-{secrets.token_hex(3)}",
         scope=Scope.JOIN,

@@ -111,12 +111,12 @@ def _convert_loss_curves_to_points(report: JobLosses) -> list[ScalarPoint]:
 
 
 def _format_loss_report(runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
-    def course(row: TrainingLosses) -> str:
+    def format_losses(row: TrainingLosses) -> str:
         return row.problem or ", ".join(
             f"{name} {_format_loss_range(first, end)}" for name, (first, end) in row.losses.items()
         )
 
-    yield Table.from_objects(runs, "run node state steps losses", {"losses": course})
+    yield Table.from_objects(runs, "run node state steps losses", {"losses": format_losses})
     if folder is not None:
         yield f"tensorboard --logdir {folder}"
 

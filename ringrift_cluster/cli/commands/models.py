@@ -117,17 +117,12 @@ def _format_model_provenance(value: ModelView, now_ms: int) -> Iterable[str]:
     if value.derivation is not None:
         lines += format_provenance_lines(value.derivation, value.names, model.created_at_ms, value.currency)
         lines.append(("template", f"{value.derivation.template} {format_key_values(value.derivation.params)}".strip()))
-    test = next(
-        (
-            gauntlet
-            for gauntlet in value.gauntlets
-            if model.evidence and gauntlet.spec.gauntlet == model.evidence.gauntlet
-        ),
-        None,
-    )
-    lines.append(
-        ("test", _format_gauntlet_result(test, value.names) if test is not None else _explain_model_status(model))
-    )
+    test_summary = _explain_model_status(model)
+    for gauntlet in value.gauntlets:
+        if model.evidence and gauntlet.spec.gauntlet == model.evidence.gauntlet:
+            test_summary = _format_gauntlet_result(gauntlet, value.names)
+            break
+    lines.append(("test", test_summary))
     if value.missing:
         lines.append(("reproduce", f"not possible: {value.missing}"))
     for name, text in lines:

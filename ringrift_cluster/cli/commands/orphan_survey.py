@@ -59,9 +59,13 @@ def survey_orphans(client: Client, only_holder: str = "") -> OrphanSurveyResult:
     result = OrphanSurveyResult()
     candidates: dict[str, list[str]] = {}
     for peer in client.peers().peers:
+        if peer.role == SSH:
+            continue
         buckets = [label for label in peer.facts.labels if label.startswith(STORE)]
-        for holder in (peer.peer, *buckets) if peer.role != SSH else ():
-            candidates.setdefault(holder, []).extend([peer.peer] if peer.status is not PeerStatus.DEAD else [])
+        for holder in (peer.peer, *buckets):
+            live_nodes = candidates.setdefault(holder, [])
+            if peer.status is not PeerStatus.DEAD:
+                live_nodes.append(peer.peer)
     copies: dict[str, dict[str, OrphanedCopy]] = {}
     for holder, nodes in sorted(candidates.items()):
         if only_holder in ("", holder):
@@ -149,12 +153,10 @@ def build_registration_commands(files: Sequence[OrphanedFile], level: int = NEWE
         if level >= ORPHAN_ORIGINS:
             command = RegisterOrphan2(**asdict(command), origin=_build_origin(artifact, file.metadata, digests))
         commands.append(command)
-    return [
-        replace(command, status=ModelStatus.FORMER)
-        if command.status is ModelStatus.CHAMPION and champions[command.config][1] != command.digest
-        else command
-        for command in commands
-    ]
+    for position, command in enumerate(commands):
+        if command.status is ModelStatus.CHAMPION and champions[command.config][1] != command.digest:
+            commands[position] = replace(command, status=ModelStatus.FORMER)
+    return commands
 
 
 def _build_origin(artifact: Artifact, metadata: ArtifactMetadata, found_digests: Set[str]) -> Origin:

@@ -217,10 +217,10 @@ def _run_orphan_survey(call: CliContext, holder: str, *, note_unclaimed: bool = 
         raise fail(f"Unknown node or bucket: {holder}; see `ringrift-node artifacts manifest`.", EXIT_NOT_FOUND)
     for name, reason in result.skipped.items():
         _print_notice(f"skipped {name}: {reason}")
-    for name, owner in result.unclaimed.items() if note_unclaimed else ():
-        _print_notice(
-            f"{name} belongs to cluster {owner}; if that cluster is gone, run `ringrift-node artifacts claim-bucket`"
-        )
+    if note_unclaimed:
+        advice = "if that cluster is gone, run `ringrift-node artifacts claim-bucket`"
+        for name, owner in result.unclaimed.items():
+            _print_notice(f"{name} belongs to cluster {owner}; {advice}")
     return result
 
 

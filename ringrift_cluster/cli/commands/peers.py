@@ -100,10 +100,10 @@ def drain_node(
     deadline_s = 0.001 if stop_jobs else parse_duration_seconds(deadline)
     result = call.client.drain(node_id, reason=reason, deadline_s=deadline_s)
     if not monitor:
-        call.emit(
-            result,
-            make_outcome_renderer(f"{node_id} will receive no new jobs{' and its jobs are being stopped' * stop_jobs}"),
-        )
+        message = f"{node_id} will receive no new jobs"
+        if stop_jobs:
+            message += " and its jobs are being stopped"
+        call.emit(result, make_outcome_renderer(message))
         return
     progress = DrainProgress(node_id, (), 0)
     try:

@@ -38,7 +38,7 @@ def play_against_model(
         game.play()
     except click.Abort:  # End of input, or Ctrl-C.
         print_text("", err=True)
-    call.emit(msgspec.structs.replace(game.now, positions=tuple(game.seen)), lambda _: [])
+    call.emit(msgspec.structs.replace(game.latest, positions=tuple(game.history)), lambda _: [])
 
 
 class _InteractiveGame:
@@ -49,16 +49,17 @@ class _InteractiveGame:
         self._player = player
         self._quiet = quiet
         #: The latest server response, and all positions of the game so far.
-        self.now = self._ask([])
-        self.seen: list[Turn] = [*self.now.positions]
+        self.latest = self._request_positions([])
+        self.history: list[Turn] = [*self.latest.positions]
 
     def play(self) -> None:
         """Play until the game is over or the user quits. Raises Abort on Ctrl-C or end of input."""
-        self._print_lines(f"You are player {self._player} against {self.now.config} {self.now.name}; {COMMANDS_HELP}.")
+        opponent = f"{self.latest.config} {self.latest.name}"
+        self._print_lines(f"You are player {self._player} against {opponent}; {COMMANDS_HELP}.")
         while True:
             self._print_lines("", *self._format_board())
-            if self.now.result:
-                self._print_lines(self.now.result)
+            if self.latest.result:
+                self._print_lines(self.latest.result)
                 return
             word = click.prompt("your move", prompt_suffix=": ", err=True).strip()
             if word == "quit" and word not in self._legal_moves:
@@ -67,28 +68,28 @@ class _InteractiveGame:
 
     @property
     def _legal_moves(self) -> dict[str, tuple[tuple[int, int], ...]]:
-        return self.now.positions[-1].moves
+        return self.latest.positions[-1].moves
 
     def _handle_input(self, entry: str) -> None:
-        turn = self.now.positions[-1]
+        turn = self.latest.positions[-1]
         if entry in turn.moves:
-            response = self._ask([*self.now.moves, entry])
-            self.seen[-1] = msgspec.structs.replace(turn, move=turn.moves[entry], text=entry)
-            self.seen += response.positions
-            self.now = response
+            response = self._request_positions([*self.latest.moves, entry])
+            self.history[-1] = msgspec.structs.replace(turn, move=turn.moves[entry], text=entry)
+            self.history += response.positions
+            self.latest = response
         elif entry == "hint":
-            self._print_lines(f"{self.now.name} would play {turn.choice}")
+            self._print_lines(f"{self.latest.name} would play {turn.choice}")
         elif entry in ("back", "new"):
-            user_turns = [index for index, position in enumerate(self.seen[:-1]) if position.player == self._player]
+            user_turns = [index for index, position in enumerate(self.history[:-1]) if position.player == self._player]
             keep = user_turns[-1] if user_turns and entry == "back" else 0
-            self.now = self._ask(self.now.moves[:keep])
-            self.seen = [*self.seen[:keep], *self.now.positions]
+            self.latest = self._request_positions(self.latest.moves[:keep])
+            self.history = [*self.history[:keep], *self.latest.positions]
         else:
             self._print_lines(
                 f"{entry!r} is not a legal move; {self._format_legal_moves(len(turn.moves))}. Commands: {COMMANDS_HELP}"
             )
 
-    def _ask(self, moves: list[str]) -> Played:
+    def _request_positions(self, moves: list[str]) -> Played:
         while True:
             try:
                 return self._client.play(self._config, moves, model=self._model, player=self._player)
@@ -98,9 +99,9 @@ class _InteractiveGame:
                 # The model needs longer than the client's retry period, so send the request again.
 
     def _format_board(self) -> Iterable[str]:
-        position = self.now.positions[-1]
-        if len(self.seen) > 1:
-            previous = self.seen[-2]
+        position = self.latest.positions[-1]
+        if len(self.history) > 1:
+            previous = self.history[-2]
             yield f"player {previous.player} played {previous.text or 'in [ ]'}"
             position = msgspec.structs.replace(position, move=previous.move[-1:])
         yield from positions.render_board_text(position)

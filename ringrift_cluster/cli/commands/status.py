@@ -37,11 +37,11 @@ def show_cluster_status(
     The output reflects the view of the node that responds.
     """
     with call.connect(retry_s=STARTUP_WAIT_S) as client:
-        cluster_status, unreachable = client.status(), list[Peer]()
-        checked_status = (
-            _refresh_reachable_voters(client, cluster_status) if check or not call.as_json else cluster_status
-        )
-        if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
+        cluster_status = client.status()
+        needs_problems = check or not call.as_json
+        unreachable: list[Peer] = []
+        checked_status = _refresh_reachable_voters(client, cluster_status) if needs_problems else cluster_status
+        if needs_problems and cluster_status.alive_peers < cluster_status.total_peers:
             peers = [*client.peers(status="dead").peers, *client.peers(status="suspect").peers]
             unreachable = [peer for peer in peers if not peer.may_be_absent]
         call.emit(cluster_status, lambda _: format_cluster_status(checked_status, unreachable, client.gpus().gpus))
@@ -66,10 +66,10 @@ def _refresh_reachable_voters(client: Client, value: Status) -> Status:
 
 
 def format_cluster_status(
-    value: Status, silent: Sequence[Peer] = (), gpus: Sequence[GpuView] = ()
+    value: Status, unreachable_nodes: Sequence[Peer] = (), gpus: Sequence[GpuView] = ()
 ) -> Iterable[Printable]:
-    """Yield a one-line summary and then the details. `silent` lists the nodes that are unexpectedly unreachable."""
-    problems = list_problems(value, silent)
+    """Yield a one-line summary and then the details. `unreachable_nodes` excludes nodes that may be absent."""
+    problems = list_problems(value, unreachable_nodes)
     summary = (
         f"{format_count(len(problems), 'problem needs', 'problems need')} attention" if problems else "all is well"
     )
@@ -114,9 +114,11 @@ def format_cluster_status(
         )
 
 
-def list_problems(value: Status, silent: Sequence[Peer]) -> list[str]:
+def list_problems(value: Status, unreachable_nodes: Sequence[Peer]) -> list[str]:
     """Return one message for each problem that needs attention."""
-    other_nodes = [peer for peer in silent if peer.peer in value.voters_heard or peer.peer not in value.voters]
+    other_nodes = [
+        peer for peer in unreachable_nodes if peer.peer in value.voters_heard or peer.peer not in value.voters
+    ]
     return [
         *_list_quorum_problems(value),
         *_describe_unreachable_nodes(value, other_nodes),
@@ -134,23 +136,23 @@ def _list_quorum_problems(value: Status) -> Iterator[str]:
         )
     if missing := sorted(set(value.voters) - set(value.voters_heard)):
         spare = len(value.voters_heard) - (len(value.voters) // 2 + 1)
-        margin = (
-            f"the quorum can tolerate {format_count(spare, 'more failure')}"
-            if spare
-            else "one more failure stops the cluster"
-        )
+        if spare < 0:
+            margin = "the others are not a majority"
+        elif spare == 0:
+            margin = "one more failure stops the cluster"
+        else:
+            margin = f"the quorum can tolerate {format_count(spare, 'more failure')}"
         subject = f"voter {missing[0]} is" if len(missing) == 1 else f"voters {', '.join(missing)} are"
-        yield f"{subject} unreachable; {margin if spare >= 0 else 'the others are not a majority'}"
+        yield f"{subject} unreachable; {margin}"
 
 
-def _describe_unreachable_nodes(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
-    for peer in silent[:MAX_LISTED_UNREACHABLE]:
+def _describe_unreachable_nodes(value: Status, unreachable_nodes: Sequence[Peer]) -> Iterator[str]:
+    for peer in unreachable_nodes[:MAX_LISTED_UNREACHABLE]:
         since = format_duration(value.clock_ms - peer.heard_at_ms)
         yield f"{peer.peer} has been unreachable for {since}; see `ringrift-node why {peer.peer}`"
-    if len(silent) > MAX_LISTED_UNREACHABLE:
-        yield (
-            f"{format_count(len(silent) - MAX_LISTED_UNREACHABLE, 'more node')} unreachable; see `ringrift-node nodes`"
-        )
+    if len(unreachable_nodes) > MAX_LISTED_UNREACHABLE:
+        omitted_count = len(unreachable_nodes) - MAX_LISTED_UNREACHABLE
+        yield f"{format_count(omitted_count, 'more node')} unreachable; see `ringrift-node nodes`"
 
 
 def _list_cluster_problems(value: Status) -> Iterator[str]:

@@ -74,11 +74,11 @@ def list_tokens(call: CliContext) -> None:
     """
     response = call.client.tokens()
 
-    def left(row: TokenView) -> str:
+    def format_time_left(row: TokenView) -> str:
         return format_duration(row.expires_at_ms - response.clock_ms) if row.expires_at_ms else "never"
 
     cells: Cells = {
-        "expires_in": lambda row: "-" if row.ended else left(row),
+        "expires_in": lambda row: "-" if row.ended else format_time_left(row),
         "uses": lambda row: f"{row.used} of {row.uses or 'any'}" if row.scope == Scope.JOIN else "",
     }
     columns = "token=name scope node=node_id expires_in uses bought_with over=ended"

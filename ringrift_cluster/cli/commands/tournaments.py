@@ -82,7 +82,11 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
     def name(player: str) -> str:
         return shorten_digest(value.names.get(player, player))
 
-    result = f", {name(value.winner)} won" if value.winner else f": {value.reason}" if value.reason else ""
+    result = ""
+    if value.winner:
+        result = f", {name(value.winner)} won"
+    elif value.reason:
+        result = f": {value.reason}"
     progress = f"{value.matches_done} of {sum('' not in (row.a, row.b) for row in value.matches)} matches finished"
     yield f"{value.tournament_id} ({value.format}, {value.config}) is {value.status}{result}; {progress}"
     if value.description:
@@ -98,10 +102,11 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
             "games_won": lambda row: f"{row.game_points:g}/{row.games}",
         },
     )
-    for part, title in BRACKET_HEADINGS.items() if "elimination" in value.format else ():
-        if lines := draw_bracket(value.matches, part, name):
-            yield "\n".join([title, *lines])
-    if "elimination" not in value.format:
+    if "elimination" in value.format:
+        for part, title in BRACKET_HEADINGS.items():
+            if lines := draw_bracket(value.matches, part, name):
+                yield "\n".join([title, *lines])
+    else:
         listed_matches = [
             match_view
             for match_view in value.matches

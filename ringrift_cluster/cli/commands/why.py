@@ -63,7 +63,8 @@ def _format_gpu_memory_usage(call: CliContext, peer: Peer) -> Iterable[Printable
             return  # The node is unreachable or runs an older release.
     for number, gpu in enumerate(gpus):
         parts = [f"{job} {format_byte_size(usage)}" for job, usage in gpu.jobs.items()]
-        parts += [f"other processes {format_byte_size(gpu.foreign_bytes)}"] if gpu.foreign_bytes else []
+        if gpu.foreign_bytes:
+            parts.append(f"other processes {format_byte_size(gpu.foreign_bytes)}")
         usage = f"{format_byte_size(gpu.used_bytes)} of {format_byte_size(gpu.memory_bytes)} used"
         yield f"  GPU {number} {gpu.name}: {usage}{': ' if parts else ''}{', '.join(parts)}"
 

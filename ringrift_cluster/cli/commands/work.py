@@ -292,14 +292,14 @@ def _describe_model_reproduction(value: WorkView) -> str:
     if not (reproduction := value.work.reproduces):
         return ""
     name = value.names.get(reproduction.model, shorten_digest(reproduction.model))
-    output_digests = [output.digest for output in (value.job.outputs if value.job else ()) if output.kind == "model"]
+    if value.job is None:
+        return name
+    output_digests = [output.digest for output in value.job.outputs if output.kind == "model"]
     if not output_digests:
         return name
-    return (
-        f"{name}, identical byte for byte"
-        if reproduction.model in output_digests
-        else f"{name}, but the result differs: {output_digests[0]}"
-    )
+    if reproduction.model in output_digests:
+        return f"{name}, identical byte for byte"
+    return f"{name}, but the result differs: {output_digests[0]}"
 
 
 @app.command("cancel")

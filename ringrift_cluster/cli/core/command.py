@@ -43,7 +43,7 @@ class Command(click.Command):
         watchable: bool = True,
         **more: Any,
     ) -> None:
-        super().__init__(name, callback=self._run, help=inspect.getdoc(function), **more)
+        super().__init__(name, callback=self._run_once_or_watch, help=inspect.getdoc(function), **more)
         self._function = function
         self._config_first = config_first
         self._watchable = watchable and name in WATCHABLE
@@ -91,22 +91,22 @@ class Command(click.Command):
                 args = [config, *args]
         return super().parse_args(ctx, args)
 
-    def _run(self, *, watch: bool = False, config_argument: str | None = None, **arguments: Any) -> None:
+    def _run_once_or_watch(self, *, watch: bool = False, config_argument: str | None = None, **arguments: Any) -> None:
         if config_argument is not None:
             if arguments["config"] and arguments["config"] != config_argument:
                 raise click.UsageError(f"Two game configs were given: {config_argument!r} and {arguments['config']!r}.")
             arguments["config"] = config_argument
         if watch:
-            from ringrift_cluster.cli.core.watch import watch as repeat
+            from ringrift_cluster.cli.core.watch import repeat_until_interrupted
 
-            repeat(
-                lambda: self._run_once(**arguments),
+            repeat_until_interrupted(
+                lambda: self._call_command_function(**arguments),
                 as_json=arguments["as_json"] or arguments["output_format"] == "json",
             )
         else:
-            self._run_once(**arguments)
+            self._call_command_function(**arguments)
 
-    def _run_once(self, **arguments: Any) -> None:
+    def _call_command_function(self, **arguments: Any) -> None:
         # Imported here because `--help` loads this module and does not need the API client.
         from ringrift_cluster.cli.core.context import exit_on_fleet_error
 
@@ -159,11 +159,10 @@ class Group(click.Group):
             context = click.get_current_context()
             if context.invoked_subcommand is None and command.callback is not None:
                 command.callback(**options)
+            if not context.invoked_subcommand:
+                return
             for option_name in options:
-                if (
-                    context.invoked_subcommand
-                    and context.get_parameter_source(option_name) is ParameterSource.COMMANDLINE
-                ):
+                if context.get_parameter_source(option_name) is ParameterSource.COMMANDLINE:
                     context.fail(f"Give the options after {context.invoked_subcommand!r}.")
 
         self.callback = run

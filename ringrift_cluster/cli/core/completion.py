@@ -36,7 +36,7 @@ ZSH_LINE = "(( $+functions[compdef] )) || {{ autoload -Uz compinit; compinit; }}
 
 
 def complete_resource_names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionItem[str]]:
-    """Return the resource names of the given kinds that start with `begin`.
+    """Return the resource names of the given kinds that start with `prefix`.
 
     If no node responds quickly, return an empty list and print no error.
     """
@@ -130,7 +130,7 @@ def _get_script_and_rc_file_paths(shell: str) -> tuple[Path, Path | None]:
     return Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config") / "fish" / "completions" / f"{NAME}.fish", None
 
 
-def install() -> None:
+def install_completion_script() -> None:
     """Install completion for this user's shell."""
     shell = _detect_shell()
     script, startup = _get_script_and_rc_file_paths(shell)

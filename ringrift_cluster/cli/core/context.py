@@ -190,9 +190,15 @@ def read_text_argument(value: str) -> str:
     """
     from executors.text import files as text_files
 
-    if value != "-" and value[:1] != "@" and not {*'{["'}.intersection(value):
+    looks_like_json = any(character in value for character in '{["')
+    if value != "-" and not value.startswith("@") and not looks_like_json:
         value = f"@{value}"
-    name = value[1:] if value.startswith("@") else "stdin" if value == "-" else "the text"
+    if value.startswith("@"):
+        name = value[1:]
+    elif value == "-":
+        name = "stdin"
+    else:
+        name = "the text"
     try:
         if value == "-":
             return text_files.decode_text(sys.stdin.buffer.read())
@@ -254,15 +260,14 @@ class CliContext:
     def saved_cluster(self) -> OwnCluster | None:
         """The cluster that `fleet create` deployed from this machine, if `--api` refers to it."""
         saved_cluster = find_saved_cluster()
-        return (
-            saved_cluster
-            if saved_cluster
-            and {*default_to_https(self.api).split(",")} <= {*saved_cluster.read_api_addresses().split(",")}
-            else None
-        )
+        if saved_cluster is None:
+            return None
+        addresses = set(default_to_https(self.api).split(","))
+        saved_addresses = set(saved_cluster.read_api_addresses().split(","))
+        return saved_cluster if addresses <= saved_addresses else None
 
     @property
-    def ca(self) -> Path | None:
+    def ca_certificate_path(self) -> Path | None:
         """The cluster's CA certificate file, or None if the cluster does not use TLS."""
         if saved_cluster := self.saved_cluster:
             return saved_cluster.ca
@@ -285,7 +290,7 @@ class CliContext:
 
     def describe_client_error(self, error: ClientError) -> str:
         """Return the message of an error, with a hint on which option to check."""
-        return f"{error}{format_connection_error_hint(error, self.api, self.ca)}"
+        return f"{error}{format_connection_error_hint(error, self.api, self.ca_certificate_path)}"
 
     def save_voter_addresses(self, client: Client) -> None:
         """Save the current voter addresses after a membership change, so that later commands connect to them."""
@@ -295,7 +300,7 @@ class CliContext:
     @contextmanager
     def connect(self, *, timeout_s: float = 10.0, retry_s: float | None = None) -> Iterator[Client]:
         """Yield an API client. Client errors terminate the command with an error message and an exit code."""
-        api, token, file, ca = self.api, self.token, self.token_file_path, self.ca
+        api, token, file, ca = self.api, self.token, self.token_file_path, self.ca_certificate_path
         if file is not None:
             from executors.text import files as text_files
 
@@ -371,11 +376,10 @@ def suggest_similar_resource_names(client: Client, name: str, *kinds: str) -> st
 
 def _suggest_names_for_not_found_error(client: Client, error: NotFound) -> str:
     match = re.match("no (peer|node|work item|job) '(.+?)' is known", str(error))
-    return (
-        suggest_similar_resource_names(client, match[2], "node" if match[1] in ("peer", "node") else "item")
-        if match
-        else ""
-    )
+    if match is None:
+        return ""
+    kind = "node" if match[1] in ("peer", "node") else "item"
+    return suggest_similar_resource_names(client, match[2], kind)
 
 
 def warn_unknown_config(client: Client, config: str) -> None:
@@ -388,7 +392,7 @@ def warn_unknown_config(client: Client, config: str) -> None:
 
 
 def warn_unknown_filter(field_name: str, value: str, names: Iterable[str]) -> None:
-    """Print a warning with the existing values to stderr if the filter value `given` is not among `names`."""
+    """Print a warning with the existing values to stderr if the filter `value` is not among `names`."""
     existing_values = dict.fromkeys(names)
     if value not in existing_values:
         print_text(
@@ -422,7 +426,7 @@ def _report_slow_request(session: Session) -> Iterator[None]:
                 click.echo("ringrift-node: waiting for a response", err=True)
                 notice_pending = False
 
-    Thread(target=poll, name="patience", daemon=True).start()
+    Thread(target=poll, name="slow-request-notice", daemon=True).start()
     try:
         yield
     finally:

@@ -34,7 +34,7 @@ class Argument:
     """Metadata of a positional argument that its type annotation cannot express.
 
     `names` lists the resource kinds (see `resource_names.KINDS`) whose names shell completion offers. `ids` is the kind
-    of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. `more` is passed to click.
+    of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. Other keyword arguments go to click.
     """
 
     click_class: Callable[..., click.Parameter] = click.Argument
@@ -71,7 +71,9 @@ class Option(Argument):
 
     def build_click_declarations(self, name: str, kind: Any) -> list[str]:
         flag = f"--{name.strip('_').replace('_', '-')}"
-        return [name, *(self.flags or [f"{flag}/--no-{flag[2:]}" if kind is bool else flag])]
+        if kind is bool:
+            flag += f"/--no-{flag[2:]}"
+        return [name, *(self.flags or [flag])]
 
 
 class EnumChoice(click.Choice[Any]):

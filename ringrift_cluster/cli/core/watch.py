@@ -28,7 +28,7 @@ class _TerminalAwareBuffer(BytesIO):
         return self._terminal
 
 
-def watch(run_once: Callable[[], None], *, as_json: bool) -> None:
+def repeat_until_interrupted(run_once: Callable[[], None], *, as_json: bool) -> None:
     """Repeat a command until Ctrl-C. After its first success, continue while the cluster is unavailable."""
     terminal = sys.stdout.isatty()
     previous: bytes | None = None

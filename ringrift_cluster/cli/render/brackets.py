@@ -28,19 +28,24 @@ def draw_bracket(matches: Sequence[MatchView], part: str, name: Callable[[str], 
     }
     last_round = max((number for _, number, _ in matches_by_key), default=0)
     # A second final has the same players as the first, so each final is a separate tree.
-    roots = range(1, last_round + 1) if part == FINAL else range(last_round, last_round + 1) if last_round else ()
-    return [line for number in roots for line in _draw_match_subtree(matches_by_key, (part, number, 1), name)[0]]
+    first_root_round = 1 if part == FINAL else max(last_round, 1)
+    lines = []
+    for number in range(first_root_round, last_round + 1):
+        subtree_lines, _ = _draw_match_subtree(matches_by_key, (part, number, 1), name)
+        lines += subtree_lines
+    return lines
 
 
 def _draw_match_subtree(matches_by_key: Mapping[Key, MatchView], key: Key, name: Callable[[str], str]) -> Block:
     match_view = matches_by_key[key]
-    sides = [
-        _draw_match_subtree(matches_by_key, feeder_key, name)
-        if feeder_key is not None and feeder_key in matches_by_key
-        else ([_format_player_label(side, name)], 0)
-        for side, feeder_key in zip((match_view.a, match_view.b), _find_preceding_matches(key), strict=True)
-        if side != ""
-    ]
+    sides: list[Block] = []
+    for side, preceding_key in zip((match_view.a, match_view.b), _find_preceding_matches(key), strict=True):
+        if side == "":
+            continue
+        if preceding_key is not None and preceding_key in matches_by_key:
+            sides.append(_draw_match_subtree(matches_by_key, preceding_key, name))
+        else:
+            sides.append(([_format_player_label(side, name)], 0))
     if len(sides) == 1:
         return sides[0]
     upper, lower = sides

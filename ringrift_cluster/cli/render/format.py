@@ -20,7 +20,7 @@ def escape_to_one_line(text: str) -> str:
 
 
 def escape_control_characters(text: str, allowed: str) -> str:
-    """Escape all control characters in the text except those in `kept`."""
+    """Escape all control characters in the text except those in `allowed`."""
     if text.isprintable():
         return text
     return "".join(

@@ -13,11 +13,11 @@ from statemachine.settings.projects import DIRTY
 
 
 def format_provenance_lines(
-    value: Derivation, names: Mapping[str, str], made_ms: int, currency: str
+    value: Derivation, names: Mapping[str, str], finished_at_ms: int, currency: str
 ) -> Iterator[tuple[str, str]]:
     """Yield a label and a text for each known part of a derivation.
 
-    `names` maps model digests to display names. `made_ms` is the time at which the job finished.
+    `names` maps model digests to display names. `finished_at_ms` is the time at which the job finished.
     """
     versions = value.window.versions if value.window is not None else ()
     labels = build_code_version_labels(
@@ -26,7 +26,7 @@ def format_provenance_lines(
     if value.version:
         yield "code", labels[value.version]
     if value.window is not None:
-        yield "games", describe_training_window(value.window, made_ms)
+        yield "games", describe_training_window(value.window, finished_at_ms)
         yield "played by", _format_game_sources(value.window.models, {**names, "": "no model"})
         if {version.name for version in versions} - {"", value.version}:
             yield (
@@ -42,9 +42,9 @@ def format_version_count(count: int) -> str:
     return f"games from {count} versions: " if count > 1 else ""
 
 
-def describe_training_window(window: Window, made_ms: int) -> str:
-    """Describe the number of games in a training window and their age at `made_ms`."""
-    newest, oldest = (format_duration(made_ms - at_ms) for at_ms in (window.newest_ms, window.oldest_ms))
+def describe_training_window(window: Window, finished_at_ms: int) -> str:
+    """Describe the number of games in a training window and their age at `finished_at_ms`."""
+    newest, oldest = (format_duration(finished_at_ms - at_ms) for at_ms in (window.newest_ms, window.oldest_ms))
     age = f"{newest} old" if newest == oldest else f"{newest} to {oldest} old"
     return f"{window.games:,} in {format_count(window.files, 'file')}, {age}"
 

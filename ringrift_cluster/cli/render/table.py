@@ -49,7 +49,7 @@ class Table:
         """Build a table from objects and a column specification such as `games node=peer.name score=wins:.1%`.
 
         Each column has the form `NAME[=FIELD][:FORMAT]`. An underscore in NAME is printed as a space, and FIELD
-        defaults to NAME. FORMAT is a Python format specification, `bytes`, or `format_time_ago` for a cluster clock
+        defaults to NAME. FORMAT is a Python format specification, `bytes`, or `ago` for a cluster clock
         timestamp relative to `now_ms`. `cells` provides the functions for computed columns.
         """
         specs = [match.groups() for match in map(COLUMN.fullmatch, columns.split()) if match]
@@ -90,8 +90,10 @@ class Table:
             ]
             cells = (padding[n] + row[n] if n in numeric_columns else row[n] + padding[n] for n in row_columns)
             yield from _wrap_to_width([gap.join(cells).rstrip()], width) or [""]
+            if row is names:
+                continue
             moved_cells = [f"{names[n]}: {text}" for n, text in enumerate(row) if text and n not in row_columns]
-            for line in _wrap_to_width(moved_cells, width - len(INDENT)) if row is not names else ():
+            for line in _wrap_to_width(moved_cells, width - len(INDENT)):
                 yield INDENT[: width - _measure_display_width(line)] + line
 
 
@@ -112,11 +114,11 @@ def _format_cell(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
             return escape_to_one_line(", ".join(value))
     if format_spec == "ago":
         return format_time_ago(value, now_ms)
-    return (
-        format_byte_size(value)
-        if format_spec == "bytes"
-        else Quantity(format(value, format_spec or "g" * isinstance(value, float)))
-    )
+    if format_spec == "bytes":
+        return format_byte_size(value)
+    if not format_spec and isinstance(value, float):
+        format_spec = "g"
+    return Quantity(format(value, format_spec))
 
 
 def _fit_columns(widths: Sequence[int], empty: Sequence[bool], width: int) -> tuple[list[int], int, str]:

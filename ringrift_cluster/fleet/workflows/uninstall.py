@@ -104,7 +104,8 @@ def _require_member_of_cluster(
 ) -> None:
     """Abort unless the cluster's records of this name describe this installation."""
     voters = {*map(parse_member, fetch_voter_entries(cluster.client))}
-    has_our_ca = cluster.ca is not None and trusts_authority(installation["authority"], cluster.ca.read_bytes())
+    ca = cluster.ca_certificate_path
+    has_our_ca = ca is not None and trusts_authority(installation["authority"], ca.read_bytes())
     has_our_voter = not voters.isdisjoint(parse_configured_voters([installation]))
     if installation["installed"] and not (has_our_ca or has_our_voter):
         raise OperationAbortedError(

@@ -47,7 +47,7 @@ def run_install_command(
             overrides = parse_node_settings(settings, validate=not to)
             specs = {}
             for target in targets:
-                contents = read_setting_files(files, target.name, call.ca)
+                contents = read_setting_files(files, target.name, call.ca_certificate_path)
                 specs[target.name] = InstallSpec(wheel, voters, extra, overrides, contents, keeps_release=not to)
             _reject_loopback_voters(voters, targets)
         except (ValueError, SettingsError, OSError) as error:

@@ -91,21 +91,22 @@ def register_project(
         interpreter = manifest.find_python(checkout, python)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
             adoption = _ProjectRegistration(client, checkout, interpreter, gpus, config, of_project)
-            copy = adoption.found if in_place else adoption.pack(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
-            trials = (
-                []
-                if dry_run
-                else list(run_trials(copy, checkout, adoption.configs, adoption.python, call, client, run=trial))
-            )
+            if in_place:
+                copy = adoption.project
+            else:
+                copy = adoption.pack_project_files(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
+            trials: list[TrialGroup] = []
+            if not dry_run:
+                trials += run_trials(copy, checkout, adoption.configs, adoption.python_path, call, client, run=trial)
             stages = code_versions.add_failure_hints(
-                [stage for trial_group in trials for stage in trial_group.stages], adoption.found, copy.checkout
+                [stage for trial_group in trials for stage in trial_group.stages], adoption.project, copy.checkout
             )
             jobs = _count_cluster_job_slots(client, adoption.gpus)
-            notes = adoption.fit(trials, jobs, reset=reset)
-            result = adoption.write(stages, trials, notes, reset=reset, dry_run=dry_run)
+            notes = adoption.fit_pipeline_to_capabilities(trials, jobs, reset=reset)
+            result = adoption.write_settings(stages, trials, notes, reset=reset, dry_run=dry_run)
             call.emit(result, format_adoption_result)
             succeeded = not any(stage.problem for stage in stages)
-            if succeeded and stages and jobs and not call.as_json and not adoption.found.evaluation_only:
+            if succeeded and stages and jobs and not call.as_json and not adoption.project.evaluation_only:
                 wait_for_first_job(client, adoption.keys[0])
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
@@ -151,31 +152,31 @@ class _ProjectRegistration:
         first_checkout = setting_changes.find_original_checkout_path(
             self._current_settings, self._name, project.checkout
         )
-        self.found = manifest.make_template_names_unique(project, self._foreign_templates, first_checkout)
-        self.configs = {key: manifest.build_game_config(self.found, key) for key in self.keys}
+        self.project = manifest.make_template_names_unique(project, self._foreign_templates, first_checkout)
+        self.configs = {key: manifest.build_game_config(self.project, key) for key in self.keys}
         for key, value in self.configs.items():
             _reject_config_with_incompatible_models(client, self._current_settings.get(f"config/{key}"), key, value)
         self._packed: PackedVersion | None = None
 
     @property
-    def python(self) -> str:
+    def python_path(self) -> str:
         return self._given_python or sys.executable
 
-    def pack(self, place: Path, *, quiet: bool, dry_run: bool) -> Project:
+    def pack_project_files(self, place: Path, *, quiet: bool, dry_run: bool) -> Project:
         """Pack the project if the cluster supports code distribution, and return it as the nodes will unpack it."""
         if self._level < CODE_VERSIONS:
-            return self.found
-        self.found = replace(self.found, cluster_project_name=self._name)
+            return self.project
+        self.project = replace(self.project, cluster_project_name=self._name)
         with start_trial_progress_printer(quiet=quiet or dry_run) as observer:
             observer.on_extra_trial_started("version", "the packed project files")
             if dry_run:
-                return self.found
-            self._packed = code_versions.pack_project(self.found, place)
-            return code_versions.unpack_project(self.found, self._packed, place)
+                return self.project
+            self._packed = code_versions.pack_project(self.project, place)
+            return code_versions.unpack_project(self.project, self._packed, place)
 
-    def fit(self, trials: list[TrialGroup], jobs: int, *, reset: bool) -> list[str]:
+    def fit_pipeline_to_capabilities(self, trials: list[TrialGroup], jobs: int, *, reset: bool) -> list[str]:
         """Size the pipeline for the programs' capabilities, and return notes on the capabilities and the sizes."""
-        if self.found.evaluation_only:
+        if self.project.evaluation_only:
             return []
         previous_configs = {
             key: None if reset else setting_changes.find_registered_config(self._current_settings, key, value)
@@ -184,36 +185,34 @@ class _ProjectRegistration:
         capabilities = {
             key: trial_group.abilities for trial_group in trials for key in trial_group.keys if trial_group.abilities
         }
-        if (self.found.checkout / manifest.FILE).is_file():
+        if (self.project.checkout / manifest.FILE).is_file():
             capabilities = (
                 setting_changes.infer_capabilities_from_settings(self._current_settings, previous_configs)
                 | capabilities
             )
         for key, ability in capabilities.items():
             fitted_project = abilities.adapt_project_pipeline(
-                self.found, ability, max(jobs, 1), self.configs[key].players, previous_configs[key]
+                self.project, ability, max(jobs, 1), self.configs[key].players, previous_configs[key]
             )
-            self.found = replace(self.found, stages=fitted_project.stages)
+            self.project = replace(self.project, stages=fitted_project.stages)
             self.configs[key] = manifest.build_game_config(fitted_project, key)
         notes = list(dict.fromkeys(note for entry in capabilities.values() for note in entry.notes))
-        programs = {stage.name: stage.program for stage in self.found.stages}
+        programs = {stage.name: stage.program for stage in self.project.stages}
         evaluations = (stage for trial_group in trials for stage in trial_group.stages if stage.stage == "evaluation")
         evaluation_kinds = {file.kind for stage in evaluations for file in stage.outputs}
         notes += stage_layout.build_feature_level_notes(programs, self._level, evaluation_kinds)
-        for stage in self.found.stages:
+        for stage in self.project.stages:
             notes += stage_layout.warn_about_newer_placeholders(stage.name, stage.program, stage.params, self._level)
         return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
 
-    def write(
+    def write_settings(
         self, stages: list[StageResult], trials: list[TrialGroup], notes: list[str], *, reset: bool, dry_run: bool
     ) -> AdoptionResult:
         """Write the settings that differ from the cluster's. If a stage failed, write only the working templates."""
-        succeeded, packed, current_settings = (
-            not any(stage.problem for stage in stages),
-            self._packed,
-            self._current_settings,
-        )
-        new_settings = _build_project_settings(self.found, self._given_python, self.configs, self._level)
+        succeeded = not any(stage.problem for stage in stages)
+        packed = self._packed
+        current_settings = self._current_settings
+        new_settings = _build_project_settings(self.project, self._given_python, self.configs, self._level)
         new_settings = {
             name: value
             for name, value in new_settings.items()
@@ -235,21 +234,18 @@ class _ProjectRegistration:
         # Working templates cannot run without the project's code version, which is published only on success.
         written = [] if dry_run else [name for name in new_settings if succeeded or (name in working and not packed)]
         if packed and succeeded:
-            publish_code_version(self._client, self.found, packed, current_settings)
-            notes = notes + code_versions.build_version_notes(self.found, packed)
-        initial_models = upload_initial_models(self._client, self.found, trials) if succeeded else {}
+            publish_code_version(self._client, self.project, packed, current_settings)
+            notes = notes + code_versions.build_version_notes(self.project, packed)
+        initial_models = upload_initial_models(self._client, self.project, trials) if succeeded else {}
         for name in written:
             self._client.change_setting(
                 name, new_settings[name], by=extended_settings[name].by if name in extended_settings else "adopt"
             )
         for key, digest in initial_models.items():
             self._client.promote(key, digest, "the first model of its config, which the trial of its programs made")
-        previous_title = (
-            selected_version.title
-            if (selected_version := setting_changes.find_selected_version(current_settings, self._name))
-            else ""
-        )
-        checkout = str(self.found.checkout)
+        selected_version = setting_changes.find_selected_version(current_settings, self._name)
+        previous_title = selected_version.title if selected_version else ""
+        checkout = str(self.project.checkout)
         return AdoptionResult(
             checkout,
             self._given_python,
@@ -261,7 +257,7 @@ class _ProjectRegistration:
             changes,
             preserved_names,
             previous_title,
-            self.found.evaluation_only,
+            self.project.evaluation_only,
         )
 
 

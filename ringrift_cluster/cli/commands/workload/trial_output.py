@@ -27,39 +27,44 @@ class TrialProgressPrinter(stage_trials.TrialObserver):
 
     def on_trial_started(self, stage: str, folder: str) -> None:
         self._running[stage] = time.monotonic()
-        self._print(stage, f"running; logs are in {folder}")
+        self._print_stage_message(stage, f"running; logs are in {folder}")
 
     def on_trial_progress(self, stage: str, progress: Progress) -> None:
         totals = {name: f" of {count}" for name, count in progress.total.items()}
-        self._print(
+        self._print_stage_message(
             stage, ", ".join(f"{count}{totals.get(name, '')} {name}" for name, count in progress.counts.items())
         )
 
     def on_extra_trial_started(self, stage: str, what: str) -> None:
         self._running[stage] = time.monotonic()
-        self._print(stage, f"testing {what}")
+        self._print_stage_message(stage, f"testing {what}")
 
-    def on_trial_finished(self, found: StageResult) -> None:
-        self._running.pop(found.stage, None)
-        summary = format_key_values(found.counts) or format_key_values(found.metrics) or Path(found.file).name
-        success_text = f"passed in {found.seconds:.0f} s: {summary}" if found.seconds else "options are compatible"
-        if found.reused:
-            success_text = f"passed in the previous attempt, and is unchanged: {summary}"
-        self._print(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else success_text)
-        if found.curves is not None:
+    def on_trial_finished(self, result: StageResult) -> None:
+        self._running.pop(result.stage, None)
+        summary = format_key_values(result.counts) or format_key_values(result.metrics) or Path(result.file).name
+        if result.problem:
+            message = f"failed: {result.problem.splitlines()[0]}"
+        elif result.reused:
+            message = f"passed in the previous attempt, and is unchanged: {summary}"
+        elif result.seconds:
+            message = f"passed in {result.seconds:.0f} s: {summary}"
+        else:
+            message = "options are compatible"
+        self._print_stage_message(result.stage, message)
+        if result.curves is not None:
             advice = "none found; print lines such as `step 40 loss 0.5`, or write TensorBoard or CSV files to {out}"
-            self._print(found.stage, f"loss curves: {', '.join(found.curves) or advice}")
+            self._print_stage_message(result.stage, f"loss curves: {', '.join(result.curves) or advice}")
 
-    def repeat(self) -> None:
+    def print_reminder_if_due(self) -> None:
         """Print the stages that are still running, if nothing has been printed recently."""
         now = time.monotonic()
         # Print reminders less often the longer a stage runs.
         longest = now - min(self._running.values(), default=now)
         if now - self._last_output_at >= max(REMINDER_INTERVAL_S, longest / 5):
             for stage, since in list(self._running.items()):
-                self._print(stage, f"still running after {now - since:.0f} s")
+                self._print_stage_message(stage, f"still running after {now - since:.0f} s")
 
-    def _print(self, stage: str, text: str) -> None:
+    def _print_stage_message(self, stage: str, text: str) -> None:
         self._last_output_at = time.monotonic()
         print_text(f"{stage:<12} {text}", err=True)
 
@@ -74,7 +79,7 @@ def start_trial_progress_printer(*, quiet: bool) -> Iterator[stage_trials.TrialO
 
     def print_reminders() -> None:
         while not finished.wait(1.0):
-            output.repeat()
+            output.print_reminder_if_due()
 
     Thread(target=print_reminders, name="trials", daemon=True).start()
     try:

@@ -30,10 +30,8 @@ def publish_code_version(client: Client, project: Project, packed: PackedVersion
 
     The archive is always uploaded, because after a restore the cluster may list replicas that no longer exist.
     """
-    version, selected_version = (
-        packed.version,
-        setting_changes.find_selected_version(settings, project.cluster_project_name),
-    )
+    version = packed.version
+    selected_version = setting_changes.find_selected_version(settings, project.cluster_project_name)
     client.upload(packed.file, kind=PROJECT)
     if selected_version is not None and replace(selected_version, packed_at_ms=version.packed_at_ms) == version:
         return False
@@ -70,11 +68,9 @@ def _format_version_list(value: ProjectList) -> Iterable[Printable]:
 def _format_version_cells(row: VersionView) -> tuple[object, ...]:
     version = row.version
     packed = format_time_ago(version.packed_at_ms, time.time_ns() // 1_000_000)
-    selected, jobs, nodes = (
-        "selected" if row.selected else "",
-        _abbreviate_names(row.jobs, row.running),
-        _abbreviate_names(row.ready),
-    )
+    selected = "selected" if row.selected else ""
+    jobs = _abbreviate_names(row.jobs, row.running)
+    nodes = _abbreviate_names(row.ready)
     return version.digest[:12], version.revision(10) or "no git", packed, selected, jobs, nodes
 
 

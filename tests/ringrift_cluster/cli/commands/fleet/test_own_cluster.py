@@ -24,9 +24,8 @@ OWN = "https://10.0.0.1:8770,https://10.0.0.2:8770"
 
 
 def show(call: CliContext) -> None:
-    click.echo(
-        f"{call.api} {call.ca and call.ca.name} {call.token or (call.token_file_path and call.token_file_path.name)}"
-    )
+    ca = call.ca_certificate_path
+    click.echo(f"{call.api} {ca and ca.name} {call.token or (call.token_file_path and call.token_file_path.name)}")
 
 
 @pytest.mark.parametrize(
