@@ -3,7 +3,7 @@
 A route declares only what cannot be derived:
 
     responses=declare_response_media({"text/plain": "The log."})    a response that is not JSON
-    responses=refuses(Code.PAUSED)                                  an error that is specific to this route
+    responses=declare_error_codes(Code.PAUSED)                                  an error that is specific to this route
 
 `complete_openapi_document` adds everything else to the document that FastAPI generates.
 """
@@ -42,7 +42,7 @@ _HEADERS = {
 }
 
 
-def refuses(*codes: str) -> Responses:
+def declare_error_codes(*codes: str) -> Responses:
     """Return a `responses=` value that declares the error codes of a route."""
     responses: Responses = {}
     for code in codes:
@@ -59,7 +59,7 @@ def declare_response_media(media: dict[str, str], *codes: str, statuses: Sequenc
         name: {"schema": {**_MEDIA_SCHEMAS.get(name, {"type": "string"}), "description": text}}
         for name, text in media.items()
     }
-    return {**refuses(*codes), **{status: {"content": content} for status in statuses}}
+    return {**declare_error_codes(*codes), **{status: {"content": content} for status in statuses}}
 
 
 def declare_binary_body(media: str) -> dict[str, Any]:

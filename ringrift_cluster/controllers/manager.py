@@ -38,7 +38,7 @@ from ringrift_cluster.controllers.training.validation import validate_models
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.supervise import TaskReport, supervise
-from statemachine.commands import Command, command_problem, command_wire_name, encode_command
+from statemachine.commands import Command, command_wire_name, encode_command, explain_invalid_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.peers import VouchForPeer
 from statemachine.errors import Code, Rejected
@@ -196,7 +196,7 @@ class ControllerManager:
         """
         for command in commands:
             data = encode_command(command)
-            if problem := command_problem(data):
+            if problem := explain_invalid_command(data):
                 self.refusals["unfit"] = self.refusals.get("unfit", 0) + 1
                 kind = command_wire_name(command)
                 log.warning("event=command_unfit controller=%s command=%s detail=%s", name, kind, problem)

@@ -141,7 +141,7 @@ class CheckedCommand(bytes):
         return checked
 
 
-def command_problem(data: bytes) -> str:
+def explain_invalid_command(data: bytes) -> str:
     """Return the reason that an encoded command cannot be appended to the log, or an empty string if it is valid."""
     if len(data) > MAX_COMMAND_BYTES:
         return f"the command is too large ({len(data)} bytes, limit {MAX_COMMAND_BYTES})"

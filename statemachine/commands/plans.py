@@ -61,7 +61,7 @@ class StartPlan2(StartPlan, frozen=True, tag="plan.start.2"):
     options: Annotated[dict[Id, Params], Meta(max_length=256)] = {}
 
 
-class RecordMeeting(BaseCommand, frozen=True, tag="plan.match"):
+class RecordPlanGames(BaseCommand, frozen=True, tag="plan.match"):
     """Record externally played games for a plan's match and for the ratings. Each match ID is counted only once."""
 
     required_level = MATCH_PLANS

@@ -16,7 +16,7 @@ from statemachine.commands.plans import (
     EndPlan,
     ForfeitMatch,
     OneSidedSprt,
-    RecordMeeting,
+    RecordPlanGames,
     StartPlan,
     StartPlan2,
 )
@@ -136,8 +136,8 @@ def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | Un
     return InPlan(spec.gauntlet, meeting)
 
 
-@handles(RecordMeeting)
-def record_external_result(txn: Txn, cmd: RecordMeeting) -> dict[str, object]:
+@handles(RecordPlanGames)
+def record_external_result(txn: Txn, cmd: RecordPlanGames) -> dict[str, object]:
     """Record a result for a plan's match that was played outside the work queue."""
     plan = txn.plans.require(cmd.plan)
     if cmd.match not in txn.matches.rows:

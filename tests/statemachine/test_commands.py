@@ -14,9 +14,9 @@ from statemachine.commands import (
     Effect,
     IdempotentCommand,
     SignedCommand,
-    command_problem,
     decode_command,
     encode_command,
+    explain_invalid_command,
     required_feature_level,
 )
 from statemachine.commands.base import MAX_COMMAND_BYTES
@@ -191,9 +191,11 @@ def test_a_setting_that_nests_too_deeply_is_refused_on_every_replica_alike():
 
 
 def test_a_command_that_the_log_would_not_take_is_found_before_it_is_sent():
-    assert command_problem(encode_command(CompleteJob("j", 1, counts={"games": 1}))) == ""
-    assert "counts" in command_problem(encode_command(CompleteJob("j", 1, counts={str(i): 1 for i in range(65)})))
-    assert str(MAX_COMMAND_BYTES) in command_problem(
+    assert explain_invalid_command(encode_command(CompleteJob("j", 1, counts={"games": 1}))) == ""
+    assert "counts" in explain_invalid_command(
+        encode_command(CompleteJob("j", 1, counts={str(i): 1 for i in range(65)}))
+    )
+    assert str(MAX_COMMAND_BYTES) in explain_invalid_command(
         encode_command(CompleteJob("j", 1, metrics={str(i): "x" * 4000 for i in range(100)}))
     )
 

@@ -41,7 +41,7 @@ from statemachine.commands.jobs import (
 from statemachine.commands.matches import RecordMatch, VoidMatch, VoidNodeMatches
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHeartbeats, RemovePeer, VouchForPeer
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordPlanGames, StartPlan
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
@@ -472,7 +472,7 @@ class Histories(RuleBasedStateMachine):
         """Advance a plan through some or all of these steps: start, internal and external results, and completion."""
         self.send(StartPlan(plan, CONFIGS[0], Format.ROUND_ROBIN, PLAYERS, games=4))
         if far > 0:
-            self.send(RecordMeeting(f"{plan}-{won}", plan, meeting, build_pair_result(a, PLAYERS[2], won, 1)))
+            self.send(RecordPlanGames(f"{plan}-{won}", plan, meeting, build_pair_result(a, PLAYERS[2], won, 1)))
             params = {"meeting": meeting}
             self.send(AddWork(f"w{won}", "evaluation", CONFIGS[0], template="run", gauntlet=plan, params=params))
         if far > 2:

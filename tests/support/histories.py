@@ -77,7 +77,7 @@ from statemachine.commands.peers import (
     RemovePeer,
     VouchForPeer,
 )
-from statemachine.commands.plans import EndPlan, ForfeitMatch, OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
+from statemachine.commands.plans import EndPlan, ForfeitMatch, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.searches import (
     BeginGeneration,
@@ -435,7 +435,7 @@ def _plans(state: State, rng: random.Random) -> Iterator[Command]:
         options = {rng.choice(("random", "nobody")): {"Skill Level": "3"}}
         yield StartPlan2(f"options-{name}", CONFIGS[0], Format.FIXED, ("heuristic", "random"), 100, options=options)
     a, b = rng.sample(("heuristic", "random", "mcts:8"), 2)
-    yield RecordMeeting(
+    yield RecordPlanGames(
         f"outside{rng.randrange(40)}", name, f"{rng.randint(1, 3)}", build_pair_result(a, b, rng.randint(1, 2))
     )
     if rng.random() < 0.3:

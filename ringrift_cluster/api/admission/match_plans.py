@@ -18,7 +18,7 @@ from ringrift_cluster.api.writes import choose_resource_id, commit_command, comm
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.match_plans import ExternalGameResults, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
-from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
+from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.plans import TESTS
@@ -173,7 +173,7 @@ async def record_external_games(
                 f"{name!r} has no {wanted} between these two "
                 f"players{_describe_open_matches(open_matches, plan_rows.names)}",
             )
-    return await commit_command(call, RecordMeeting(body.game_id, name, meeting or "ended", result, body.worker_id))
+    return await commit_command(call, RecordPlanGames(body.game_id, name, meeting or "ended", result, body.worker_id))
 
 
 def _resolve_player(names: dict[str, str], word: str) -> str:

@@ -11,7 +11,7 @@ from msgspec import Meta
 from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes import status as probes
 from ringrift_cluster.api.routing import ApiRoute
@@ -61,7 +61,7 @@ async def get_component_health(call: CurrentCall) -> AdminHealth:
     )
 
 
-@router.post("/admin/shutdown", status_code=202, dependencies=[ADMIN], responses=refuses("unreachable"))
+@router.post("/admin/shutdown", status_code=202, dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
 async def shut_down_node(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse | ShuttingDown:
     """Stop a node.
 
@@ -85,7 +85,7 @@ async def shut_down_node(call: CurrentCall, body: Body[Shutdown]) -> ForwardedRe
     return ShuttingDown(node, f"this node {action}; {jobs}")
 
 
-@router.post("/admin/restart", status_code=202, dependencies=[ADMIN], responses=refuses("unreachable"))
+@router.post("/admin/restart", status_code=202, dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
 async def restart_node(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedResponse | ShuttingDown:
     """Restart a node's process.
 

@@ -25,7 +25,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import find_feature_level_errors
-from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media, refuses
+from ringrift_cluster.api.openapi import declare_binary_body, declare_error_codes, declare_response_media
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_command
@@ -229,7 +229,7 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
     "/artifacts/{digest}",
     status_code=201,
     dependencies=[NODE],
-    responses={202: {}, **refuses("digest_mismatch", "no_room", "out_of_step")},
+    responses={202: {}, **declare_error_codes("digest_mismatch", "no_room", "out_of_step")},
     openapi_extra=declare_binary_body("application/octet-stream"),
 )
 async def upload_artifact(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
 from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
 from ringrift_cluster.protocol.problems import Problem
@@ -22,7 +22,7 @@ from statemachine.errors import Code
 router = APIRouter(tags=["admin"], route_class=ApiRoute)
 
 
-@router.post("/admin/doctor", dependencies=[ADMIN], responses=refuses("unreachable", Code.NOT_FOUND))
+@router.post("/admin/doctor", dependencies=[ADMIN], responses=declare_error_codes("unreachable", Code.NOT_FOUND))
 async def run_node_diagnostics(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport | Response:
     """Check a node's Python interpreter, job startup, GPUs, disk, clock and connections to the voters.
 

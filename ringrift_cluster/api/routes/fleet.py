@@ -9,7 +9,7 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.openapi import declare_response_media, refuses
+from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_all
 from ringrift_cluster.fleet import inventory
@@ -74,7 +74,7 @@ async def change_machine_inventory(call: CurrentCall, body: Body[MachineChanges]
     )
 
 
-@router.get("/autoscale/recommendations", dependencies=[READ], responses=refuses("no_leader"))
+@router.get("/autoscale/recommendations", dependencies=[READ], responses=declare_error_codes("no_leader"))
 async def get_autoscaling_recommendations(call: CurrentCall) -> Recommendations:
     """Get the actions that the autoscaler would take now.
 

@@ -20,7 +20,7 @@ from ringrift_cluster.api.admission.players import build_model_display_names, re
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes.artifacts import validate_digest
 from ringrift_cluster.api.routing import ApiRoute
@@ -77,7 +77,11 @@ def _choose_game_artifact_kinds(state: State, key: str) -> tuple[str, ...]:
     return (RECORDS,) if has_records else ("games", RECORDS)
 
 
-@router.get("/games/{digest}", dependencies=[READ], responses=refuses("unreachable", "saturated", "busy", "not_shown"))
+@router.get(
+    "/games/{digest}",
+    dependencies=[READ],
+    responses=declare_error_codes("unreachable", "saturated", "busy", "not_shown"),
+)
 async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQuery]) -> ShownGame | Response:
     """Get every position of one game in a game file.
 
@@ -115,7 +119,7 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
 @router.post(
     "/games/play",
     dependencies=[SUBMIT],
-    responses=refuses("unreachable", "saturated", "busy", "not_played", "bad_move", Code.INELIGIBLE),
+    responses=declare_error_codes("unreachable", "saturated", "busy", "not_played", "bad_move", Code.INELIGIBLE),
 )
 async def play_model_move(call: CurrentCall, body: Body[Playing]) -> Played | Response:
     """Get a model's reply to a human player's moves.

@@ -11,7 +11,7 @@ from executors.storage.disk_errors import DiskError
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_streaming_response
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import split_commas
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.history_metrics import counter_series_name, cumulative_game_counters
@@ -30,7 +30,7 @@ DEFAULT_VALUES_PER_SERIES = 200
 MAX_VALUES = 100_000
 
 
-@router.get(PATH, dependencies=[READ], responses=refuses("unreachable"))
+@router.get(PATH, dependencies=[READ], responses=declare_error_codes("unreachable"))
 async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Response:
     """Get metric values over time.
 

@@ -28,7 +28,7 @@ from ringrift_cluster.api.forward import (
     is_other_node,
     to_streaming_response,
 )
-from ringrift_cluster.api.openapi import declare_response_media, refuses
+from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_all, commit_command
@@ -144,7 +144,7 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) 
     return await forward_log(call, node, f"/jobs/{job_id}/log", params, query.offset, follow=query.follow)
 
 
-@router.get("/jobs/{job_id:any}/losses", dependencies=[READ], responses=refuses("unreachable"))
+@router.get("/jobs/{job_id:any}/losses", dependencies=[READ], responses=declare_error_codes("unreachable"))
 async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> JobLosses | Response:
     """Get the loss curves of a running or finished training job.
 

@@ -8,7 +8,7 @@ from executors.jobs.templates import seed_for_work
 from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, commit_command, commit_deduplicated
@@ -146,7 +146,7 @@ def describe_reproduction_differences(state: State, model: Model) -> list[str]:
     return notes
 
 
-@router.post("/models/promote", dependencies=[ADMIN], responses=refuses(Code.EVIDENCE))
+@router.post("/models/promote", dependencies=[ADMIN], responses=declare_error_codes(Code.EVIDENCE))
 async def promote_model(call: CurrentCall, body: Body[Promotion]) -> Outcome:
     """Manually promote a model to champion.
 

@@ -13,7 +13,7 @@ from executors.storage.store import BlobError
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.feature_levels import find_feature_level_errors
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_all, record_audit_event
 from ringrift_cluster.protocol.base import Outcomes
@@ -34,7 +34,7 @@ from statemachine.replica import caller_authorization
 router = APIRouter(tags=["sync"], route_class=ApiRoute)
 
 
-@router.get("/sync/orphans", dependencies=[READ], responses=refuses("unreachable"))
+@router.get("/sync/orphans", dependencies=[READ], responses=declare_error_codes("unreachable"))
 async def list_orphaned_files(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
     """List the files from other clusters that this node stores.
 
@@ -62,7 +62,7 @@ async def register_orphaned_files(call: CurrentCall, body: Body[OrphanRegistrati
     return await commit_all(call, commands)
 
 
-@router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=refuses("unreachable"))
+@router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
 async def purge_orphaned_files(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
     """Delete files from other clusters that are stored on this node or in its bucket.
 
@@ -78,7 +78,7 @@ async def purge_orphaned_files(call: CurrentCall, body: Body[OrphanPurge]) -> Pu
         return PurgedOrphans(await holder.purge_orphans(body.digests))
 
 
-@router.post("/sync/bucket/claim", dependencies=[ADMIN], responses=refuses("unreachable"))
+@router.post("/sync/bucket/claim", dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
 async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBucket:
     """Take over this node's bucket from another cluster.
 

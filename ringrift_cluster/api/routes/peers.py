@@ -6,7 +6,7 @@ from fastapi import APIRouter, Response
 
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, forward_request, is_other_node, to_streaming_response
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
@@ -94,7 +94,7 @@ def list_nodes(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
     return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after)
 
 
-@router.get("/peers/{peer_id:any}/gpus", dependencies=[READ], responses=refuses("unreachable"))
+@router.get("/peers/{peer_id:any}/gpus", dependencies=[READ], responses=declare_error_codes("unreachable"))
 async def get_gpu_memory_usage(call: CurrentCall, peer_id: str) -> GpuUses | Response:
     """Get the GPU memory usage of each job on a node.
 
@@ -130,7 +130,7 @@ def get_node(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
     return PeerView(peer, jobs, SchedulingExplainer(state).explain_node(peer), copies)
 
 
-@router.post("/heartbeat", dependencies=[NODE], responses=refuses(Code.STALE_INCARNATION))
+@router.post("/heartbeat", dependencies=[NODE], responses=declare_error_codes(Code.STALE_INCARNATION))
 async def record_heartbeat(call: CurrentCall, body: Body[Beat]) -> Taken:
     """Record a node's heartbeat.
 

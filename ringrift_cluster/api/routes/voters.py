@@ -14,7 +14,7 @@ from msgspec import Meta, Struct, structs
 
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, NODE, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, record_audit_event
 from ringrift_cluster.config.members import voter_count_warning, voter_urls_from_state
@@ -89,7 +89,7 @@ async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterL
     )
 
 
-@router.post("/admin/voters/add", dependencies=[ADMIN], responses=refuses("change_refused", "unreachable"))
+@router.post("/admin/voters/add", dependencies=[ADMIN], responses=declare_error_codes("change_refused", "unreachable"))
 async def add_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     """Promote a follower to a voter.
 
@@ -111,7 +111,7 @@ async def add_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged
     )
 
 
-@router.post("/admin/voters/remove", dependencies=[ADMIN], responses=refuses("change_refused"))
+@router.post("/admin/voters/remove", dependencies=[ADMIN], responses=declare_error_codes("change_refused"))
 async def remove_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
     """Demote a voter to a follower.
 
@@ -123,7 +123,7 @@ async def remove_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChan
     return _build_voter_change_response(await replica.remove_voter(body.node_id, request=_get_request_id(call, body)))
 
 
-@router.post("/raft/learn", dependencies=[NODE], responses=refuses("change_refused"))
+@router.post("/raft/learn", dependencies=[NODE], responses=declare_error_codes("change_refused"))
 async def start_raft_learner(call: CurrentCall, body: Body[LearnFor]) -> Learner:
     """Create a Raft log on this node so that it can become a voter.
 

@@ -22,7 +22,7 @@ from ringrift_cluster.api.admission.work import (
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.errors import rejection_to_problem
-from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import paginate, read_state, split_commas, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute, CustomBodyDecoder
 from ringrift_cluster.api.writes import REQUEST_ID, choose_resource_id, commit_command, commit_deduplicated, propose
@@ -152,7 +152,7 @@ def build_rejected_item_response(command: AddWork, result: Rejected) -> Added:
     )
 
 
-@router.post("/work/claim", dependencies=[NODE], responses=refuses(Code.INELIGIBLE, Code.PAUSED))
+@router.post("/work/claim", dependencies=[NODE], responses=declare_error_codes(Code.INELIGIBLE, Code.PAUSED))
 async def claim_work_items(call: CurrentCall, body: Body[Claim]) -> Claimed:
     """Claim the highest-priority pending work items.
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from itertools import islice
 
 from ringrift_cluster.controllers.manager import POLICIES, STALE_STATE_CODES
-from statemachine.commands import Command, command_problem, encode_command, unwrap_command
+from statemachine.commands import Command, encode_command, explain_invalid_command, unwrap_command
 from statemachine.commands.cluster import ConfigureVoters
 from statemachine.entries import decode_entry, encode_entry
 from statemachine.errors import Done, Rejected, Result
@@ -98,7 +98,7 @@ class SimulatedCluster(Fleet):
 
     def _propose_for_controller(self, controller: str, commands: list[Command]) -> None:
         for command in commands:
-            if problem := command_problem(encode_command(command)):
+            if problem := explain_invalid_command(encode_command(command)):
                 self._findings.report(Rule.CONSISTENCY, f"the controller {controller} cannot propose: {problem}")
                 return
         for command, result in zip(commands, self.apply(*commands), strict=True):

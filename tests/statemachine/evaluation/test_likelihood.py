@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.commands.plans import OneSidedSprt, RecordMeeting, StartPlan, StartPlan2
+from statemachine.commands.plans import OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
 from statemachine.errors import Code
 from statemachine.evaluation.abtests import plan_sprt
 from statemachine.evaluation.likelihood import logistic_llr, normalized_llr
@@ -97,7 +97,7 @@ def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, 
 )
 def test_a_one_sided_test_names_the_player_to_keep(wins, losses, over, winner):
     cluster = given(RaiseFeatureLevel(4), ONE_SIDED)
-    cluster.apply_steps(RecordMeeting("m", "t", "test", build_pair_result("new", "base", wins, losses)))
+    cluster.apply_steps(RecordPlanGames("m", "t", "test", build_pair_result("new", "base", wins, losses)))
     outcome = read(cluster.state.plans["t"], plan_results(cluster.state, "t"))
     assert (outcome.over, outcome.winner) == (over, winner)
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import VoidMatch
-from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordPlanGames, StartPlan
 from statemachine.errors import Code
 from statemachine.evaluation.plans import MAX_FORFEITS
 from statemachine.evaluation.progress import plan_results, read
@@ -84,16 +84,16 @@ def test_an_evaluation_that_names_no_match_counts_for_the_ratings_alone():
 
 def test_a_result_that_does_not_fit_the_plan_is_refused():
     cluster = played(cup(), "e1", "1.1", build_pair_result(B, "random", wins=2))
-    stranger = RecordMeeting("m1", "cup", "1.1", build_pair_result("heuristic", "random", wins=2))
+    stranger = RecordPlanGames("m1", "cup", "1.1", build_pair_result("heuristic", "random", wins=2))
     cluster.assert_refused(stranger, Code.INVALID, "heuristic")
     wide = MatchResult(B, "random", (Tally(1, 1, 4, 0, 0),), (0,) * 8 + (1,))
-    cluster.assert_refused(RecordMeeting("m1", "cup", "1.1", wide), Code.INVALID, "1.1", 2)
-    cluster.assert_refused(RecordMeeting("m1", "cap", "1.1", wide), Code.NOT_FOUND, "'cap'")
+    cluster.assert_refused(RecordPlanGames("m1", "cup", "1.1", wide), Code.INVALID, "1.1", 2)
+    cluster.assert_refused(RecordPlanGames("m1", "cap", "1.1", wide), Code.NOT_FOUND, "'cap'")
 
 
 def test_games_from_outside_count_once():
     cluster = cup()
-    found = RecordMeeting("m1", "cup", "1.1", build_pair_result("random", B, wins=2), "arena")
+    found = RecordPlanGames("m1", "cup", "1.1", build_pair_result("random", B, wins=2), "arena")
     assert cluster.apply_steps(found) == {"match": "m1"}
     assert cluster.apply_steps(found) == {"match": "m1", "repeat": True}
     (row,) = plan_results(cluster.state, "cup").values()
@@ -103,9 +103,9 @@ def test_games_from_outside_count_once():
 def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
     cluster = cup()
     cluster.apply_steps(
-        RecordMeeting("m2", "cup", "1.1", MatchResult(B, "random", (Tally(1, 1, 1, 0, 0),))),
-        RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)),
-        RecordMeeting("m3", "cup", "1.2", build_pair_result(A, "random", wins=2)),
+        RecordPlanGames("m2", "cup", "1.1", MatchResult(B, "random", (Tally(1, 1, 1, 0, 0),))),
+        RecordPlanGames("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)),
+        RecordPlanGames("m3", "cup", "1.2", build_pair_result(A, "random", wins=2)),
         VoidMatch("m1", "broken engine"),
     )
     check_indexes(cluster.state)
@@ -119,9 +119,9 @@ def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
 
 def test_a_match_that_is_over_stays_as_it_is():
     cluster = cup()
-    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))
+    cluster.apply_steps(RecordPlanGames("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))
     cluster.assert_refused(
-        RecordMeeting("m2", "cup", "1.1", build_pair_result("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1"
+        RecordPlanGames("m2", "cup", "1.1", build_pair_result("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1"
     )
     played(cluster, "late", "1.1", build_pair_result("random", B, wins=9))
     (row,) = plan_results(cluster.state, "cup").values()
@@ -147,7 +147,7 @@ def test_a_forfeit_is_recorded_once_for_a_player_and_once_for_a_match():
 
 def test_a_plan_is_completed_by_what_its_games_say():
     cluster = cup()
-    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))
+    cluster.apply_steps(RecordPlanGames("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))
     cluster.assert_refused(EndPlan("cup", "completed", winner=B, games=2), Code.EVIDENCE, 4, 2)
     cluster.assert_refused(EndPlan("cup", "running"), Code.INVALID, "'running'")
     cluster.assert_refused(EndPlan("cap", "cancelled"), Code.NOT_FOUND, "'cap'")
@@ -156,9 +156,9 @@ def test_a_plan_is_completed_by_what_its_games_say():
     cluster.assert_refused(EndPlan("cup", "cancelled"), Code.ILLEGAL_TRANSITION, "completed")
     cluster.assert_refused(ForfeitMatch("cup", "1.1", "late"), Code.ILLEGAL_TRANSITION)
     cluster.assert_refused(
-        RecordMeeting("m2", "cup", "1.1", build_pair_result(B, "random", wins=2)), Code.ILLEGAL_TRANSITION
+        RecordPlanGames("m2", "cup", "1.1", build_pair_result(B, "random", wins=2)), Code.ILLEGAL_TRANSITION
     )
-    assert cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))["repeat"]
+    assert cluster.apply_steps(RecordPlanGames("m1", "cup", "1.1", build_pair_result(B, "random", wins=2)))["repeat"]
     assert (cluster.state.plans["cup"].winner, cluster.events("PlanEnded")) == (B, ["cup"])
 
 

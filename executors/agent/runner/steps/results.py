@@ -25,7 +25,7 @@ from executors.storage import directory_archive
 from executors.storage.store import BlobStore
 from executors.storage.tar_extraction import TreeArchiveError
 from executors.storage.upload import UploadFailed
-from statemachine.commands import command_problem, encode_command
+from statemachine.commands import encode_command, explain_invalid_command
 from statemachine.commands.jobs import CompleteJob
 from statemachine.feature_levels import CODE_VERSIONS
 from statemachine.replica import ReplicaError
@@ -158,7 +158,7 @@ def _store_outputs(
         exit_code=success.exit_code,
         at_ms=at_ms,
     )
-    if problem := command_problem(encode_command(command)):
+    if problem := explain_invalid_command(encode_command(command)):
         return Failure("no_output", f"cannot report the job's result: {problem}", success.exit_code)
     return command
 

@@ -16,7 +16,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.matches import VoidMatch
 from statemachine.commands.peers import JoinPeer
-from statemachine.commands.plans import RecordMeeting
+from statemachine.commands.plans import RecordPlanGames
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, TellCandidate
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import MatchResult, PeerFacts, Tally
@@ -47,7 +47,7 @@ def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter
         build_pair_result("random", "heuristic", wins=1),
     ] * 125
     voter.run(
-        *(RecordMeeting(f"m{n}", "t", "test", result) for n, result in enumerate(results)), VoidMatch("m0", "bad")
+        *(RecordPlanGames(f"m{n}", "t", "test", result) for n, result in enumerate(results)), VoidMatch("m0", "bad")
     )
     test = json.loads(cli("abtest", "show", "t", "--json"))
     assert (test["pairs"], test["target_games"]) == ([125, 0, 124, 0, 248], 10**6)
@@ -67,7 +67,7 @@ def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter
 )
 def test_a_perfect_score_decides_a_test_without_an_elo_figure(cli, voter, wins, losses, winner, decision) -> None:
     cli(*START, "--sprt", "[0, 20]")
-    voter.run(RecordMeeting("m", "t", "test", build_pair_result("heuristic", "random", wins, losses)))
+    voter.run(RecordPlanGames("m", "t", "test", build_pair_result("heuristic", "random", wins, losses)))
     voter.run(*advance_match_plans(voter.machine.state))
     test = json.loads(cli("abtest", "show", "--json"))
     assert (test["status"], test["winner"], test["verdict"][:2]) == ("completed", winner, decision)

@@ -13,7 +13,7 @@ from statemachine import settings as st
 from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
-from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
+from statemachine.commands.plans import EndPlan, RecordPlanGames, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.evaluation.progress import plan_results, read
 from statemachine.types import Evidence, Format, MatchResult
@@ -121,7 +121,7 @@ def test_a_finished_sprt_cancels_its_pending_evaluations() -> None:
 
 def test_what_was_reported_from_outside_is_not_played_again() -> None:
     cluster = arena(games=2)
-    cluster.apply_steps(RecordMeeting("m1", "cup", "1.1", build_pair_result(PLAYERS[0], PLAYERS[3], wins=1)))
+    cluster.apply_steps(RecordPlanGames("m1", "cup", "1.1", build_pair_result(PLAYERS[0], PLAYERS[3], wins=1)))
     assert "1.1" not in {spec.params["meeting"] for spec in waiting(decided(cluster))}
 
 

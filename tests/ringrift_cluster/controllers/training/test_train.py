@@ -10,7 +10,7 @@ from ringrift_cluster.controllers.training.train import queue_training, schedule
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from statemachine.commands import Command, command_problem, encode_command
+from statemachine.commands import Command, encode_command, explain_invalid_command
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -328,7 +328,7 @@ def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
     digests = [digest_of(f"g{n}") for n in range(5_200)]
     cluster.apply(*(AddGames(digest, 9, CONFIG, "a", 1) for digest in digests))
     commands = queue_training(cluster.state)
-    assert not any(command_problem(encode_command(command)) for command in commands)
+    assert not any(explain_invalid_command(encode_command(command)) for command in commands)
     cluster.apply_steps(*commands)
     reads = cluster.state.work[commands[0].work].reads
     assert [digest for digest in reads if digest != digest_of("m")] == digests[-files:]
