@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, node_target_jobs
-from ringrift_cluster.scheduler.selfplay_limits import mean_games_per_job, selfplay_job_limit
+from ringrift_cluster.scheduler.gpu_sharing import count_selfplay_jobs_fitting_node, max_jobs_per_gpu
+from ringrift_cluster.scheduler.selfplay_limits import compute_selfplay_job_limit, mean_games_per_job
 from statemachine import queries
 from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import target_reached_reason
@@ -121,7 +121,7 @@ class SelfplayDemand:
 
     def capacity(self, node: Peer, needs: Needs) -> int:
         """Return the number of self-play jobs with these needs that a node runs at once."""
-        return node_target_jobs(self._state, node, needs, self._max_jobs_per_gpu)
+        return count_selfplay_jobs_fitting_node(self._state, node, needs, self._max_jobs_per_gpu)
 
     def add_node(self, node: Peer) -> None:
         """Subtract a node's capacity from the demand."""
@@ -143,7 +143,7 @@ class SelfplayDemand:
         reasons = []
         for key, config in configs.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
-            jobs = selfplay_job_limit(state, key, config.selfplay, job_games)
+            jobs = compute_selfplay_job_limit(state, key, config.selfplay, job_games)
             reason = _explain_selfplay_pause(state, key, config, jobs)
             if reason:
                 reasons.append(reason)

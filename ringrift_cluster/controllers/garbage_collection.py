@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import cast
 
-from ringrift_cluster.controllers.training.state import models_by_stored_state, retained_states
+from ringrift_cluster.controllers.training.state import collect_training_states_to_retain, map_training_states_to_models
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_running_match_plans
@@ -51,10 +51,10 @@ Expiry = tuple[str, str]
 
 def expire_artifacts(state: State) -> list[Command]:
     """Remove the next expired artifacts from the registry. The nodes that store them then delete their copies."""
-    return [ForgetArtifact(digest, reason) for digest, reason in islice(expired_artifacts(state), MAX_EXPIRED)]
+    return [ForgetArtifact(digest, reason) for digest, reason in islice(find_expired_artifacts(state), MAX_EXPIRED)]
 
 
-def expired_artifacts(state: State) -> Iterator[Expiry]:
+def find_expired_artifacts(state: State) -> Iterator[Expiry]:
     """Yield every artifact that has expired.
 
     An artifact expires only if a retention rule covers it and nothing uses it. No rule covers user uploads (except
@@ -111,7 +111,7 @@ def _find_expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
             # A finished branch keeps its games for the retention period, during which its parent may still take it
             # over.
             old_games[key] = (digest for _, digest in state.index.artifacts.get(("games", key), ()))
-    borrowed |= _games_for_rollback(state, game)
+    borrowed |= _collect_games_needed_for_rollback(state, game)
     for key, digests in old_games.items():
         for digest in digests:
             if digest not in borrowed:
@@ -119,7 +119,7 @@ def _find_expired_games_and_models(state: State, game: str) -> Iterator[Expiry]:
         yield from _find_expired_models(state, key)
 
 
-def _games_for_rollback(state: State, game: str) -> set[str]:
+def _collect_games_needed_for_rollback(state: State, game: str) -> set[str]:
     """Return the game files that a config would keep if its recent branch promotions were rolled back.
 
     A promotion can shrink the window, and the games of the branch displace the config's own games.
@@ -210,7 +210,7 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
     max_rejected = state.retention.rejected_models
     excess_count = max(len(rejected) - max_rejected, 0)
     # Training that continues from a state also needs the weights of the same training job.
-    resumable = set(models_by_stored_state(state, key).values())
+    resumable = set(map_training_states_to_models(state, key).values())
     for digests, reason in (
         (rejected[:excess_count], f"never promoted, and beyond the limit of {max_rejected} rejected models"),
         (former, f"beyond the limit of {state.retention.former_models} former champions"),
@@ -228,7 +228,7 @@ def _find_expired_training_states(state: State) -> Iterator[Expiry]:
     keys = [key for kind, key in state.index.artifacts if kind == TRAINING_STATE]
     if not keys or not state.cluster.supports(OUTPUT_EXPIRY):
         return
-    retained = retained_states(state)
+    retained = collect_training_states_to_retain(state)
     for key in keys:
         states_of_models = {state.models[digest].state for _, digest in state.index.models.get(key, ())}
         for _, digest in state.index.artifacts[TRAINING_STATE, key]:

@@ -271,7 +271,7 @@ class ControllerManager:
     async def _probe_due_suspects(self) -> list[Command]:
         """Probe the suspect nodes, and return a command for each node that responded."""
         node_id = self._replica.status().node_id
-        read_result = await self._replica.read(partial(suspect_probes.suspects_to_probe, leader=node_id))
+        read_result = await self._replica.read(partial(suspect_probes.select_suspects_to_probe, leader=node_id))
         suspects = read_result.value
         witnesses = await asyncio.gather(*(self._probe_suspect(suspect, node_id) for suspect in suspects))
         return [

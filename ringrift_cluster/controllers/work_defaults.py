@@ -11,7 +11,7 @@ from executors.jobs import templates
 from executors.jobs.templates import WEIGHTS
 from executors.text.suggestions import find_similar_names, known_names_hint
 from ringrift_cluster.compat.names import PARAMETERS
-from ringrift_cluster.controllers.work_items import with_upstream_inputs
+from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from statemachine import queries
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.experiments import heuristics
@@ -36,7 +36,7 @@ def apply_work_defaults(state: State, command: AddWork) -> AddWork:
             existing_params = existing.spec.params
         command = _apply_default_template(state, command, existing.spec.template, existing_params)
         command = replace(command, needs=command.needs or existing.spec.needs)
-        return with_default_inputs(state, command)
+        return add_default_inputs(state, command)
     config = state.config(command.config)
     if config is None and not command.template:
         return command
@@ -46,15 +46,15 @@ def apply_work_defaults(state: State, command: AddWork) -> AddWork:
         stage_item = _apply_stage_defaults(state, command, stage)
         # If only the model is missing, use the template, so that the item is rejected until a model exists. An item
         # that is left to external workers might never run.
-        if missing_arguments(state, stage_item) in ("", "{model}"):
+        if describe_missing_arguments(state, stage_item) in ("", "{model}"):
             command = stage_item
     command = _apply_default_template(state, command, command.template, {})
     if command.needs is None and command.template and config is not None:
         command = replace(command, needs=_find_default_resource_needs(state, config, command))
-    return with_default_inputs(state, command)
+    return add_default_inputs(state, command)
 
 
-def missing_arguments(state: State, command: AddWork) -> str:
+def describe_missing_arguments(state: State, command: AddWork) -> str:
     """Describe what a new work item is missing to run its template. Return "" if nothing is missing."""
     template = state.template(command.template)
     if template is None:
@@ -73,22 +73,22 @@ def missing_arguments(state: State, command: AddWork) -> str:
     return ""
 
 
-def missing_for_stage(state: State, command: AddWork) -> str:
+def describe_missing_stage_arguments(state: State, command: AddWork) -> str:
     """Describe what a work item without a template is missing to run its stage's template, or return ""."""
     config = state.config(command.config)
     if config is not None and command.work_type in config.stages:
         command = _apply_stage_defaults(state, command, config.stages[command.work_type])
     if not command.template:
         return ""
-    missing = missing_arguments(state, command)
+    missing = describe_missing_arguments(state, command)
     if not missing:
         return ""
     return f"{missing} for its config's template {command.template!r}"
 
 
-def external_worker_note(state: State, command: AddWork) -> str:
+def explain_wait_for_external_worker(state: State, command: AddWork) -> str:
     """Explain why a work item without a template waits for an external worker."""
-    missing = missing_for_stage(state, command)
+    missing = describe_missing_stage_arguments(state, command)
     detail = f", and is missing {missing}" if missing else ""
     hint = _suggest_config_or_template(state, command)
     return f"the item has no template{detail}; it waits for an external worker to claim it{hint}"
@@ -106,7 +106,7 @@ def _suggest_config_or_template(state: State, command: AddWork) -> str:
     return f"; to run it on the cluster's own nodes, specify {suggestion}"
 
 
-def typo_warnings(state: State, command: AddWork) -> list[str]:
+def list_typo_warnings(state: State, command: AddWork) -> list[str]:
     """Return warnings about likely typos in a work item: an unknown config, or a work type that resembles a stage."""
     configs = state.configs()
     if command.config in configs:
@@ -140,7 +140,7 @@ def unsupported_engine_reason(state: State, name: str, params: Mapping[str, str]
     return f"template {name!r}: {reason}" if reason else ""
 
 
-def stage_problem(state: State, config: GameConfig) -> str:
+def describe_invalid_stage_params(state: State, config: GameConfig) -> str:
     """Describe the first obsolete parameter name or unsupported engine in a config's stages, or return ""."""
     schedules = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
     for kind, stage in config.stages.items():
@@ -186,8 +186,8 @@ def _apply_stage_defaults(state: State, command: AddWork, stage: Stage) -> AddWo
     if engine and program is not None and program.engine_name_in_program(engine) is None:
         alternatives = templates_for_engine(state, engine_modes.canonical_engine_name(engine), stage.template)
         if alternatives and _are_from_same_project(state, alternatives[0], stage.template):
-            return with_default_inputs(state, replace(command, template=alternatives[0], params=params))
-    return with_default_inputs(state, replace(command, template=stage.template, params={**stage.params, **params}))
+            return add_default_inputs(state, replace(command, template=alternatives[0], params=params))
+    return add_default_inputs(state, replace(command, template=stage.template, params={**stage.params, **params}))
 
 
 def _apply_default_template(state: State, command: AddWork, name: str, defaults: Mapping[str, str]) -> AddWork:
@@ -233,7 +233,7 @@ def _are_from_same_project(state: State, first_name: str, second_name: str) -> b
     return first_source != "" and first_source == second_source
 
 
-def with_default_inputs(state: State, command: AddWork) -> AddWork:
+def add_default_inputs(state: State, command: AddWork) -> AddWork:
     """Add the config's champion and heuristic weights as inputs, if the program reads them and the item omits them.
 
     If the config's first model is still being created, the work item waits for that model.
@@ -250,7 +250,7 @@ def with_default_inputs(state: State, command: AddWork) -> AddWork:
         producer = _find_first_model_producer(state, command.config, existing)
         if producer:
             missing_names.remove("model")
-            command = with_upstream_inputs(command, Take("model", producer, "model"))
+            command = add_upstream_inputs(command, Take("model", producer, "model"))
 
     added_inputs = []
     for name, get_current_digest in DEFAULT_INPUTS.items():

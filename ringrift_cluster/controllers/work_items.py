@@ -47,10 +47,10 @@ def is_available(state: State, digest: str) -> bool:
 
 def has_lost_input(state: State, item: Work) -> bool:
     """Return whether a pending work item needs an input file that is lost."""
-    return item.status is WorkStatus.PENDING and _any_artifact_lost(state, item.reads)
+    return item.status is WorkStatus.PENDING and _is_any_artifact_lost(state, item.reads)
 
 
-def _any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
+def _is_any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
     """Check one file per distinct set of replicas, because a training window has thousands of files on a few nodes."""
     by_holders: dict[tuple[str, ...], str] = {}
     for digest in digests:
@@ -61,7 +61,7 @@ def _any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
     return any(is_artifact_lost(state, digest) for digest in by_holders.values())
 
 
-def models_in_use(state: State, key: str, predicate: Callable[[State, str], bool]) -> set[str]:
+def select_models_in_use(state: State, key: str, predicate: Callable[[State, str], bool]) -> set[str]:
     """Return the models and heuristic weights of a config that unfinished work items read and `predicate` accepts.
 
     The result is small regardless of the number of pending items.
@@ -79,7 +79,7 @@ def transitive_dependencies(state: State, item: Work) -> list[Work]:
     return direct + indirect
 
 
-def dependency_failure(state: State, item: Work) -> str:
+def describe_failed_dependency(state: State, item: Work) -> str:
     """Describe the first dependency of a pending work item that ended without a result. Return "" if there is none."""
     if item.status is not WorkStatus.PENDING:
         return ""
@@ -92,7 +92,9 @@ def dependency_failure(state: State, item: Work) -> str:
     return ""
 
 
-def numbered_items(state: State, stem: str, more: int = 1, end: str = "") -> tuple[list[Work], list[str]]:
+def list_numbered_items_and_next_names(
+    state: State, stem: str, more: int = 1, end: str = ""
+) -> tuple[list[Work], list[str]]:
     """Return the existing work items named `{stem}-{number}{end}`, from number 0, and the next `more` names."""
     items: list[Work] = []
     while (item := state.work.get(f"{stem}-{len(items)}{end}")) is not None:
@@ -100,25 +102,25 @@ def numbered_items(state: State, stem: str, more: int = 1, end: str = "") -> tup
     return items, [f"{stem}-{number}{end}" for number in range(len(items), len(items) + more)]
 
 
-def next_item_name(state: State, stem: str) -> str | None:
+def choose_next_item_name(state: State, stem: str) -> str | None:
     """Return the name for the next work item: `stem` followed by the next unused number.
 
     Return None while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the cause
     of a failure. An item that was cancelled because of a lost input is replaced immediately, since the next item reads
     available files.
     """
-    items, (name,) = numbered_items(state, stem)
+    items, (name,) = list_numbered_items_and_next_names(state, stem)
     if not items:
         return name
     previous = items[-1]
     if previous.status is WorkStatus.CANCELLED and previous.reason == LOST_INPUT_REASON:
         return name
-    if previous.status in OPEN_WORK or state.now_ms < again_at_ms(state, previous):
+    if previous.status in OPEN_WORK or state.now_ms < compute_retry_time_ms(state, previous):
         return None
     return name
 
 
-def again_at_ms(state: State, item: Work) -> int:
+def compute_retry_time_ms(state: State, item: Work) -> int:
     """Return when a finished work item may be replaced, or 0 if its experiment branch has been restarted since."""
     branch = state.branches.get(item.spec.config)
     branch_started_at_ms = branch.started_at_ms if branch is not None else 0
@@ -127,7 +129,7 @@ def again_at_ms(state: State, item: Work) -> int:
     return item.finished_at_ms + RETRY_AFTER_MS
 
 
-def scheduled_params_at(schedule: ParamsByGames, games: int) -> dict[str, str]:
+def get_params_scheduled_at_game_count(schedule: ParamsByGames, games: int) -> dict[str, str]:
     """Return the scheduled parameters that apply after `games` games. The latest value of each parameter wins."""
     params: dict[str, str] = {}
     for threshold in sorted(schedule):
@@ -166,10 +168,10 @@ def build_stage_item(
         unique=unique,
         gauntlet=gauntlet,
     )
-    return with_upstream_inputs(item, *takes) if takes else item
+    return add_upstream_inputs(item, *takes) if takes else item
 
 
-def with_upstream_inputs(command: AddWork, *takes: Take) -> AddWork2:
+def add_upstream_inputs(command: AddWork, *takes: Take) -> AddWork2:
     """Return the work item with additional inputs that other items produce, and with dependencies on those items."""
     existing_takes = command.takes if isinstance(command, AddWork2) else ()
     producers = [take.work for take in takes]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from ringrift_cluster.controllers.work_items import numbered_items
+from ringrift_cluster.controllers.work_items import list_numbered_items_and_next_names
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work, WorkStatus
@@ -23,7 +23,9 @@ def latest_failed_training(state: State, key: str) -> Work | None:
     Return None if there is no such item, or if one of its input files has since been removed.
     """
     totals = state.totals.get(key)
-    training_items, _ = numbered_items(state, f"training-{key}-g{(totals.generations if totals else 0) + 1}")
+    training_items, _ = list_numbered_items_and_next_names(
+        state, f"training-{key}-g{(totals.generations if totals else 0) + 1}"
+    )
     # The newest training item may be a retry that is still running, so also check its predecessor.
     for training in reversed(training_items[-2:]):
         chain = list_training_and_preprocessing_items(state, training)

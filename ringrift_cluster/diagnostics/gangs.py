@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 
-from ringrift_cluster.scheduler.gang_pools import Pool, node_pools
+from ringrift_cluster.scheduler.gang_pools import GangNodePool, iter_gang_pools_of_node
 from ringrift_cluster.scheduler.node_selection import Allocation
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.schema.peers import Peer
@@ -54,9 +54,9 @@ def explain_unplaced_gang(
 
     The two functions return why a node could not run a member even if idle, and why it cannot run one now.
     """
-    pools: dict[Pool, list[Peer]] = defaultdict(list)
+    pools: dict[GangNodePool, list[Peer]] = defaultdict(list)
     for peer in state.peers.values():
-        for pool, pool_peer in node_pools(peer, needs):
+        for pool, pool_peer in iter_gang_pools_of_node(peer, needs):
             pools[pool].append(pool_peer)
     if not pools:
         text = (

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from ringrift_cluster.diagnostics.why import SchedulingExplainer, copy_node_as_healthy
 from ringrift_cluster.protocol.schedule import RankedNode
-from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import NodeOffer, build_node_requirements, is_overloaded, rank_node
-from ringrift_cluster.scheduler.training_placement import ReservationDemand, reservation_offer
+from ringrift_cluster.scheduler.training_placement import ReservationDemand, compute_reservation_offer
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -22,17 +22,19 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
     settings = state.config(config)
     stage = settings.stages.get(work_type) if settings is not None else None
     template = stage.template if stage is not None else ""
-    lacked = programs_missing_on_nodes(state, template, config)
+    missing_programs = programs_missing_on_nodes(state, template, config)
     is_training = work_type in WHOLE_GPU_TYPES
     needs = state.resource_needs(stage) if stage is not None else Needs(gpus=int(is_training))
-    nodes = node_cache_for(state)
+    nodes = get_node_cache(state)
     nodes.refresh(state, everywhere=True)
     reasons = SchedulingExplainer(state)
 
     def find_offer(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         if is_training:
-            return reservation_offer(state, ReservationDemand(work_type, needs, waits=True, lacked=lacked), peer, jobs)
-        return nodes.for_work.look(
+            return compute_reservation_offer(
+                state, ReservationDemand(work_type, needs, waits=True, missing_programs=missing_programs), peer, jobs
+            )
+        return nodes.for_work.compute_offer(
             state, build_node_requirements(state, work_type, config, needs, template), peer, jobs
         )
 
@@ -55,7 +57,9 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
             free_slots=-sort_key[1],
             failures=sort_key[2],
             waits_for=len(offer.jobs),
-            obstacle="" if current_offer else reasons.explain_lack_of_capacity(peer, work_type, needs, lacked).detail,
+            obstacle=""
+            if current_offer
+            else reasons.explain_lack_of_capacity(peer, work_type, needs, missing_programs).detail,
         )
         ranking.append((current_offer is None, sort_key, ranked_node))
     return [ranked_node for _, _, ranked_node in sorted(ranking, key=lambda entry: entry[:2])]

@@ -5,11 +5,11 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
-from ringrift_cluster.controllers.experiments.branches import settings_conflict
-from ringrift_cluster.controllers.training.promotion import open_gating_matches, untested_candidates
-from ringrift_cluster.controllers.training.train import unfinished_training
-from ringrift_cluster.controllers.training.validation import may_be_first
-from ringrift_cluster.controllers.work_items import again_at_ms, numbered_items
+from ringrift_cluster.controllers.experiments.branches import describe_settings_conflict
+from ringrift_cluster.controllers.training.promotion import list_open_gating_matches, list_untested_candidates
+from ringrift_cluster.controllers.training.train import find_unfinished_training_item
+from ringrift_cluster.controllers.training.validation import may_become_first_champion
+from ringrift_cluster.controllers.work_items import compute_retry_time_ms, list_numbered_items_and_next_names
 from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
 from statemachine.alarms.failing import find_selfplay_failures
@@ -39,10 +39,10 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return "waiting for a test; start one with `ringrift-node abtest start`"
     if not config.enabled:
         branch, game = state.branches.get(key), state.index.root_config(key)
-        conflict = settings_conflict(state, branch) if branch is not None else ""
+        conflict = describe_settings_conflict(state, branch) if branch is not None else ""
         return conflict or f"config/{game} is not enabled"
     if name == "initial":
-        if any(may_be_first(state, key, digest) for digest in queries.candidate_digests(state, key)):
+        if any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
             opponent = " and ".join(config.gate.baselines[:1]) or "no baseline"
             return f"the initial model exists and is checked against {opponent} before it is used"
         return _describe_pending_retry(state, key, name) or "the leader will queue this stage shortly"
@@ -76,7 +76,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
                 f"{hint_command}"
             )
         return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
-    if training := unfinished_training(state, key):
+    if training := find_unfinished_training_item(state, key):
         return f"completed for {chains.training_item(state, training).work}"
     if state_message := _explain_wait_for_training_state(state, key):
         return state_message
@@ -89,7 +89,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         return f"waiting for {needed} more game{'s' * (needed != 1)}"
     if not queries.champion_digest(state, key) and key not in state.index.models:
         return "waiting for the first model"
-    if (waiting := len(untested_candidates(state, key))) >= config.training.max_candidates:
+    if (waiting := len(list_untested_candidates(state, key))) >= config.training.max_candidates:
         return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
     return _describe_pending_retry(state, key, name) or "the leader will queue this stage shortly"
 
@@ -100,7 +100,7 @@ def _explain_wait_for_training_state(state: State, key: str) -> str:
 
 
 def _explain_idle_evaluation(state: State, key: str) -> str:
-    running = open_gating_matches(state, key, GauntletStatus.RUNNING)
+    running = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
     if running:
         games = total_games(running[0].tally)
         return f"{running[0].spec.gauntlet} has played {games} game{'s' * (games != 1)}; more will be queued shortly"
@@ -140,9 +140,9 @@ def _describe_pending_retry(state: State, key: str, name: str) -> str:
     generations = totals.generations if totals else 0
     stem = f"initial-{key}" if name == "initial" else f"training-{key}-g{generations + 1}"
     end = "" if name in ("initial", "training") else f"-{name}"
-    items, _ = numbered_items(state, stem, end=end)
+    items, _ = list_numbered_items_and_next_names(state, stem, end=end)
     last = items[-1] if items else None
-    if last is None or last.status is WorkStatus.COMPLETED or not again_at_ms(state, last):
+    if last is None or last.status is WorkStatus.COMPLETED or not compute_retry_time_ms(state, last):
         return ""
     failed = bad_games.latest_failed_training(state, key) if last.status is WorkStatus.FAILED else None
     hint = bad_games.suggest_game_files_to_remove(state, last) if failed is last else ""

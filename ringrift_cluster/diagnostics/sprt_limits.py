@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringrift_cluster.controllers.evaluation.gauntlets import gating_games_in_flight
-from ringrift_cluster.controllers.evaluation.match_plans import limited_games_in_flight
-from ringrift_cluster.controllers.evaluation.pairings import active_evaluations, games_per_group, unfinished_group_count
+from ringrift_cluster.controllers.evaluation.gauntlets import compute_gating_max_games_in_flight
+from ringrift_cluster.controllers.evaluation.match_plans import get_in_flight_game_limit_if_reached
+from ringrift_cluster.controllers.evaluation.pairings import (
+    count_unfinished_game_groups,
+    games_per_group,
+    list_active_evaluations,
+)
 from statemachine.schema.work import LIVE_WORK
 from statemachine.state import State
 from statemachine.work.eligibility import Obstacle
@@ -18,16 +22,16 @@ def explain_tests_at_game_limit(state: State) -> Iterator[Obstacle]:
         plan, gauntlet = state.plans.get(name), state.gauntlets.get(name)
         test = plan or gauntlet
         config = state.config(test.spec.config) if test is not None and not test.finished_at_ms else None
-        items = active_evaluations(state, name)
+        items = list_active_evaluations(state, name)
         running = [item for item in items if item.status in LIVE_WORK]
         if config is None or not running:
             continue
         limit = 0
         if plan is not None and len(running) == len(items):
-            limit = limited_games_in_flight(state, config, plan)
+            limit = get_in_flight_game_limit_if_reached(state, config, plan)
         elif gauntlet is not None:
-            allowed = gating_games_in_flight(config, gauntlet)
-            groups_with_next_job = unfinished_group_count(running) + unfinished_group_count(running[-1:])
+            allowed = compute_gating_max_games_in_flight(config, gauntlet)
+            groups_with_next_job = count_unfinished_game_groups(running) + count_unfinished_game_groups(running[-1:])
             limit = allowed if groups_with_next_job * games_per_group(config) > allowed else 0
         if limit:
             text = (

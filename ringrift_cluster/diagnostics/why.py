@@ -19,9 +19,9 @@ from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from ringrift_cluster.diagnostics.sprt_limits import explain_tests_at_game_limit
-from ringrift_cluster.scheduler.critical_path import BlockedResult, gating_work_expected
+from ringrift_cluster.scheduler.critical_path import BlockedResult, is_gating_work_expected
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
-from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import build_node_requirements
 from ringrift_cluster.scheduler.placement import SchedulingPass, plan_scheduling_pass
 from statemachine import queries
@@ -124,7 +124,7 @@ class SchedulingExplainer:
         if self._state.index.total_live_jobs or not self._state.index.work_by_status[WorkStatus.PENDING]:
             return None
         if self._find_cluster_wide_obstacle() is None and not all(
-            allocation.jobs for allocation in self._next_scheduling_pass.given.values()
+            allocation.jobs for allocation in self._next_scheduling_pass.allocations.values()
         ):
             return None
         first_item = queries.pending_work_items(self._state, limit=1)[0]
@@ -141,43 +141,47 @@ class SchedulingExplainer:
         state, spec = self._state, item.spec
         if self._find_cluster_wide_obstacle() or self._find_item_obstacle(item):
             return False
-        allocation = self._next_scheduling_pass.given.get(item.work)
+        allocation = self._next_scheduling_pass.allocations.get(item.work)
         if allocation is not None and not allocation.jobs:
             # The item is about to start, unless the cluster has been inactive for a long time.
             return any(usage.at_ms > state.now_ms - state.timing.alarm_after_ms for usage in state.usage.values())
         if state.resource_needs(spec).nodes > 1:
             return allocation is not None  # A gang without a reservation may never fit.
-        urgency = self._next_scheduling_pass.balance.place(item)
-        if gating_work_expected(state) and urgency.first >= BlockedResult.TRAINING:
+        urgency = self._next_scheduling_pass.balance.get_urgency_ignoring_shares(item)
+        if is_gating_work_expected(state) and urgency.critical_rank >= BlockedResult.TRAINING:
             return True
         demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
-        allocator = node_cache_for(state).for_work
+        allocator = get_node_cache(state).for_work
         capable_nodes = [
             peer
             for peer in _sample_evenly(list(state.peers.values()))
-            if allocator.look(state, demand, peer, ()) and not self._find_start_failure_obstacle(peer, item)
+            if allocator.compute_offer(state, demand, peer, ()) and not self._find_start_failure_obstacle(peer, item)
         ]
         urgent_jobs = {
-            peer.peer: [job for job in allocator.jobs(peer.peer) if self._urgency_at_placement(job) < urgency]
+            peer.peer: [job for job in allocator.get_node_jobs(peer.peer) if self._urgency_at_placement(job) < urgency]
             for peer in capable_nodes
         }
         return bool(capable_nodes) and not any(
-            allocator.look(state, demand, peer, urgent_jobs[peer.peer]) for peer in capable_nodes
+            allocator.compute_offer(state, demand, peer, urgent_jobs[peer.peer]) for peer in capable_nodes
         )
 
     def _urgency_at_placement(self, job: Job) -> UrgencyKey:
         """Return the urgency that a job's work item had when it was placed."""
         item = self._state.work[job.work]
-        urgency = self._next_scheduling_pass.balance.place(item)
+        urgency = self._next_scheduling_pass.balance.get_urgency_ignoring_shares(item)
         # The training job that was waiting for this self-play job may have received enough games since then.
         is_selfplay = item.spec.work_type == "selfplay" and self._state.config(item.spec.config) is not None
-        return urgency._replace(waits=min(urgency.waits, BlockedResult.TRAINING)) if is_selfplay else urgency
+        return (
+            urgency._replace(blocked_result=min(urgency.blocked_result, BlockedResult.TRAINING))
+            if is_selfplay
+            else urgency
+        )
 
     def _explain_pending(self, item: Work) -> Why:
         obstacle = self._find_cluster_wide_obstacle() or self._find_item_obstacle(item)
         if obstacle is not None:
             return _build_explanation(item.status, obstacle.detail, [obstacle])
-        allocation = self._next_scheduling_pass.given.get(item.work)
+        allocation = self._next_scheduling_pass.allocations.get(item.work)
         if allocation is None:
             return self._explain_unplaced(item)
         node = gangs.describe_gang_allocation(allocation) if allocation.gang else allocation.peer.peer
@@ -208,8 +212,8 @@ class SchedulingExplainer:
         obstacle = find_item_obstacle(item, state.now_ms, state.work.get, state.index.count_live_jobs)
         if obstacle is None and not item.spec.template:
             messages = [
-                work_defaults.external_worker_note(state, item.spec),
-                *work_defaults.typo_warnings(state, item.spec),
+                work_defaults.explain_wait_for_external_worker(state, item.spec),
+                *work_defaults.list_typo_warnings(state, item.spec),
             ]
             return Obstacle("unclaimed", "; ".join(messages))
         return (
@@ -219,7 +223,7 @@ class SchedulingExplainer:
         )
 
     def _find_exclusive_item_conflict(self, item: Work) -> Obstacle | None:
-        if item.work in self._next_scheduling_pass.given or self._next_scheduling_pass.is_runnable(item):
+        if item.work in self._next_scheduling_pass.allocations or self._next_scheduling_pass.is_runnable(item):
             return None
         spec = item.spec
         scope = f"for {spec.config}" if spec.config else "without a config"
@@ -258,8 +262,10 @@ class SchedulingExplainer:
         """Explain why a node cannot run one member of a gang in the next scheduling pass, or return None if it can."""
         state, spec = self._state, item.spec
         demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
-        allocator = node_cache_for(state).for_work
-        is_free = peer.peer in allocator.peers and allocator.look(state, demand, peer, allocator.jobs(peer.peer))
+        allocator = get_node_cache(state).for_work
+        is_free = peer.peer in allocator.peers and allocator.compute_offer(
+            state, demand, peer, allocator.get_node_jobs(peer.peer)
+        )
         return (
             self._find_start_failure_obstacle(peer, item) if is_free else self._explain_not_placed_on_node(peer, item)
         )
@@ -267,7 +273,7 @@ class SchedulingExplainer:
     def _find_start_failure_obstacle(self, peer: Peer, item: Work) -> Obstacle | None:
         """Return an obstacle if the scheduler keeps an item off a node because jobs fail to start there."""
         state = self._state
-        failures = node_cache_for(state).for_work.avoided_nodes(state, item).suspended.get(peer.peer)
+        failures = get_node_cache(state).for_work.get_avoided_nodes(state, item).suspended.get(peer.peer)
         if failures is None:
             return None
         wait_s = (start_failures.suspended_until_ms(failures) - state.now_ms + 999) // 1000
@@ -294,17 +300,20 @@ class SchedulingExplainer:
         """Explain why the next scheduling pass does not assign an item to a node."""
         state, spec, name = self._state, item.spec, peer.peer
         needs = state.resource_needs(spec)
-        allocator = node_cache_for(state).for_work
+        allocator = get_node_cache(state).for_work
         demand = build_node_requirements(state, spec.work_type, spec.config, needs, spec.template)
-        if allocator.look(state, demand, peer, self._live_node_jobs(name)) is None:
-            return self.explain_lack_of_capacity(peer, spec.work_type, needs, demand.lacked)
+        if allocator.compute_offer(state, demand, peer, self._live_node_jobs(name)) is None:
+            return self.explain_lack_of_capacity(peer, spec.work_type, needs, demand.missing_programs)
         if suspension := self._find_start_failure_obstacle(peer, item):
             return suspension
         assignment = self._next_assignments.get(name)
-        if assignment is None or allocator.look(state, demand, peer, allocator.jobs(name)) is not None:
-            if gating_work_expected(state):
+        if (
+            assignment is None
+            or allocator.compute_offer(state, demand, peer, allocator.get_node_jobs(name)) is not None
+        ):
+            if is_gating_work_expected(state):
                 return Obstacle("verdict", "the next gating match of a new model is about to be queued and runs first")
-            other_count = len(self._next_scheduling_pass.given)
+            other_count = len(self._next_scheduling_pass.allocations)
             return Obstacle(
                 "turn", f"{other_count} other {'item is' if other_count == 1 else 'items are'} scheduled first"
             )
@@ -317,7 +326,7 @@ class SchedulingExplainer:
     def _next_assignments(self) -> dict[str, tuple[str, bool]]:
         """The first item that the next pass assigns to each node, and whether that item must wait for running jobs."""
         assignments: dict[str, tuple[str, bool]] = {}
-        for work, allocation in self._next_scheduling_pass.given.items():
+        for work, allocation in self._next_scheduling_pass.allocations.items():
             for part in allocation.parts:
                 assignments.setdefault(part.peer.peer, (work, bool(allocation.jobs)))
         return assignments
@@ -339,7 +348,7 @@ class SchedulingExplainer:
         obstacle = obstacle or self._find_cluster_wide_obstacle()
         if obstacle is not None:
             return _build_explanation(peer.status, obstacle.detail, [obstacle])
-        for work, allocation in self._next_scheduling_pass.given.items():
+        for work, allocation in self._next_scheduling_pass.allocations.items():
             if not allocation.jobs and any(part.peer.peer == name for part in allocation.parts):
                 return Why(peer.status, f"{work} is about to start on {name}")
         count = len(self._live_node_jobs(name))

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler.gang_pools import Pool, node_pools
+from ringrift_cluster.scheduler.gang_pools import GangNodePool, iter_gang_pools_of_node
 from statemachine.commands.work import AddWork
 from statemachine.jobs import start_failures
 from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
@@ -56,8 +56,8 @@ def _are_other_nodes_sufficient(
     needs = state.resource_needs(spec)
     missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
 
-    def list_suitable_pools(peer: Peer) -> list[Pool]:
-        pools = node_pools(peer, needs) if needs.nodes > 1 else [(Pool("", ""), peer)]
+    def list_suitable_pools(peer: Peer) -> list[GangNodePool]:
+        pools = iter_gang_pools_of_node(peer, needs) if needs.nodes > 1 else [(GangNodePool("", ""), peer)]
         return [
             pool
             for pool, pool_peer in pools
@@ -66,7 +66,7 @@ def _are_other_nodes_sufficient(
 
     suspended_count = sum(bool(list_suitable_pools(schedulable[name])) for name in suspended)
     other_count = 0
-    pool_sizes: Counter[Pool] = Counter()
+    pool_sizes: Counter[GangNodePool] = Counter()
     for name, peer in schedulable.items():
         if name in suspended:
             continue

@@ -34,7 +34,7 @@ class BlockedResult(IntEnum):
     NOTHING = 4
 
 
-def result_blocked_by(state: State, item: Work) -> BlockedResult:
+def find_result_blocked_by_item(state: State, item: Work) -> BlockedResult:
     """Return the result that a work item blocks.
 
     A gating match is only as urgent as a rating if it was resumed, or if it already has its guaranteed jobs.
@@ -98,7 +98,7 @@ def _has_guaranteed_jobs(state: State, gauntlet: Gauntlet, item: Work) -> bool:
     return False
 
 
-def gating_work_expected(state: State) -> bool:
+def is_gating_work_expected(state: State) -> bool:
     """Return whether the next evaluation of a new candidate model is about to be queued."""
     cutoff_ms = state.now_ms - NEXT_STEP_MS
     for key, candidates in state.index.candidates.items():

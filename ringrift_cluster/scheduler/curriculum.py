@@ -33,14 +33,14 @@ class LearningProgress(Struct, frozen=True):
 
 
 @lru_cache(4096)
-def elo_gain(tally: tuple[Tally, ...]) -> tuple[float, float]:
+def estimate_elo_gain(tally: tuple[Tally, ...]) -> tuple[float, float]:
     """Return the Elo advantage of player `a` over player `b` in these games, and its standard error."""
     table = ConfigResults("", (PairStanding("", "a", "b", tally),), {})
     rating = next(entry for entry in rankings(table, {"b": 0.0}) if entry.participant == "a")
     return rating.elo, rating.stderr
 
 
-def learning_progress(state: State, config: str) -> LearningProgress:
+def estimate_learning_progress(state: State, config: str) -> LearningProgress:
     """Return the Elo that a config's recent models gained per GPU-hour, counting the time of all of its jobs."""
     # Fetch one extra model, whose game count marks the start of the measured period.
     latest_models = _list_latest_evaluated_models(state, config, MAX_MODELS + 1)
@@ -63,7 +63,7 @@ def learning_progress(state: State, config: str) -> LearningProgress:
         gain = error = 0.0
         gauntlet = promoting_gauntlet(state, model)
         if gauntlet and gauntlet.tally:
-            gain, error = elo_gain(gauntlet.tally)
+            gain, error = estimate_elo_gain(gauntlet.tally)
         gains.append(gain)
         variance += error**2
     total_gain = sum(gains)
@@ -84,7 +84,7 @@ def _list_latest_evaluated_models(state: State, config: str, limit: int) -> list
     return models
 
 
-def curriculum_priorities(estimates: Mapping[str, LearningProgress]) -> dict[str, float]:
+def compute_curriculum_priorities(estimates: Mapping[str, LearningProgress]) -> dict[str, float]:
     """Return each config's curriculum priority term, between -2 and +3.
 
     The term is twice the relative deviation of the config's Elo per GPU-hour from the mean, reduced if the estimate is

@@ -25,8 +25,12 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
-from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_priorities, learning_progress
+from ringrift_cluster.scheduler.critical_path import BlockedResult, find_result_blocked_by_item
+from ringrift_cluster.scheduler.curriculum import (
+    LearningProgress,
+    compute_curriculum_priorities,
+    estimate_learning_progress,
+)
 from statemachine.accounting import usage
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
@@ -58,14 +62,14 @@ class ConfigPriority(Struct, frozen=True):
         return max(self.weight + self.elo + self.curriculum + self.boost + self.starvation, 0.0)
 
 
-def config_priorities(
+def compute_config_priorities(
     state: State, progress_by_config: Mapping[str, LearningProgress] | None = None
 ) -> dict[str, ConfigPriority]:
     """Return the priority of each enabled config."""
     configs = {key: config for key, config in state.configs().items() if config.enabled}
     if not progress_by_config:
-        progress_by_config = {key: learning_progress(state, key) for key in configs}
-    curriculum_terms = curriculum_priorities(progress_by_config)
+        progress_by_config = {key: estimate_learning_progress(state, key) for key in configs}
+    curriculum_terms = compute_curriculum_priorities(progress_by_config)
     priorities: dict[str, ConfigPriority] = {}
     for key, config in configs.items():
         # A branch uses its parent config's priority, so that both train under the same conditions.
@@ -93,7 +97,7 @@ def _compute_starvation_bonus(state: State, key: str) -> float:
     return min((state.now_ms - max(end_times)) / STARVATION_MS_PER_POINT, 5.0)
 
 
-def config_shares(priorities: Mapping[str, ConfigPriority]) -> dict[str, float]:
+def compute_config_shares(priorities: Mapping[str, ConfigPriority]) -> dict[str, float]:
     """Return the relative share of each config, with a minimum so that no config starves."""
     total_priority = sum(priority.total for priority in priorities.values())
     minimum = MIN_PRIORITY_FRACTION * total_priority / max(len(priorities), 1)
@@ -112,7 +116,7 @@ class ShareTracker:
         self.total_weight = 0.0
         self.used: dict[str, float] = {}
 
-    def use(self, name: str, cost: float) -> None:
+    def add_usage(self, name: str, cost: float) -> None:
         """Add to a consumer's usage and register the consumer. A waiting consumer is registered with cost 0."""
         if name not in self.used:
             self.used[name] = 0.0
@@ -120,22 +124,22 @@ class ShareTracker:
         self.used[name] += cost
         self._total_usage += cost
 
-    def wanted(self, name: str) -> float:
+    def get_target_fraction(self, name: str) -> float:
         """Return a consumer's share as a fraction of the shares of all registered consumers."""
-        self.use(name, 0.0)
+        self.add_usage(name, 0.0)
         return self._get_weight(name) / self.total_weight
 
-    def fair_usage(self, name: str) -> float:
+    def get_fair_usage(self, name: str) -> float:
         """Return the part of the total usage that a consumer is entitled to."""
-        return self._total_usage * self.wanted(name)
+        return self._total_usage * self.get_target_fraction(name)
 
     def get_usage_to_share_ratio(self, name: str) -> float:
         """Return the ratio of a consumer's usage to its fair usage."""
-        return self.used.get(name, 0.0) / max(self.fair_usage(name), 1.0)
+        return self.used.get(name, 0.0) / max(self.get_fair_usage(name), 1.0)
 
-    def is_over(self, name: str) -> bool:
+    def is_over_share(self, name: str) -> bool:
         """Return whether a consumer exceeds its fair usage by more than one job's time. A smaller excess is noise."""
-        return self.used.get(name, 0.0) - self.fair_usage(name) > MIN_JOB_CHARGE_MS
+        return self.used.get(name, 0.0) - self.get_fair_usage(name) > MIN_JOB_CHARGE_MS
 
     @property
     def fair_usage_per_weight(self) -> float:
@@ -192,9 +196,9 @@ class UrgencyKey(NamedTuple):
     """A sort key for work items. Lower values are scheduled first."""
 
     #: The critical path rank, which is compared before fair shares. It is capped at `BlockedResult.TRAINING`.
-    first: BlockedResult
+    critical_rank: BlockedResult
     negated_priority: int
-    waits: BlockedResult
+    blocked_result: BlockedResult
 
 
 class FairShareBalance:
@@ -202,7 +206,7 @@ class FairShareBalance:
 
     def __init__(self, state: State, running: RunningJobUsage, shares: Mapping[str, float] | None = None) -> None:
         if shares is None:
-            shares = config_shares(config_priorities(state))
+            shares = compute_config_shares(compute_config_priorities(state))
         self.state = state
         self._now_ms = state.now_ms
         stage_priorities = [
@@ -226,31 +230,31 @@ class FairShareBalance:
                 needs = state.resource_needs(state.work[head_name].spec)
                 self._add_usage(needs.gpus > 0, work_type, config, 0.0)
 
-    def add(self, job: Job) -> None:
+    def charge_job(self, job: Job) -> None:
         """Charge the usage of a job that is running or about to start."""
         charged_until_ms = max(self._now_ms, job.granted_at_ms + MIN_JOB_CHARGE_MS)
         cost_ms = usage.job_machine_ms(job, charged_until_ms)
         self._add_usage(bool(job.gpus), job.work_type, job.config, cost_ms)
 
     def _add_usage(self, on_gpu: bool, work_type: str, config: str, cost_ms: float) -> None:
-        self.types[on_gpu].use(work_type, cost_ms)
-        self.configs[on_gpu, work_type].use(config, cost_ms)
+        self.types[on_gpu].add_usage(work_type, cost_ms)
+        self.configs[on_gpu, work_type].add_usage(config, cost_ms)
 
     def is_work_type_over_share(self, work_type: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share."""
-        return self.types[on_gpu].is_over(work_type)
+        return self.types[on_gpu].is_over_share(work_type)
 
     def is_queue_over_share(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share, and a config has exceeded its part of that share."""
         type_tracker = self.types[on_gpu]
         config_tracker = self.configs[on_gpu, work_type]
-        fair_usage = type_tracker.fair_usage(work_type) * config_tracker.wanted(config)
+        fair_usage = type_tracker.get_fair_usage(work_type) * config_tracker.get_target_fraction(config)
         excess_ms = config_tracker.used[config] - fair_usage
-        return type_tracker.is_over(work_type) and excess_ms > MIN_JOB_CHARGE_MS
+        return type_tracker.is_over_share(work_type) and excess_ms > MIN_JOB_CHARGE_MS
 
-    def place(self, item: Work) -> UrgencyKey:
+    def get_urgency_ignoring_shares(self, item: Work) -> UrgencyKey:
         """Return the part of a work item's sort key that does not depend on fair shares."""
-        blocked_result = result_blocked_by(self.state, item)
+        blocked_result = find_result_blocked_by_item(self.state, item)
         priority = item.spec.priority
         if priority > self._max_stage_priority:
             critical_rank = BlockedResult.VERDICT
@@ -258,7 +262,7 @@ class FairShareBalance:
             critical_rank = min(blocked_result, BlockedResult.TRAINING)
         return UrgencyKey(critical_rank, -priority, blocked_result)
 
-    def urgency(self, item: Work, *, on_gpu: bool) -> tuple[float, ...]:
+    def compute_sort_key(self, item: Work, *, on_gpu: bool) -> tuple[float, ...]:
         """Return the full sort key of a work item. Lower keys are scheduled first.
 
         Items that block a gating decision or the next model come first, then items within their fair share. Ties are
@@ -267,17 +271,19 @@ class FairShareBalance:
         Work types are compared before configs, because a work type's only config always has all of that type's usage.
         """
         spec = item.spec
-        urgency = self.place(item)
+        urgency = self.get_urgency_ignoring_shares(item)
         type_tracker = self.types[on_gpu]
         config_tracker = self.configs[on_gpu, spec.work_type]
-        is_type_over_share = urgency.first is BlockedResult.TRAINING and type_tracker.is_over(spec.work_type)
-        is_config_over_share = config_tracker.is_over(spec.config)
+        is_type_over_share = urgency.critical_rank is BlockedResult.TRAINING and type_tracker.is_over_share(
+            spec.work_type
+        )
+        is_config_over_share = config_tracker.is_over_share(spec.config)
         return (
-            urgency.first,
+            urgency.critical_rank,
             is_type_over_share,
             is_config_over_share,
             urgency.negated_priority,
-            urgency.waits,
+            urgency.blocked_result,
             type_tracker.get_usage_to_share_ratio(spec.work_type),
             config_tracker.get_usage_to_share_ratio(spec.config),
             item.seq,

@@ -12,25 +12,25 @@ from statemachine.types import Needs
 from statemachine.work.gang_members import gang_network
 
 
-class Pool(NamedTuple):
+class GangNodePool(NamedTuple):
     """A gang network and a GPU model. The model is empty for a gang that needs no GPU."""
 
     network: str
     gpu_model: str
 
 
-def node_pools(peer: Peer, needs: Needs) -> Iterator[tuple[Pool, Peer]]:
+def iter_gang_pools_of_node(peer: Peer, needs: Needs) -> Iterator[tuple[GangNodePool, Peer]]:
     """Yield each pool that a node belongs to, with a copy of the node that has only the GPUs of that pool."""
     network = gang_network(peer)
     if not network:
         return
     if not needs.gpus or not peer.facts.gpus:
-        yield Pool(network, ""), peer
+        yield GangNodePool(network, ""), peer
         return
     models = dict.fromkeys(gpu.name for gpu in peer.facts.gpus)
     if len(models) == 1:
-        yield Pool(network, peer.facts.gpus[0].name), peer
+        yield GangNodePool(network, peer.facts.gpus[0].name), peer
         return
     for model in models:
         gpus = tuple(gpu for gpu in peer.facts.gpus if gpu.name == model)
-        yield Pool(network, model), replace(peer, facts=replace(peer.facts, gpus=gpus))
+        yield GangNodePool(network, model), replace(peer, facts=replace(peer.facts, gpus=gpus))

@@ -12,7 +12,7 @@ from heapq import nsmallest
 from operator import attrgetter
 from typing import NamedTuple
 
-from ringrift_cluster.scheduler.gang_pools import Pool, node_pools
+from ringrift_cluster.scheduler.gang_pools import GangNodePool, iter_gang_pools_of_node
 from ringrift_cluster.scheduler.node_selection import Allocation, D, NodeOffer, NodeRank, OfferCache, rank_node
 from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
@@ -30,17 +30,17 @@ class _GangMemberCandidate(NamedTuple):
     offer: NodeOffer
 
 
-def best_gang(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
+def find_best_gang_allocation(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
     """Return the best allocation for a work item that needs several nodes, or None if there is none."""
     needs = state.resource_needs(item.spec)
-    candidates: dict[Pool, list[_GangMemberCandidate]] = defaultdict(list)
-    avoided = offers.avoided_nodes(state, item)
+    candidates: dict[GangNodePool, list[_GangMemberCandidate]] = defaultdict(list)
+    avoided = offers.get_avoided_nodes(state, item)
     for name, peer in offers.peers.items():
         if name in avoided.suspended:
             continue
-        for pool, pool_peer in node_pools(peer, needs):
-            jobs = offers.jobs(name)
-            offer = offers.look(state, demand, pool_peer, jobs)
+        for pool, pool_peer in iter_gang_pools_of_node(peer, needs):
+            jobs = offers.get_node_jobs(name)
+            offer = offers.compute_offer(state, demand, pool_peer, jobs)
             if offer is None:
                 continue
             needs_reservation = bool(offer.jobs)
@@ -50,7 +50,7 @@ def best_gang(state: State, offers: OfferCache[D], demand: D, item: Work) -> All
             sort_key = failed_starts, name in item.failed_on, rank_node(state, peer, jobs, offer)
             candidates[pool].append(_GangMemberCandidate(sort_key, peer, offer))
 
-    gangs: dict[Pool, list[_GangMemberCandidate]] = {}
+    gangs: dict[GangNodePool, list[_GangMemberCandidate]] = {}
     for pool, pool_candidates in candidates.items():
         if len(pool_candidates) >= needs.nodes:
             gangs[pool] = nsmallest(needs.nodes, pool_candidates, key=attrgetter("sort_key"))
@@ -68,7 +68,7 @@ def best_gang(state: State, offers: OfferCache[D], demand: D, item: Work) -> All
     return Allocation(members[0].peer, members[0].gpus, tuple(awaited_jobs), reason, gang=tuple(members))
 
 
-def placement_command(item: Work, allocation: Allocation) -> Command:
+def build_placement_command(item: Work, allocation: Allocation) -> Command:
     """Return the command that starts a work item on an allocation whose resources are free."""
     if allocation.gang:
         members = (MemberPlacement(part.peer.peer, part.peer.incarnation, part.gpus) for part in allocation.gang)

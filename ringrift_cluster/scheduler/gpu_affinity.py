@@ -31,13 +31,13 @@ class GpuPowerRange(NamedTuple):
     #: The GPU time that these configs need relative to other configs of equal weight. It is lower on stronger GPUs.
     time: float
 
-    def distance_outside(self, power: int) -> int:
+    def measure_distance_from_range(self, power: int) -> int:
         """Return how far a GPU's power is outside this range, or 0 if it is inside."""
         return max(self.least - power, power - self.most, 0)
 
 
 @lru_cache(4096)
-def board_size_class(config: str) -> int:
+def infer_board_size_class(config: str) -> int:
     """Infer the board size class from a config's name, or return 0. The cell count doubles with each class."""
     board = parse_config_key(config).get("board", "")
     width_match = re.search(r"[0-9]{1,3}$", board)
@@ -52,7 +52,7 @@ def board_size_class(config: str) -> int:
     return round(2 * math.log2(width))
 
 
-def gpu_ranges_by_board(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, GpuPowerRange]:
+def assign_gpu_ranges_to_board_sizes(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, GpuPowerRange]:
     """Return the preferred GPUs for each board size. The result is empty unless there are several board sizes.
 
     `weights` holds the weight of each config that runs self-play on GPUs. `powers` maps a power rating to the number of
@@ -60,7 +60,7 @@ def gpu_ranges_by_board(weights: Mapping[str, int], powers: Mapping[int, int]) -
     """
     weight_by_size: Counter[int] = Counter()
     for config, weight in weights.items():
-        weight_by_size[board_size_class(config)] += max(weight, 1)
+        weight_by_size[infer_board_size_class(config)] += max(weight, 1)
     del weight_by_size[0]
     unassigned = {power: float(count) for power, count in sorted(powers.items()) if count}
     if len(weight_by_size) < 2 or not unassigned:

@@ -50,7 +50,7 @@ def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
         sharing_level = measurement.device, measurement.sharers
         samples.append((measurement.config, sharing_level, speeds.median_games_per_hour(measurement)))
     measured_levels = _find_measured_sharing_levels(state, measurements)
-    fitted_rates = gpu_speeds(tuple(samples))
+    fitted_rates = fit_relative_gpu_speeds(tuple(samples))
     rates = {level: rate for level, rate in fitted_rates.items() if level in measured_levels}
 
     @cache
@@ -90,7 +90,7 @@ def _find_measured_sharing_levels(state: State, measurements: Sequence[Speed]) -
 
 
 @lru_cache(4)
-def gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tuple[str, int], float]:
+def fit_relative_gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tuple[str, int], float]:
     """Return the relative speed of one job for each pair of GPU name and number of jobs on that GPU."""
     by_config: dict[str, list[tuple[tuple[str, int], int]]] = defaultdict(list)
     by_gpu: dict[tuple[str, int], list[tuple[str, int]]] = defaultdict(list)
@@ -114,13 +114,13 @@ def target_jobs_per_node(state: State, needs: Needs) -> dict[str, int]:
     max_jobs = max_jobs_per_gpu(state)
     targets = {}
     for peer in state.peers.values():
-        job_count = node_target_jobs(state, peer, needs, max_jobs)
+        job_count = count_selfplay_jobs_fitting_node(state, peer, needs, max_jobs)
         if job_count:
             targets[peer.peer] = job_count
     return targets
 
 
-def node_target_jobs(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], int]) -> int:
+def count_selfplay_jobs_fitting_node(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], int]) -> int:
     """Return how many self-play jobs with these resource needs one node should run if it has no other work."""
     limits, facts = state.limits, peer.facts
     if placement_obstacle(peer, "selfplay", needs, (), limits) is not None:

@@ -10,22 +10,27 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from ringrift_cluster.scheduler import training_placement
-from ringrift_cluster.scheduler.fair_share import FairShareBalance, RunningJobUsage, config_priorities, config_shares
+from ringrift_cluster.scheduler.fair_share import (
+    FairShareBalance,
+    RunningJobUsage,
+    compute_config_priorities,
+    compute_config_shares,
+)
 from ringrift_cluster.scheduler.gpu_affinity import (
     DEFAULT_WEIGHTS,
     GpuPowerRange,
-    board_size_class,
-    gpu_ranges_by_board,
+    assign_gpu_ranges_to_board_sizes,
+    infer_board_size_class,
 )
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
-from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, node_target_jobs
+from ringrift_cluster.scheduler.gpu_sharing import count_selfplay_jobs_fitting_node, max_jobs_per_gpu
 from ringrift_cluster.scheduler.node_selection import (
     NodeRequirements,
     OfferCache,
     build_work_offer_function,
     is_overloaded,
 )
-from ringrift_cluster.scheduler.training_placement import reservation_offer
+from ringrift_cluster.scheduler.training_placement import compute_reservation_offer
 from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer, PeerStatus
@@ -56,7 +61,7 @@ class NodeCache:
             build_work_offer_function(self._get_max_jobs_per_gpu, lambda size: self._gpu_ranges.get(size))
         )
         self.for_reservations: OfferCache[training_placement.ReservationDemand] = OfferCache(
-            reservation_offer, requires_all_nodes=True
+            compute_reservation_offer, requires_all_nodes=True
         )
         self._running_usage = RunningJobUsage()
         self._nodes: dict[str, _CachedNode] = {}
@@ -101,11 +106,11 @@ class NodeCache:
                 self._remove_node(name)
         self._refresh_shares_and_gpu_preferences(state)
 
-    def balance(self, state: State) -> FairShareBalance:
+    def build_fair_share_balance(self, state: State) -> FairShareBalance:
         """Return the fair-share usage of all work types and configs, including running jobs."""
         return FairShareBalance(state, self._running_usage, self.share)
 
-    def target_jobs(self, state: State, needs: Needs) -> int:
+    def count_selfplay_job_capacity(self, state: State, needs: Needs) -> int:
         """Return how many self-play jobs with these resource needs the cluster should run if it has no other work.
 
         If many nodes are not cached yet, some of them are counted only in later passes.
@@ -114,7 +119,9 @@ class NodeCache:
         if len(targets) < len(self._nodes):
             uncounted_nodes = (name for name in self._nodes if name not in targets)
             for name in list(islice(uncounted_nodes, MAX_COUNTED)):
-                targets[name] = node_target_jobs(state, self._nodes[name].peer, needs, self._get_max_jobs_per_gpu)
+                targets[name] = count_selfplay_jobs_fitting_node(
+                    state, self._nodes[name].peer, needs, self._get_max_jobs_per_gpu
+                )
         return sum(targets.values())
 
     def _store_node(self, state: State, name: str, entry: _CachedNode) -> None:
@@ -144,7 +151,7 @@ class NodeCache:
         settings = state.limits, state.timing, state.configs()
         are_settings_same = len(self._settings) == len(settings) and all(map(operator.is_, settings, self._settings))
         weights = _collect_gpu_config_weights(state)
-        gpu_ranges = gpu_ranges_by_board(weights or DEFAULT_WEIGHTS, self._gpu_count_by_power)
+        gpu_ranges = assign_gpu_ranges_to_board_sizes(weights or DEFAULT_WEIGHTS, self._gpu_count_by_power)
         has_changed = not are_settings_same or gpu_ranges != self._gpu_ranges
         if not has_changed and state.now_ms < self._refreshed_at_ms + CACHE_TTL_MS:
             return
@@ -152,8 +159,8 @@ class NodeCache:
         self._refreshed_at_ms = state.now_ms
         self._config_weights = weights
         self._gpu_ranges = gpu_ranges
-        shares = config_shares(config_priorities(state))
-        self.share = {key: share * self.time(key) for key, share in shares.items()}
+        shares = compute_config_shares(compute_config_priorities(state))
+        self.share = {key: share * self.get_relative_gpu_time(key) for key, share in shares.items()}
         self._compute_sharing_limit = max_jobs_per_gpu(state)
         sharing_limits = {gpu_name: self._compute_sharing_limit(gpu_name) for gpu_name in self._sharing_limits}
         if has_changed or sharing_limits != self._sharing_limits:
@@ -162,11 +169,11 @@ class NodeCache:
             self.for_work.clear_rankings()
             self.for_reservations.clear_rankings()
 
-    def time(self, config: str) -> float:
+    def get_relative_gpu_time(self, config: str) -> float:
         """Return the GPU time that a config needs for its share, relative to other configs."""
         if config not in self._config_weights:
             return 1.0
-        gpu_range = self._gpu_ranges.get(board_size_class(config))
+        gpu_range = self._gpu_ranges.get(infer_board_size_class(config))
         if gpu_range is None:
             return 1.0
         return gpu_range.time
@@ -208,7 +215,7 @@ def _is_same_for_scheduling(a: Peer, b: Peer) -> bool:
 _caches: WeakKeyDictionary[State, NodeCache] = WeakKeyDictionary()
 
 
-def node_cache_for(state: State) -> NodeCache:
+def get_node_cache(state: State) -> NodeCache:
     """Return the node cache for a cluster state, creating it on first use."""
     nodes = _caches.get(state)
     if nodes is None:

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
 from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes
-from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, board_size_class
+from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, infer_board_size_class
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
 from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
 from statemachine.indexes.sorted_tuples import SortedTuples
@@ -67,10 +67,10 @@ class NodeRequirements(NamedTuple):
     needs: Needs
     #: Whether the item shares a GPU only if sharing was measured to increase throughput.
     is_sharing_measured: bool
-    #: The board size class (see `board_size_class`), or 0 if the item needs no GPU.
+    #: The board size class (see `infer_board_size_class`), or 0 if the item needs no GPU.
     board_size: int = 0
     #: The required programs that are missing on at least one node.
-    lacked: tuple[str, ...] = ()
+    missing_programs: tuple[str, ...] = ()
 
 
 def build_node_requirements(state: State, work_type: str, config: str, needs: Needs, template: str) -> NodeRequirements:
@@ -81,7 +81,7 @@ def build_node_requirements(state: State, work_type: str, config: str, needs: Ne
         work_type if has_own_rules else "",
         needs,
         is_sharing_measured,
-        board_size_class(config) if needs.gpus else 0,
+        infer_board_size_class(config) if needs.gpus else 0,
         programs_missing_on_nodes(state, template, config),
     )
 
@@ -132,9 +132,9 @@ class _OfferRanking:
 class OfferCache(Generic[D]):
     """Caches each node's offer for each demand. An offer is recomputed only after its node has changed."""
 
-    def __init__(self, look: OfferFunction[D], *, requires_all_nodes: bool = False) -> None:
-        self.look = look
-        #: Whether `best` returns a result only after all changed nodes have been evaluated.
+    def __init__(self, compute_offer: OfferFunction[D], *, requires_all_nodes: bool = False) -> None:
+        self.compute_offer = compute_offer
+        #: Whether `find_best_allocation` returns a result only after all changed nodes have been evaluated.
         self._requires_all_nodes = requires_all_nodes
         #: The schedulable nodes.
         self.peers: dict[str, Peer] = {}
@@ -174,7 +174,7 @@ class OfferCache(Generic[D]):
             del self._jobs[name]
             self._invalidate_node(name)
 
-    def jobs(self, name: str) -> Sequence[Job]:
+    def get_node_jobs(self, name: str) -> Sequence[Job]:
         """Return a node's jobs, including the changes planned in the current pass."""
         if name in self._planned:
             return self._planned[name]
@@ -185,7 +185,7 @@ class OfferCache(Generic[D]):
         self._planned[name] = jobs
         self._invalidate_node(name)
 
-    def avoided_nodes(self, state: State, item: Work) -> AvoidedNodes:
+    def get_avoided_nodes(self, state: State, item: Work) -> AvoidedNodes:
         """Return the nodes that a work item avoids in the current pass."""
         spec = item.spec
         key = spec.work_type, spec.config, spec.template, spec.needs
@@ -193,14 +193,14 @@ class OfferCache(Generic[D]):
             self._avoided[key] = find_avoided_nodes(state, spec, self.peers)
         return self._avoided[key]
 
-    def best(self, state: State, demand: D, item: Work) -> Allocation | None:
+    def find_best_allocation(self, state: State, demand: D, item: Work) -> Allocation | None:
         """Return the best allocation for a work item, or None if there is none.
 
         Nodes on which jobs fail to start come last, after those on which the item has already failed. Ties go to the
         node that stores the most inputs.
         """
         ranking = self._refresh_ranking(state, demand)
-        failure_counts, suspended = self.avoided_nodes(state, item)
+        failure_counts, suspended = self.get_avoided_nodes(state, item)
 
         def is_preferred(name: str) -> bool:
             return name not in failure_counts and name not in item.failed_on
@@ -253,8 +253,8 @@ class OfferCache(Generic[D]):
             if peer is None:
                 continue
             self._evaluations_left -= 1
-            jobs = self.jobs(name)
-            offer = self.look(state, demand, peer, jobs)
+            jobs = self.get_node_jobs(name)
+            offer = self.compute_offer(state, demand, peer, jobs)
             if offer is not None:
                 rank = rank_node(state, peer, jobs, offer)
                 ranking.offers[name] = rank, offer
@@ -286,7 +286,7 @@ def build_work_offer_function(
     def compute_offer(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         needs = demand.needs
         # The work type matters only for jobs that need whole GPUs.
-        if placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.lacked) is not None:
+        if placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.missing_programs) is not None:
             return None
         is_loaded = is_overloaded(peer)
         if not needs.gpus:
@@ -307,7 +307,7 @@ def build_work_offer_function(
         mismatch = dict.fromkeys(free_gpus, 0)
         gpu_range = get_gpu_range(demand.board_size)
         if gpu_range is not None:
-            mismatch = {uuid: gpu_range.distance_outside(power[uuid]) for uuid in free_gpus}
+            mismatch = {uuid: gpu_range.measure_distance_from_range(power[uuid]) for uuid in free_gpus}
         best_first = sorted(free_gpus, key=lambda uuid: (job_counts[uuid], mismatch[uuid], -power[uuid]))
         gpus = tuple(best_first[: needs.gpus])
 
@@ -321,7 +321,7 @@ def build_work_offer_function(
     return compute_offer
 
 
-def placeholder_job(state: State, item: Work, peer: str, gpus: tuple[str, ...]) -> Job:
+def build_placeholder_job(state: State, item: Work, peer: str, gpus: tuple[str, ...]) -> Job:
     """Build a placeholder job for a planned placement, so that the rest of the pass accounts for its resources."""
     return Job(
         job="",

@@ -27,13 +27,13 @@ from msgspec.structs import replace
 
 from executors.jobs.templates import seed_for_work
 from ringrift_cluster.scheduler import gang_selection
-from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
-from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.critical_path import BlockedResult, find_result_blocked_by_item
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
     NodeRequirements,
     build_node_requirements,
-    placeholder_job,
+    build_placeholder_job,
 )
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from ringrift_cluster.scheduler.training_placement import (
@@ -92,7 +92,7 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
         """Add a queue's next runnable item, if any, to the queue heads."""
         item = next(queues[queue_index], None)
         if item is not None:
-            heads.add(queue_index, item, on_gpu=plan.needs_gpu(item))
+            heads.add_head(queue_index, item, on_gpu=plan.needs_gpu(item))
 
     for queue_index in range(len(queues)):
         advance_queue(queue_index)
@@ -105,7 +105,7 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
             allocation = plan.find_best_allocation(item)
         if allocation is not None:
             for job in plan.place_or_reserve(item, allocation):
-                plan.balance.add(job)
+                plan.balance.charge_job(job)
         else:
             plan.record_blocked_item(item)
         advance_queue(queue_index)
@@ -128,7 +128,7 @@ def _pop_next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _PlacementCa
     """
 
     def pop_head() -> _PlacementCandidate | None:
-        head = heads.take()
+        head = heads.pop_most_urgent()
         if head is None:
             return None
         queue_index, item = head
@@ -148,7 +148,7 @@ def _pop_next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _PlacementCa
         candidate = deferred.pop(0)
         break
     for queue_index, item, _ in deferred:
-        heads.add(queue_index, item, on_gpu=plan.needs_gpu(item))
+        heads.add_head(queue_index, item, on_gpu=plan.needs_gpu(item))
     return candidate
 
 
@@ -159,10 +159,10 @@ class SchedulingPass:
         self.state = state
         self.commands: list[Command] = []
         #: The allocation of each item, in assignment order. If jobs must finish first, the allocation is a reservation.
-        self.given: dict[str, Allocation] = {}
-        nodes = node_cache_for(state)
+        self.allocations: dict[str, Allocation] = {}
+        nodes = get_node_cache(state)
         nodes.refresh(state, everywhere=everywhere)
-        self.balance = nodes.balance(state)
+        self.balance = nodes.build_fair_share_balance(state)
         self._offers = nodes.for_work
         self._reservation_offers = nodes.for_reservations
         #: The items that did not fit on any node, most urgent first.
@@ -202,15 +202,15 @@ class SchedulingPass:
             return False
         if not self._count_live_jobs(item.spec.work_type, item.spec.config):
             return False
-        return self.balance.place(item).first >= BlockedResult.TRAINING
+        return self.balance.get_urgency_ignoring_shares(item).critical_rank >= BlockedResult.TRAINING
 
     def may_overtake(self, item: Work, other: Work) -> bool:
         """Return whether a work item may be placed ahead of `other`: same type, equal urgency, and within its share."""
         work_type = item.spec.work_type
-        is_over_share = self.balance.configs[True, work_type].is_over(item.spec.config)
+        is_over_share = self.balance.configs[True, work_type].is_over_share(item.spec.config)
         if is_over_share or work_type != other.spec.work_type:
             return False
-        return self.balance.place(item) == self.balance.place(other)
+        return self.balance.get_urgency_ignoring_shares(item) == self.balance.get_urgency_ignoring_shares(other)
 
     def _count_live_jobs(self, work_type: str, config: str) -> int:
         return self._live_job_counts[work_type, config]
@@ -228,9 +228,9 @@ class SchedulingPass:
         if demand in unmet:
             return None
         if demand.needs.nodes == 1:
-            allocation = self._offers.best(self.state, demand, item)
+            allocation = self._offers.find_best_allocation(self.state, demand, item)
         else:
-            allocation = gang_selection.best_gang(self.state, self._offers, demand, item)
+            allocation = gang_selection.find_best_gang_allocation(self.state, self._offers, demand, item)
         if allocation is None:
             unmet.add(demand)
         return allocation
@@ -245,7 +245,7 @@ class SchedulingPass:
 
         Reserving this late costs nothing while the cluster is full or all items have the same size.
         """
-        assigned_count = len(self.given)
+        assigned_count = len(self.allocations)
         still_blocked = []
         for item in self._blocked_items:
             if needs_more_resources(self.state, item, small_item):
@@ -253,7 +253,7 @@ class SchedulingPass:
             else:
                 still_blocked.append(item)
         self._blocked_items = still_blocked
-        return len(self.given) > assigned_count
+        return len(self.allocations) > assigned_count
 
     def _reserve_resources(self, item: Work) -> None:
         """Reserve resources for a work item, unless no node could run it even when idle."""
@@ -261,19 +261,19 @@ class SchedulingPass:
         if self._reservation_attempts >= MAX_RESERVATIONS or not self.is_runnable(item):
             return
         if spec.work_type in EXCLUSIVE_TYPES:
-            for name in self.given:
+            for name in self.allocations:
                 other = state.work[name].spec
                 if other.work_type == spec.work_type and other.config == spec.config:
                     return
         self._reservation_attempts += 1
         assigned_nodes: list[str] = []
-        for assigned in self.given.values():
+        for assigned in self.allocations.values():
             assigned_nodes.extend(part.peer.peer for part in assigned.parts)
         for node in dict.fromkeys(assigned_nodes):
-            self._reservation_offers.set_planned_jobs(node, self._offers.jobs(node))
+            self._reservation_offers.set_planned_jobs(node, self._offers.get_node_jobs(node))
         missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
         demand = ReservationDemand(
-            spec.work_type, state.resource_needs(spec), waits=True, lacked=missing_programs, preempts=False
+            spec.work_type, state.resource_needs(spec), waits=True, missing_programs=missing_programs, preempts=False
         )
         allocation = find_best_reservation(state, self._reservation_offers, demand, item)
         if allocation is not None:
@@ -283,13 +283,13 @@ class SchedulingPass:
         """Place a work item, or reserve its allocation until the jobs that occupy it have finished."""
         jobs = []
         for part in allocation.parts:
-            job = placeholder_job(self.state, item, part.peer.peer, part.gpus)
-            self._offers.set_planned_jobs(job.peer, [*self._offers.jobs(job.peer), job])
+            job = build_placeholder_job(self.state, item, part.peer.peer, part.gpus)
+            self._offers.set_planned_jobs(job.peer, [*self._offers.get_node_jobs(job.peer), job])
             jobs.append(job)
-        self.given[item.work] = allocation
+        self.allocations[item.work] = allocation
         if not allocation.jobs:
             self._live_job_counts[item.spec.work_type, item.spec.config] += 1
-            self.commands.append(gang_selection.placement_command(item, allocation))
+            self.commands.append(gang_selection.build_placement_command(item, allocation))
         return jobs
 
 
@@ -319,7 +319,7 @@ class _QueueScan:
         if head is None:
             return items
         # Aging never moves an item ahead of one that blocks a gating decision or the next model.
-        if result_blocked_by(self._pass.state, head) <= BlockedResult.MODEL:
+        if find_result_blocked_by_item(self._pass.state, head) <= BlockedResult.MODEL:
             return chain((head,), items)
 
         aged_item = None

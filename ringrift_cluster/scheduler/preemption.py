@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.training_placement import is_preemptible, is_training_overdue, reserve_training
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
@@ -15,9 +15,9 @@ def preempt_selfplay(state: State) -> list[Command]:
     """Stop the self-play jobs that occupy the resources reserved for each overdue training job."""
     if not _has_overdue_training(state):
         return []
-    nodes = node_cache_for(state)
+    nodes = get_node_cache(state)
     nodes.refresh(state)
-    balance = nodes.balance(state)
+    balance = nodes.build_fair_share_balance(state)
     commands: list[Command] = []
     for item, allocation in reserve_training(state, nodes.for_reservations, balance):
         if not is_training_overdue(state, item):

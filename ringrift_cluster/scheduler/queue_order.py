@@ -1,7 +1,7 @@
 """Chooses the next work item from the heads of all queues.
 
-Items are ordered by `FairShareBalance.urgency`. A placement changes only the rank of its own queue, and occasionally
-the ranks of queues that were over their share, so the cost stays low even with hundreds of configs.
+Items are ordered by `FairShareBalance.compute_sort_key`. A placement changes only the rank of its own queue, and
+occasionally the ranks of queues that were over their share, so the cost stays low even with hundreds of configs.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from heapq import heapify, heappop, heappush
 
-from ringrift_cluster.scheduler.critical_path import BlockedResult, gating_work_expected
+from ringrift_cluster.scheduler.critical_path import BlockedResult, is_gating_work_expected
 from ringrift_cluster.scheduler.fair_share import FairShareBalance, ShareTracker, UrgencyKey
 from statemachine.schema.work import Work
 
@@ -25,24 +25,24 @@ class QueueHeads:
         self._heads_by_type: dict[tuple[bool, str], _WorkTypeQueueHeads] = {}
         #: If a gating evaluation is about to be queued, less urgent items are held so that they do not take its
         #: resources.
-        self._hold_for_gating = gating_work_expected(balance.state)
+        self._hold_for_gating = is_gating_work_expected(balance.state)
 
-    def add(self, queue_index: int, item: Work, *, on_gpu: bool) -> None:
+    def add_head(self, queue_index: int, item: Work, *, on_gpu: bool) -> None:
         """Add the new head of a queue. The queue's earlier placements must already be charged to the balance."""
         key = on_gpu, item.spec.work_type
         heads = self._heads_by_type.get(key)
         if heads is None:
             heads = self._heads_by_type[key] = _WorkTypeQueueHeads(self._balance.configs[key])
-        heads.add_head(queue_index, item, self._balance.place(item))
+        heads.add_head(queue_index, item, self._balance.get_urgency_ignoring_shares(item))
 
-    def take(self) -> tuple[int, Work] | None:
+    def pop_most_urgent(self) -> tuple[int, Work] | None:
         """Remove and return the queue index and work item of the most urgent queue head."""
         best_key: tuple[float, ...] = ()
         best_heads: _WorkTypeQueueHeads | None = None
         for (on_gpu, _), heads in self._heads_by_type.items():
             if not heads.items:
                 continue
-            sort_key = self._balance.urgency(heads.peek_most_urgent(), on_gpu=on_gpu)
+            sort_key = self._balance.compute_sort_key(heads.peek_most_urgent(), on_gpu=on_gpu)
             if best_heads is None or sort_key < best_key:
                 best_key, best_heads = sort_key, heads
         if best_heads is None:
@@ -90,15 +90,15 @@ class _WorkTypeQueueHeads:
         item = self.items[queue_index]
         urgency = self._urgencies[queue_index]
         config = item.spec.config
-        is_over_share = self._tracker.is_over(config)
+        is_over_share = self._tracker.is_over_share(config)
         if is_over_share:
             threshold = self._tracker.get_threshold_to_be_within_share(config)
             self._rebuild_threshold = min(self._rebuild_threshold, threshold)
         return (
-            urgency.first,
+            urgency.critical_rank,
             is_over_share,
             urgency.negated_priority,
-            urgency.waits,
+            urgency.blocked_result,
             self._tracker.get_usage_per_weight(config),
             item.seq,
             queue_index,

@@ -22,7 +22,7 @@ def mean_games_per_job(state: State) -> dict[str, float]:
     return {key: sum(counts) / len(counts) for key, counts in games.items()}
 
 
-def selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games_per_job: float) -> float:
+def compute_selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games_per_job: float) -> float:
     """Return the maximum number of unfinished self-play items before training must consume the games already played.
 
     The limit is at most 1 while all self-play jobs fail, and 0 once the config has reached its target rating.

@@ -20,10 +20,10 @@ from itertools import islice
 from typing import NamedTuple
 
 from ringrift_cluster.scheduler import gang_selection
-from ringrift_cluster.scheduler.critical_path import BlockedResult, result_blocked_by
+from ringrift_cluster.scheduler.critical_path import BlockedResult, find_result_blocked_by_item
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
-from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, placeholder_job
+from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, build_placeholder_job
 from statemachine.feature_levels import GANGS
 from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Desired, Job
@@ -59,7 +59,7 @@ class ReservationDemand(NamedTuple):
     needs: Needs
     waits: bool
     #: The required programs that are missing on at least one node.
-    lacked: tuple[str, ...] = ()
+    missing_programs: tuple[str, ...] = ()
     #: If true, the item displaces only self-play jobs, which may be stopped. If false, it waits for jobs of any type.
     preempts: bool = True
 
@@ -86,7 +86,7 @@ def reserve_training(
             if (needs, missing_programs) in unmet or not item.spec.template:
                 continue
             is_over_share = balance.is_work_type_over_share(work_type, on_gpu=needs.gpus > 0)
-            if is_over_share and result_blocked_by(state, item) is not BlockedResult.MODEL:
+            if is_over_share and find_result_blocked_by_item(state, item) is not BlockedResult.MODEL:
                 continue
             if not _is_ready_to_run(state, item, is_unavailable):
                 continue
@@ -118,8 +118,8 @@ def find_best_reservation(
     If a gang must wait for running jobs, no other gang gets a reservation on its network in this pass.
     """
     if demand.needs.nodes == 1:
-        return offers.best(state, demand, item)
-    allocation = gang_selection.best_gang(state, offers, demand, item)
+        return offers.find_best_allocation(state, demand, item)
+    allocation = gang_selection.find_best_gang_allocation(state, offers, demand, item)
     if allocation is not None and allocation.jobs:
         offers.reserved_networks.add(gang_network(allocation.peer))
     return allocation
@@ -132,10 +132,10 @@ def _plan_reservation(
         node = part.peer.peer
         # A gang may wait for hours. Its awaited jobs stay in the plan, so that their resources do not appear free.
         displaced = set() if allocation.gang else {job.job for job in part.jobs}
-        planned = placeholder_job(state, item, node, part.gpus)
-        remaining_jobs = [job for job in offers.jobs(node) if job.job not in displaced]
+        planned = build_placeholder_job(state, item, node, part.gpus)
+        remaining_jobs = [job for job in offers.get_node_jobs(node) if job.job not in displaced]
         offers.set_planned_jobs(node, [*remaining_jobs, planned])
-        balance.add(planned)
+        balance.charge_job(planned)
 
 
 def _reserve_starving_gangs(
@@ -150,12 +150,14 @@ def _reserve_starving_gangs(
         spec = item.spec
         needs = state.resource_needs(spec)
         missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
-        demand = ReservationDemand(spec.work_type, needs, waits=False, lacked=missing_programs, preempts=False)
+        demand = ReservationDemand(
+            spec.work_type, needs, waits=False, missing_programs=missing_programs, preempts=False
+        )
         if demand in unmet or (spec.work_type, spec.config) in exclusive_queues:
             continue
         # Without this limit, a long queue of gangs would keep all other work off their network.
         is_over_share = balance.is_queue_over_share(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
-        if is_over_share and result_blocked_by(state, item) is not BlockedResult.MODEL:
+        if is_over_share and find_result_blocked_by_item(state, item) is not BlockedResult.MODEL:
             continue
         if not _is_ready_to_run(state, item, is_unavailable):
             continue
@@ -227,7 +229,7 @@ def needs_more_resources(state: State, large: Work, small: Work) -> bool:
     return needs_whole_gpu(large.spec.work_type, large_needs) or large_needs.vram_bytes > small_needs.vram_bytes
 
 
-def reservation_offer(
+def compute_reservation_offer(
     state: State, demand: ReservationDemand, peer: Peer, node_jobs: Sequence[Job]
 ) -> NodeOffer | None:
     """Return a node's best GPUs and the jobs that must finish first, or None if the item would still not fit."""
@@ -240,7 +242,10 @@ def reservation_offer(
             displaceable.append(job)
         else:
             remaining.append(job)
-    if placement_obstacle(peer, demand.work_type, demand.needs, remaining, state.limits, demand.lacked) is not None:
+    if (
+        placement_obstacle(peer, demand.work_type, demand.needs, remaining, state.limits, demand.missing_programs)
+        is not None
+    ):
         return None
     free_gpus = []
     if demand.needs.gpus:

@@ -18,7 +18,7 @@ MAX_MODELS = 32
 STANDARD_ERRORS = 3
 
 
-class Comparison(NamedTuple):
+class ChampionHeadToHead(NamedTuple):
     """A champion's results against an earlier champion."""
 
     model: Model
@@ -36,7 +36,9 @@ class Comparison(NamedTuple):
         return self.lost > self.won and (self.lost - self.won) ** 2 >= STANDARD_ERRORS**2 * (self.won + self.lost)
 
 
-def review_ungated_champions(state: State, key: str, config: GameConfig) -> tuple[Comparison | None, Comparison | None]:
+def review_ungated_champions(
+    state: State, key: str, config: GameConfig
+) -> tuple[ChampionHeadToHead | None, ChampionHeadToHead | None]:
     """Return the comparison that the current champion has to play, and the regression that is still unresolved.
 
     A champion is compared with its predecessor. After a regression, later champions are compared with the model from
@@ -60,11 +62,11 @@ def review_ungated_champions(state: State, key: str, config: GameConfig) -> tupl
 
 def _collect_head_to_head_results(
     state: State, key: str, config: GameConfig, model: Model, reference: Model
-) -> Comparison:
+) -> ChampionHeadToHead:
     player = f"{model.digest}@{config.gate.harness}"
     opponent = f"{reference.digest}@{config.gate.harness}"
     standing = state.standings.get(pair_key(state.index.root_config(key), player, opponent))
     won, drawn, lost = wins_draws_losses(standing.tally if standing is not None else ())
     if standing is not None and standing.a != player:
         won, lost = lost, won
-    return Comparison(model, reference, won, drawn, lost)
+    return ChampionHeadToHead(model, reference, won, drawn, lost)

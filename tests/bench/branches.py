@@ -25,7 +25,11 @@ from random import Random
 from statistics import fmean, stdev
 
 from executors.workloads import games, players
-from ringrift_cluster.controllers.experiments.comparison import SCORED_FRACTION, compare_settings, final_mean_elo
+from ringrift_cluster.controllers.experiments.comparison import (
+    SCORED_FRACTION,
+    average_elo_over_end_of_run,
+    compare_settings,
+)
 from tests.bench import matches, strength
 
 MINUTES = 10
@@ -70,7 +74,7 @@ def read(folder: Path) -> None:
     found: dict[str, list[float]] = {}
     for run, models in runs.items():
         line = [(float(model.stem), elo[model]) for model in models if model in elo]
-        number = final_mean_elo(line, 0, 60 * MINUTES)
+        number = average_elo_over_end_of_run(line, 0, 60 * MINUTES)
         assert number is not None
         found.setdefault(run.name.partition("-")[0], []).append(number)
     for name, numbers in found.items():

@@ -21,7 +21,7 @@ from statistics import fmean
 from executors.workloads.shards import Positions
 from ringrift_cluster.controllers.experiments.population_rules import (
     choose_member_replacement,
-    games_of_round,
+    count_round_games_per_member,
     initial_values,
     mutate_setting_value,
     parse_setting_range,
@@ -76,7 +76,7 @@ def main() -> None:
 
 def _round(members: Mapping[str, Learner], seed: int) -> dict[str, tuple[float, float]]:
     """Play the members against each other and return each member's rating and its error."""
-    groups = games_of_round(SIZE) // (SIZE - 1) // 2
+    groups = count_round_games_per_member(SIZE) // (SIZE - 1) // 2
     nets = {name: member.playing() for name, member in members.items()}
     met = [matches.play((a, b), (nets[a], nets[b]), groups, seed) for a, b in combinations(members, 2)]
     ratings = {row.participant: (row.elo, row.stderr) for row in matches.rated(met)}

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.work_items import with_upstream_inputs
+from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob
@@ -80,9 +80,7 @@ def _queue_chain(state: State, rng: random.Random) -> Iterator[Command]:
         else:
             command = replace(command, params={**params, TRAINING_ITEM: training})
         selection = rng.choice(("*", "*", "*rows" if number == 1 else "*model"))
-        yield with_upstream_inputs(
-            command, Take("data", names[number - 1]), Take("data-", names[number - 1], selection)
-        )
+        yield add_upstream_inputs(command, Take("data", names[number - 1]), Take("data-", names[number - 1], selection))
     yield add_work(f"{training}-match", "evaluation", CONFIG, ttl_ms=30_000)
 
 

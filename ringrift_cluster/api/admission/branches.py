@@ -164,7 +164,7 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
         unknown = min(unknown_templates)
         text = f"the setting template/{unknown} does not exist{known_names_hint(unknown, state.templates())}"
         raise Problem(Code.NOT_FOUND, text)
-    if error_message := work_defaults.stage_problem(state, changed):
+    if error_message := work_defaults.describe_invalid_stage_params(state, changed):
         raise Problem(Code.INVALID, error_message)
     return changes
 

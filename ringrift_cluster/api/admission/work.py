@@ -14,7 +14,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.feature_levels import level_required_message
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.controllers import work_defaults
-from ringrift_cluster.controllers.work_items import with_upstream_inputs
+from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from ringrift_cluster.protocol.base import View, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import NewItems, NewWork
@@ -98,7 +98,7 @@ def build_add_work_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
         unique=item.unique,
         at_ms=at_ms,
     )
-    return with_upstream_inputs(command, *takes) if takes else command
+    return add_upstream_inputs(command, *takes) if takes else command
 
 
 def apply_config_defaults(state: State | None, command: AddWork) -> AddWork:
@@ -168,7 +168,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
         return ""
     if not name:
         # Other items that cannot run their stage's template are left to external workers, which never join a gang.
-        missing_values = work_defaults.missing_for_stage(state, command) if command.asks_for_gang else ""
+        missing_values = work_defaults.describe_missing_stage_arguments(state, command) if command.asks_for_gang else ""
         advice = "add them with --input NAME=VALUE or --param NAME=VALUE"
         return f"the item needs several nodes, but is missing {missing_values}; {advice}" if missing_values else ""
     if template is None:
@@ -216,7 +216,7 @@ class ItemWarningBuilder:
         # At feature level 3, an item with a missing dependency would have been rejected.
         notes = [f"the item depends on {name!r}, which does not exist" for name in missing[:1]]
         if not command.template:
-            notes.append(work_defaults.external_worker_note(state, command))
+            notes.append(work_defaults.explain_wait_for_external_worker(state, command))
         template = state.template(command.template)
         if template is not None:
             names = templates.used_parameter_names(template)
@@ -228,4 +228,4 @@ class ItemWarningBuilder:
                 notes.append(
                     f"template {command.template!r} does not use {name}, so it is passed only in spec.json{suggestions}"
                 )
-        return "; ".join([*notes, *work_defaults.typo_warnings(state, command)])
+        return "; ".join([*notes, *work_defaults.list_typo_warnings(state, command)])

@@ -28,7 +28,7 @@ from ringrift_cluster.api.sprt_views import (
     count_game_groups_by_score,
     list_recorded_matches,
 )
-from ringrift_cluster.controllers.evaluation.pairings import match_evaluations
+from ringrift_cluster.controllers.evaluation.pairings import list_evaluations_of_match
 from ringrift_cluster.protocol.abtests import (
     DEFAULT_ELO,
     AbTest,
@@ -166,7 +166,7 @@ async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbT
 def _sum_non_score_counts(state: State, test: str) -> dict[str, int]:
     """Sum the counts of a test's completed evaluations, except for those that describe the score."""
     totals: Counter[str] = Counter()
-    for item in match_evaluations(state, f"{test}/{TEST}"):
+    for item in list_evaluations_of_match(state, f"{test}/{TEST}"):
         totals.update(item.counts if item.status is WorkStatus.COMPLETED else {})
     return {name: totals[name] for name in sorted(totals.keys() - {"games", "groups", "wins", "draws", "losses"})}
 

@@ -103,7 +103,7 @@ def _build_branch_view(family: ConfigFamily, group: RunGroup, pool: RatingPool) 
         runs=[_build_run_view(family, run) for run in group.runs],
         readings=[build_response(BranchReading, reading, reading.comparison) for reading in comparisons],
         next=next_step,
-        population=population_history.round_history(population) if population is not None else None,
+        population=population_history.build_round_history(population) if population is not None else None,
     )
 
 
@@ -115,7 +115,7 @@ def _build_run_view(family: ConfigFamily, branch: Branch) -> BranchRun:
         branch,
         spec,
         status=str(branch.status),
-        reason=branch.reason or family.troubles.get(branch.branch, ""),
+        reason=branch.reason or family.stall_reasons.get(branch.branch, ""),
         differences=family.differences[branch.branch],
         gpu_hours=(standing.spent.machine_ms - branch.start.machine_ms) / HOUR_MS,
         promised_gpu_hours=spec.machine_ms / HOUR_MS,
@@ -160,7 +160,8 @@ async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> Po
     return PopulationStarted(
         population=command.population,
         members={
-            member.branch: population_history.varied_values(command.vary, member.changes) for member in command.members
+            member.branch: population_history.format_varied_settings(command.vary, member.changes)
+            for member in command.members
         },
         gpu_hours=body.gpu_hours,
         repeat="repeat" in outcome.result,
@@ -232,7 +233,7 @@ def _select_run(state: State, body: BranchChange) -> str:
     population = state.populations.get(f"{body.parent}.{body.name}")
     if population is not None:
         taken_over = next((run.branch for run in runs if run.taken_over is not None), "")
-        if strongest := taken_over or population_history.round_history(population).strongest:
+        if strongest := taken_over or population_history.build_round_history(population).strongest:
             return strongest
         raise Problem(
             Code.CONFLICT,

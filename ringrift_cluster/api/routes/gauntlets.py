@@ -52,7 +52,7 @@ router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 
 def _read_calibration_sample(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
     config = state.config(gauntlet.spec.config)
-    calibrated = calibration.read(state, config, gauntlet) if config else None
+    calibrated = calibration.compute_seat_calibration(state, config, gauntlet) if config else None
     return calibrated.self_play_sample if calibrated else None
 
 

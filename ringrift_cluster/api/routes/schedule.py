@@ -24,17 +24,17 @@ from ringrift_cluster.protocol.schedule import (
     OfWork,
     Schedule,
 )
-from ringrift_cluster.scheduler.curriculum import LearningProgress, learning_progress
+from ringrift_cluster.scheduler.curriculum import LearningProgress, estimate_learning_progress
 from ringrift_cluster.scheduler.fair_share import (
     ConfigPriority,
     FairShareBalance,
     RunningJobUsage,
     ShareTracker,
-    config_priorities,
-    config_shares,
+    compute_config_priorities,
+    compute_config_shares,
 )
 from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, target_jobs_per_node
-from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine.accounting import speeds
 from statemachine.alarms.failing import find_selfplay_failures
 from statemachine.evaluation.elo import target_reached_reason
@@ -71,22 +71,27 @@ def build_schedule(state: State) -> Schedule:
     """Build the response to `GET /schedule`."""
     jobs = [state.jobs[job] for names in state.index.live_jobs.values() for job in names]
     progress_by_config = {
-        key: learning_progress(state, key) for key, config in state.configs().items() if config.enabled
+        key: estimate_learning_progress(state, key) for key, config in state.configs().items() if config.enabled
     }
-    priority_by_config = config_priorities(state, progress_by_config)
-    nodes = node_cache_for(state)
+    priority_by_config = compute_config_priorities(state, progress_by_config)
+    nodes = get_node_cache(state)
     nodes.refresh(state)
-    balance = FairShareBalance(state, RunningJobUsage(jobs), config_shares(priority_by_config))
+    balance = FairShareBalance(state, RunningJobUsage(jobs), compute_config_shares(priority_by_config))
     max_jobs = max_jobs_per_gpu(state)
     return Schedule(
         kinds=[
             KindShare(
-                kind, "gpu" if on_gpu else "cpu", round(kinds.wanted(kind), 4), _fraction_of_total_usage(used, kinds)
+                kind,
+                "gpu" if on_gpu else "cpu",
+                round(kinds.get_target_fraction(kind), 4),
+                _fraction_of_total_usage(used, kinds),
             )
             for on_gpu, kinds in balance.types.items()
             for kind, used in sorted(kinds.used.items())
         ],
-        configs=_build_config_shares(state, balance, progress_by_config, priority_by_config, nodes.time),
+        configs=_build_config_shares(
+            state, balance, progress_by_config, priority_by_config, nodes.get_relative_gpu_time
+        ),
         nodes=_compute_node_job_targets(state),
         jobs_per_gpu={
             name: min(max_jobs(name), state.limits.jobs_per_gpu)
@@ -115,7 +120,7 @@ def _build_config_shares(
     priority_by_config: Mapping[str, ConfigPriority],
     time: Callable[[str], float],
 ) -> list[ConfigShare]:
-    target_shares = config_shares(priority_by_config)
+    target_shares = compute_config_shares(priority_by_config)
     target_total = sum(target_shares.values())
     usage = Counter[str]()
     for (_, kind), configs in balance.configs.items():

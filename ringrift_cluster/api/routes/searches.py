@@ -22,7 +22,11 @@ from ringrift_cluster.api.writes import choose_resource_id, commit_command
 from ringrift_cluster.controllers.evaluation.pairings import games_per_group
 from ringrift_cluster.controllers.experiments.comparison import t_quantile
 from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
-from ringrift_cluster.controllers.experiments.searches import SCORE, evaluation_params, weights_export_item_name
+from ringrift_cluster.controllers.experiments.searches import (
+    SCORE,
+    build_candidate_evaluation_params,
+    weights_export_item_name,
+)
 from ringrift_cluster.protocol.base import Outcome, build_response, param_to_string
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ranges import range_to_dimension
@@ -146,7 +150,8 @@ async def _check_evaluation(call: RequestContext, search: StartSearch) -> None:
     item = search.evaluation
     sample_params = {parameter.name: parameter.choices[0] if parameter.choices else "0" for parameter in search.space}
     if errors := await find_template_errors(
-        call, [apply_config_defaults(state, replace(item, params=evaluation_params(item, sample_params)))]
+        call,
+        [apply_config_defaults(state, replace(item, params=build_candidate_evaluation_params(item, sample_params)))],
     ):
         raise Problem(Code.INVALID, errors[0])
 

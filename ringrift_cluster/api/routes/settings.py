@@ -140,7 +140,7 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
             raise Problem(Code.INVALID, f"setting {name}: {error}") from None
     if isinstance(decoded, GameConfig):
         config = decoded
-        if reason := await read_state(call, lambda state: work_defaults.stage_problem(state, config)):
+        if reason := await read_state(call, lambda state: work_defaults.describe_invalid_stage_params(state, config)):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
     if isinstance(decoded, ProjectVersions):
         project, project_versions = name.partition("/")[2], decoded

@@ -8,7 +8,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
-from ringrift_cluster.controllers.training.state import model_to_continue
+from ringrift_cluster.controllers.training.state import find_model_to_continue_training
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_running_match_plans
@@ -73,7 +73,7 @@ def _list_optional_artifacts(state: State) -> Iterator[tuple[str, str]]:
 
 def _list_training_state_artifacts(state: State, config: str) -> Iterator[tuple[str, str]]:
     """Yield digest and role of the states from which a config's next training job and its new branches start."""
-    if (continued := model_to_continue(state, config)) is not None:
+    if (continued := find_model_to_continue_training(state, config)) is not None:
         yield continued.state or "", f"training state of {config}"
         yield continued.digest, f"model of the training state of {config}"
     if (champion := state.models.get(queries.champion_digest(state, config))) is not None:

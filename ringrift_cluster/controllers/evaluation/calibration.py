@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from ringrift_cluster.controllers.evaluation.pairings import Pairing, next_evaluations
-from ringrift_cluster.controllers.work_items import numbered_items
+from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next_evaluation_items
+from ringrift_cluster.controllers.work_items import list_numbered_items_and_next_names
 from statemachine.commands.work import AddWork
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.evaluation.validations import CALIBRATION_PREFIX
@@ -47,7 +47,7 @@ class Calibration(Struct, frozen=True):
         return [explanation for explanation in explanations if explanation]
 
 
-def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None:
+def compute_seat_calibration(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None:
     """Return the calibration of a gating match, or None if the match does not need calibration."""
     template_name = config.gate.stage.template
     template = state.template(template_name)
@@ -62,7 +62,7 @@ def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None
     version = setting.version if setting else 0
     player, _, harness = test.spec.opponent.partition("@")
     stem = f"{CALIBRATION_PREFIX}{test.spec.config}-{player[:12]}-{harness}-v{version}"
-    items, _ = numbered_items(state, stem)
+    items, _ = list_numbered_items_and_next_names(state, stem)
     wins = draws = losses = 0
     for item in items:
         if item.status is WorkStatus.COMPLETED:
@@ -79,9 +79,9 @@ def build_calibration_evaluations(state: State, test: Gauntlet, calibration: Cal
     """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
     unfinished = [item for item in calibration.items if item.finished_at_ms == 0]
-    _, names = numbered_items(state, calibration.stem, IN_FLIGHT - len(unfinished))
+    _, names = list_numbered_items_and_next_names(state, calibration.stem, IN_FLIGHT - len(unfinished))
     pairing = Pairing(test.spec.config, player, player, calibration.missing_games)
-    return next_evaluations(state, pairing, names, unfinished)
+    return build_next_evaluation_items(state, pairing, names, unfinished)
 
 
 def _explain_missing_result(item: Work) -> str:

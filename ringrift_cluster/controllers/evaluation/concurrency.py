@@ -10,8 +10,8 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from ringrift_cluster.controllers.evaluation.pairings import games_per_group, unfinished_group_count
-from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.controllers.evaluation.pairings import count_unfinished_game_groups, games_per_group
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine.accounting import speeds
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.evaluation.sprt import Sprt
@@ -33,30 +33,30 @@ ASSUMED_GAMES_PER_HOUR = 120
 MIN_PENDING, RUNNING_PER_PENDING = 32, 8
 
 
-def full_job_games(config: GameConfig) -> int:
+def count_games_in_full_job(config: GameConfig) -> int:
     """Return the number of games in an evaluation job that has not been shortened."""
     return config.gate.groups_per_job * games_per_group(config)
 
 
-def sprt_games_in_flight(test: Sprt, sample: ScoreSample) -> int:
+def compute_sprt_max_games_in_flight(test: Sprt, sample: ScoreSample) -> int:
     """Return how many games of an SPRT may be queued or running."""
     played_games = sample.count * sample.group_games
     expected_games = min(played_games + test.expected_remaining_games(sample), MAX_EXPECTED_GAMES)
     return max(played_games, expected_games) * IN_FLIGHT_PERCENT // 100
 
 
-def groups_per_job(state: State, key: str, config: GameConfig, games_in_flight: int) -> int:
+def choose_game_groups_per_job(state: State, key: str, config: GameConfig, games_in_flight: int) -> int:
     """Return the number of game groups per job with which `games_in_flight` games fill the cluster.
 
     A GPU job is never shortened, because it plays its games in batches and would take almost as long with fewer.
     """
     gate = config.gate
     needs = state.resource_needs(gate.stage)
-    if needs.gpus or "games" in gate.stage.params or games_in_flight <= MIN_FULL_JOBS * full_job_games(config):
+    if needs.gpus or "games" in gate.stage.params or games_in_flight <= MIN_FULL_JOBS * count_games_in_full_job(config):
         return gate.groups_per_job
-    nodes = node_cache_for(state)
+    nodes = get_node_cache(state)
     nodes.refresh(state)
-    slots = nodes.target_jobs(state, needs)
+    slots = nodes.count_selfplay_job_capacity(state, needs)
     job_count = max(slots + slots // RUNNING_PER_PENDING, 1)
     group_games = games_per_group(config)
     groups_to_fill_cluster = games_in_flight // (job_count * group_games)
@@ -74,7 +74,7 @@ def _estimate_games_per_hour(state: State, key: str) -> int:
     return speeds.median_games_per_hour(latest_record)
 
 
-def free_queue_places(items: Sequence[Work]) -> int:
+def count_free_queue_places(items: Sequence[Work]) -> int:
     """Return how many more pending jobs a test with these unfinished evaluations may have."""
     pending_count = sum(item.status is WorkStatus.PENDING for item in items)
     running_count = len(items) - pending_count
@@ -82,13 +82,15 @@ def free_queue_places(items: Sequence[Work]) -> int:
     return max_pending - pending_count
 
 
-def jobs_within_limit(config: GameConfig, items: Sequence[Work], games_in_flight: int, groups: int) -> int:
+def count_jobs_addable_within_limit(
+    config: GameConfig, items: Sequence[Work], games_in_flight: int, groups: int
+) -> int:
     """Return how many jobs of `groups` groups can be added to `items` without exceeding `games_in_flight` games."""
-    free_groups = games_in_flight // games_per_group(config) - unfinished_group_count(items)
+    free_groups = games_in_flight // games_per_group(config) - count_unfinished_game_groups(items)
     return free_groups // groups
 
 
-def tolerated_failures(items: Sequence[Work], minimum: int) -> int:
+def count_tolerated_failures(items: Sequence[Work], minimum: int) -> int:
     """Return how many of a test's evaluations may fail permanently: `minimum`, or 1 per 100 completed evaluations."""
     completed_count = sum(item.status is WorkStatus.COMPLETED for item in items)
     return max(minimum, completed_count // 100)

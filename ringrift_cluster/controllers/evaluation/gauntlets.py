@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation import calibration, concurrency
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
-    active_evaluations,
+    build_next_evaluation_items,
+    generate_next_evaluation_names,
     is_on_unreachable_node,
-    match_evaluations,
-    next_evaluation_names,
-    next_evaluations,
+    list_active_evaluations,
+    list_evaluations_of_match,
     rated_player_name,
     rating_game_priority,
 )
@@ -54,7 +54,7 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
 
     If `urgent` is false, the evaluations run one at a time at the priority of rating games.
     """
-    seat_calibration = calibration.read(state, config, test)
+    seat_calibration = calibration.compute_seat_calibration(state, config, test)
     sprt_result = sprt.evaluate_sprt(test, seat_calibration.self_play_sample if seat_calibration else None)
     is_calibrating = seat_calibration is not None and seat_calibration.missing_games > 0
     if is_calibrating or not sprt_result.verdict:
@@ -111,8 +111,8 @@ def _describe_lost_player(state: State, test: Gauntlet) -> str:
 
 def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
     spec = test.spec
-    items = match_evaluations(state, spec.gauntlet)
-    tolerated_count = concurrency.tolerated_failures(items, MAX_FAILED_EVALUATIONS)
+    items = list_evaluations_of_match(state, spec.gauntlet)
+    tolerated_count = concurrency.count_tolerated_failures(items, MAX_FAILED_EVALUATIONS)
     if failed_tests_of(state.models[spec.candidate]):
         tolerated_count = 0
     failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled_early(item)]
@@ -126,15 +126,15 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     )
     if urgent:
         return [*_build_gating_evaluations(state, config, test, pairing)]
-    active_items = active_evaluations(state, spec.gauntlet)
-    names = next_evaluation_names(state, spec.gauntlet, 1 - len(active_items))
-    return [*next_evaluations(state, pairing, names, active_items)]
+    active_items = list_active_evaluations(state, spec.gauntlet)
+    names = generate_next_evaluation_names(state, spec.gauntlet, 1 - len(active_items))
+    return [*build_next_evaluation_items(state, pairing, names, active_items)]
 
 
-def gating_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
+def compute_gating_max_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
     """Return how many games of a gating match may be queued or running."""
-    job_games = concurrency.full_job_games(config)
-    sprt_limit = concurrency.sprt_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test))
+    job_games = concurrency.count_games_in_full_job(config)
+    sprt_limit = concurrency.compute_sprt_max_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test))
     jobs_for_min_games = math.ceil(test.spec.floor_games / job_games)
     guaranteed_jobs = max(MIN_GATING_JOBS, jobs_for_min_games)
     return max(sprt_limit, guaranteed_jobs * job_games)
@@ -143,11 +143,11 @@ def gating_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
 def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, pairing: Pairing) -> list[AddWork]:
     """Return the evaluations that bring a gating match up to its limit, and the missing successors."""
     spec = test.spec
-    games_in_flight = gating_games_in_flight(config, test)
-    groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, spec.cap_games))
+    games_in_flight = compute_gating_max_games_in_flight(config, test)
+    groups = concurrency.choose_game_groups_per_job(state, spec.config, config, min(games_in_flight, spec.cap_games))
     ready_items = []
     successors = {}
-    for item in active_evaluations(state, spec.gauntlet):
+    for item in list_active_evaluations(state, spec.gauntlet):
         predecessor = state.work.get(item.spec.depends_on[0]) if item.spec.depends_on else None
         if predecessor is None or predecessor.status not in OPEN_WORK:
             ready_items.append(item)
@@ -155,8 +155,8 @@ def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, 
             successors[predecessor.work] = item
 
     # The number of jobs that can be added is negative if the limit has fallen.
-    addable_jobs = concurrency.jobs_within_limit(config, ready_items, games_in_flight, groups)
-    independent_count = min(addable_jobs, concurrency.free_queue_places(ready_items))
+    addable_jobs = concurrency.count_jobs_addable_within_limit(config, ready_items, games_in_flight, groups)
+    independent_count = min(addable_jobs, concurrency.count_free_queue_places(ready_items))
     dependencies: list[tuple[str, ...]] = [()] * independent_count
     if state.cluster.supports(STRICT_DEPENDENCIES):
         running = [item.work for item in ready_items if item.status in LIVE_WORK and item.work not in successors]
@@ -165,9 +165,9 @@ def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, 
         successor_count = max(min(len(running) + addable_jobs, queue_places), 0)
         dependencies += [(name,) for name in running[:successor_count]]
 
-    names = next_evaluation_names(state, spec.gauntlet, len(dependencies))
+    names = generate_next_evaluation_names(state, spec.gauntlet, len(dependencies))
     existing_items = [*ready_items, *successors.values()]
-    new_items = next_evaluations(state, replace(pairing, groups=groups), names, existing_items)
+    new_items = build_next_evaluation_items(state, replace(pairing, groups=groups), names, existing_items)
     return [replace(item, depends_on=depends_on) for item, depends_on in zip(new_items, dependencies, strict=False)]
 
 

@@ -18,12 +18,12 @@ from ringrift_cluster.controllers.evaluation import concurrency
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
     Pairing,
-    active_evaluations,
-    match_evaluations,
-    next_evaluation_names,
-    next_evaluations,
-    obsolete_evaluations,
-    unfinished_group_count,
+    build_next_evaluation_items,
+    count_unfinished_game_groups,
+    generate_next_evaluation_names,
+    iter_evaluations_of_ended_tests,
+    list_active_evaluations,
+    list_evaluations_of_match,
 )
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine.commands import Command
@@ -66,7 +66,7 @@ def advance_match_plans(state: State) -> list[Command]:
             commands.append(EndPlan(match_plan.spec.plan, PlanStatus.ABANDONED, reason[:MAX_REASON]))
         else:
             commands += _advance_plan(state, state.configs()[match_plan.spec.config], match_plan)
-    for item, ended_plan in obsolete_evaluations(state, state.plans):
+    for item, ended_plan in iter_evaluations_of_ended_tests(state, state.plans):
         commands.append(CancelWork(item.work, f"the match plan has ended: {ended_plan.status}"))
     return commands
 
@@ -109,11 +109,11 @@ def _compute_max_games_in_flight(config: GameConfig, plan: Plan, results: Result
     if test is None:
         return match_count * plan.spec.games // JOBS_PER_SLOT
     sample = first_player_sample(PlanScoreboard(plan, results), TEST)
-    min_games = concurrency.MIN_FULL_JOBS * concurrency.full_job_games(config)
-    return max(concurrency.sprt_games_in_flight(test, sample), min_games)
+    min_games = concurrency.MIN_FULL_JOBS * concurrency.count_games_in_full_job(config)
+    return max(concurrency.compute_sprt_max_games_in_flight(test, sample), min_games)
 
 
-def limited_games_in_flight(state: State, config: GameConfig, plan: Plan) -> int:
+def get_in_flight_game_limit_if_reached(state: State, config: GameConfig, plan: Plan) -> int:
     """Return a sequential test's limit of games in flight if that keeps it from queuing a job, and otherwise 0."""
     if plan_sprt(plan) is None:
         return 0
@@ -129,15 +129,17 @@ def _compute_next_job_count_and_size(
 ) -> tuple[int, int]:
     """Return how many evaluations a plan with `match_count` playable matches may queue now, and the groups of each."""
     spec = plan.spec
-    items = active_evaluations(state, spec.plan)
+    items = list_active_evaluations(state, spec.plan)
     games_in_flight = _compute_max_games_in_flight(config, plan, results, match_count)
     if version_players.extract_version_digest_prefix(spec.players[0]):
         groups = version_players.GROUPS
     else:
-        groups = concurrency.groups_per_job(state, spec.config, config, min(games_in_flight, match_count * spec.games))
-    job_count = concurrency.free_queue_places(items)
+        groups = concurrency.choose_game_groups_per_job(
+            state, spec.config, config, min(games_in_flight, match_count * spec.games)
+        )
+    job_count = concurrency.count_free_queue_places(items)
     if plan_sprt(plan) is not None:
-        addable_jobs = concurrency.jobs_within_limit(config, items, games_in_flight, groups)
+        addable_jobs = concurrency.count_jobs_addable_within_limit(config, items, games_in_flight, groups)
         # A test without evaluations always gets one, even if a single job exceeds the limit.
         min_jobs = 0 if items else 1
         job_count = min(job_count, max(addable_jobs, min_jobs))
@@ -169,11 +171,11 @@ def _advance_match(
             return [ForfeitMatch(name, meeting.name, "the player's file is no longer available on any node", player)]
 
     stem = f"{name}/{meeting.name}"
-    items = match_evaluations(state, stem)
+    items = list_evaluations_of_match(state, stem)
     failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
-        is_progressing = meeting.games or unfinished_group_count(items)
-        tolerated = concurrency.tolerated_failures(items, MAX_FAILED) if is_progressing else 0
+        is_progressing = meeting.games or count_unfinished_game_groups(items)
+        tolerated = concurrency.count_tolerated_failures(items, MAX_FAILED) if is_progressing else 0
         forfeit = _find_forfeiting_player(failed, a, b, results, tolerated)
         if forfeit is not None:
             player, reason = forfeit
@@ -187,8 +189,8 @@ def _advance_match(
         if plan.options and player in plan.options:
             params[f"options_{side}"] = encode_options(plan.options[player])
     pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, params)
-    names = next_evaluation_names(state, stem, free_slots)
-    new_items = next_evaluations(state, pairing, names, items)
+    names = generate_next_evaluation_names(state, stem, free_slots)
+    new_items = build_next_evaluation_items(state, pairing, names, items)
     compares_versions = bool(version_players.extract_version_digest_prefix(a))
     if new_items and compares_versions and state.template(version_players.TEMPLATE) is None:
         return [_build_version_match_template_command(), *new_items]

@@ -9,14 +9,14 @@ from executors.jobs.templates import FIRST_OPENING, seed_for_work
 from statemachine.state import State
 
 
-def opening_count(groups: str, games: str, group_games: int) -> int:
+def count_openings_of_job(groups: str, games: str, group_games: int) -> int:
     """Return how many openings a job may play. A stage can fix `games` at more than the job's groups have."""
     group_count = int(groups) if groups.isdecimal() else 0
     game_count = int(games) if games.isdecimal() else 0
     return max(group_count, -(-game_count // group_games))
 
 
-def next_opening(state: State, test: str, name: str, group_games: int) -> int:
+def choose_first_opening_of_item(state: State, test: str, name: str, group_games: int) -> int:
     """Return the first opening of the work item `name`, which follows the ranges of its match's earlier items.
 
     Each test starts elsewhere in the book. Otherwise deterministic players would repeat the games of an earlier test,
@@ -28,6 +28,6 @@ def next_opening(state: State, test: str, name: str, group_games: int) -> int:
     for _, earlier_name in reversed(state.index.numbered_evaluations.get(stem, ())):
         params = state.work[earlier_name].spec.params
         if params.get(FIRST_OPENING, "").isdecimal():
-            length = opening_count(params.get("groups", ""), params.get("games", ""), group_games)
+            length = count_openings_of_job(params.get("groups", ""), params.get("games", ""), group_games)
             return int(params[FIRST_OPENING]) + length
     return seed_for_work(test)

@@ -49,7 +49,7 @@ class Pairing(Struct, frozen=True):
     params: Mapping[str, str] = {}
 
 
-def next_evaluations(
+def build_next_evaluation_items(
     state: State, pairing: Pairing, names: Iterable[str], existing_items: Sequence[Work] = ()
 ) -> list[AddWork]:
     """Return the next evaluation work items for the remaining games of a pairing, at most one per name.
@@ -59,7 +59,7 @@ def next_evaluations(
     config = state.configs()[pairing.config]
     group_games = games_per_group(config)
     required_groups = -(-pairing.games // group_games)
-    remaining_groups = required_groups - unfinished_group_count(existing_items)
+    remaining_groups = required_groups - count_unfinished_game_groups(existing_items)
     groups_per_item = pairing.groups or config.gate.groups_per_job
     items = []
     for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False):
@@ -69,10 +69,10 @@ def next_evaluations(
         return []
     template = state.template(items[0].template)
     if template is not None and FIRST_OPENING in used_parameter_names(template):
-        opening = openings.next_opening(state, pairing.gauntlet, items[0].work, group_games)
+        opening = openings.choose_first_opening_of_item(state, pairing.gauntlet, items[0].work, group_games)
         for index, item in enumerate(items):
             items[index] = replace(item, params={**item.params, FIRST_OPENING: str(opening)})
-            opening += openings.opening_count(item.params["groups"], item.params["games"], group_games)
+            opening += openings.count_openings_of_job(item.params["groups"], item.params["games"], group_games)
     return items
 
 
@@ -149,7 +149,7 @@ def head_to_head_score(state: State, config: str, player: str, opponent: str) ->
     return 2 * player_wins + drawn, won + drawn + lost
 
 
-def changed_at_ms(state: State, key: str, config: GameConfig) -> int:
+def get_evaluation_settings_change_time_ms(state: State, key: str, config: GameConfig) -> int:
     """Return when a game config or the job template of its evaluations was last changed."""
     names = (f"config/{state.index.root_config(key)}", f"template/{config.gate.stage.template}")
     return max((state.settings[name].at_ms for name in names if name in state.settings), default=0)
@@ -160,13 +160,13 @@ def games_per_group(config: GameConfig) -> int:
     return 2 if config.players == 2 else 2 * config.players
 
 
-def unfinished_group_count(items: Iterable[Work]) -> int:
+def count_unfinished_game_groups(items: Iterable[Work]) -> int:
     """Return the total number of game groups in the given evaluations that are still unfinished."""
     group_counts = (item.spec.params.get("groups", "") for item in items if item.status in OPEN_WORK)
     return sum(int(groups) for groups in group_counts if groups.isdecimal())
 
 
-def obsolete_evaluations(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
+def iter_evaluations_of_ended_tests(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
     """Yield each unfinished evaluation whose gating match or plan has ended, together with that match or plan."""
     for test_name, item_names in state.index.gauntlet_work.items():
         test = tests.get(test_name)
@@ -175,12 +175,12 @@ def obsolete_evaluations(state: State, tests: Mapping[str, T]) -> Iterator[tuple
                 yield state.work[item_name], test
 
 
-def match_evaluations(state: State, stem: str) -> list[Work]:
+def list_evaluations_of_match(state: State, stem: str) -> list[Work]:
     """Return the evaluations named `{stem}-{number}` that have not expired, oldest first."""
     return [state.work[name] for _, name in state.index.numbered_evaluations.get(stem, ())]
 
 
-def next_evaluation_names(state: State, stem: str, name_count: int) -> list[str]:
+def generate_next_evaluation_names(state: State, stem: str, name_count: int) -> list[str]:
     """Return the names of a match's next evaluations. Numbers of expired or refused evaluations are not reused."""
     last_number, _ = next(reversed(state.index.numbered_evaluations.get(stem, ())), (-1, ""))
     names = (f"{stem}-{number}" for number in count(last_number + 1))
@@ -188,7 +188,7 @@ def next_evaluation_names(state: State, stem: str, name_count: int) -> list[str]
     return list(islice(unused_names, max(name_count, 0)))
 
 
-def active_evaluations(state: State, test: str) -> list[Work]:
+def list_active_evaluations(state: State, test: str) -> list[Work]:
     """Return the unfinished evaluations of a gating match, excluding those on unreachable nodes."""
     items = (state.work[name] for name in state.index.gauntlet_work.get(test, ()))
     return [item for item in items if not is_on_unreachable_node(state, item)]
@@ -203,7 +203,7 @@ def is_on_unreachable_node(state: State, item: Work) -> bool:
     return peer is not None and peer.status is not PeerStatus.ALIVE
 
 
-def waiting_evaluations(state: State, key: str) -> Iterator[Work]:
+def iter_pending_evaluations(state: State, key: str) -> Iterator[Work]:
     """Yield the pending evaluation work items of a game config."""
     group = state.index.group("evaluation", key)
     if group:

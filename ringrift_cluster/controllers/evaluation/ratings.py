@@ -13,19 +13,19 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
+    build_next_evaluation_items,
     games_per_group,
     head_to_head_score,
-    next_evaluations,
+    iter_pending_evaluations,
     rated_player_name,
     rating_game_priority,
-    waiting_evaluations,
 )
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
+    choose_next_item_name,
     has_lost_input,
     is_artifact_lost,
-    models_in_use,
-    next_item_name,
+    select_models_in_use,
 )
 from statemachine import queries
 from statemachine.commands import Command
@@ -66,11 +66,11 @@ def rate_champions(state: State) -> list[Command]:
 
 
 def _cancel_rating_games_with_lost_inputs(state: State, key: str) -> list[Command]:
-    if not models_in_use(state, key, is_artifact_lost):
+    if not select_models_in_use(state, key, is_artifact_lost):
         return []
     return [
         CancelWork(work=item.work, reason=LOST_INPUT_REASON)
-        for item in waiting_evaluations(state, key)
+        for item in iter_pending_evaluations(state, key)
         if item.work.startswith(f"rating-{key}-") and has_lost_input(state, item)
     ]
 
@@ -79,7 +79,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
     player = rated_player_name(champion, config)
     for baseline in config.gate.baselines:
         _, games = head_to_head_score(state, key, player, baseline)
-        name = next_item_name(state, f"rating-{key}-{champion[:12]}-{baseline}-{games}")
+        name = choose_next_item_name(state, f"rating-{key}-{champion[:12]}-{baseline}-{games}")
         if name is None:
             continue
         missing_games = config.gate.baseline_games - games
@@ -87,7 +87,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
         pairing = Pairing(
             key, player, baseline, missing_games, priority=rating_game_priority(config), groups=max_groups
         )
-        yield from next_evaluations(state, pairing, [name])
+        yield from build_next_evaluation_items(state, pairing, [name])
 
 
 def _queue_champion_games(state: State, key: str, config: GameConfig) -> list[Command]:
@@ -100,12 +100,12 @@ def _queue_champion_games(state: State, key: str, config: GameConfig) -> list[Co
         return []
     a, b = pair
     _, played_games = head_to_head_score(state, key, a, b)
-    name = next_item_name(state, f"rating-{key}-{a[:12]}-{b[:12]}-{played_games}")
+    name = choose_next_item_name(state, f"rating-{key}-{a[:12]}-{b[:12]}-{played_games}")
     if name is None:
         return []
     games = config.gate.groups_per_job * games_per_group(config)
     pairing = Pairing(key, a, b, games, priority=rating_game_priority(config))
-    return [replace(item, unique=unique) for item in next_evaluations(state, pairing, [name])]
+    return [replace(item, unique=unique) for item in build_next_evaluation_items(state, pairing, [name])]
 
 
 def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | None:

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ringrift_cluster.controllers.training.train import scheduled_training_params
-from ringrift_cluster.controllers.work_items import scheduled_params_at
+from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
 from ringrift_cluster.protocol.branches import OwnSetting
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object
 from statemachine.schema.branches import Branch
@@ -21,7 +21,7 @@ from statemachine.state import State
 VERSION = "version"
 
 
-def overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
+def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
     """Return each setting that a branch overrides, with the parent's value.
 
     If the parent has taken over the branch, the parent's value from before the takeover is used.
@@ -84,7 +84,7 @@ def _get_scheduled_params(state: State, key: str, config: GameConfig, stage: str
     if stage == "training":
         return scheduled_training_params(config.training, totals)
     if stage == "selfplay":
-        return scheduled_params_at(config.selfplay.params_by_games, totals.champion_game_count)
+        return get_params_scheduled_at_game_count(config.selfplay.params_by_games, totals.champion_game_count)
     return {}
 
 

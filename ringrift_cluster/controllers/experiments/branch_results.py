@@ -18,14 +18,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import rated_player_name
-from ringrift_cluster.controllers.experiments.branch_differences import overridden_settings
-from ringrift_cluster.controllers.experiments.branches import stall_reason
+from ringrift_cluster.controllers.experiments.branch_differences import list_overridden_settings
+from ringrift_cluster.controllers.experiments.branches import explain_why_branch_is_stalled
 from ringrift_cluster.controllers.experiments.comparison import (
     SIGNIFICANCE_LEVEL,
-    Comparison,
+    EloComparisonResult,
+    average_elo_over_end_of_run,
     compare_champions,
     compare_settings,
-    final_mean_elo,
     timeline_value_at,
 )
 from ringrift_cluster.protocol.branches import OwnSetting
@@ -78,7 +78,7 @@ class ConfigFamily(Struct, frozen=True):
     #: Population-based training runs, by group name.
     populations: Mapping[str, Population]
     #: For each stalled branch, the reason why it is not training.
-    troubles: Mapping[str, str] = {}
+    stall_reasons: Mapping[str, str] = {}
 
 
 class RunGroup(Struct, frozen=True):
@@ -96,7 +96,7 @@ class ExperimentComparison(Struct, frozen=True):
     at: str
     #: The amount that each run has used since it started, such as "12 GPU hours".
     spent: str
-    comparison: Comparison
+    comparison: EloComparisonResult
     #: The two models that were compared. Empty if several runs were compared.
     players: tuple[str, ...] = ()
 
@@ -128,8 +128,8 @@ def snapshot_family(state: State, parent: str) -> ConfigFamily:
     differences = {}
     stall_reasons = {}
     for key, branch in branches.items():
-        differences[key] = overridden_settings(state, branch)
-        reason = stall_reason(state, branch)
+        differences[key] = list_overridden_settings(state, branch)
+        reason = explain_why_branch_is_stalled(state, branch)
         if reason:
             stall_reasons[key] = reason
 
@@ -161,11 +161,11 @@ class RatingPool:
         self._differences: dict[tuple[str, str], tuple[float, float] | None] = {}
 
     @cached_property
-    def elo(self) -> dict[str, float]:
+    def elo_by_player(self) -> dict[str, float]:
         """The Elo rating of every player that is connected to a baseline through games."""
         return {rating.participant: rating.elo for rating in rankings(self._all_results) if rating.anchored}
 
-    def difference(self, player: str, opponent: str) -> tuple[float, float] | None:
+    def estimate_elo_difference(self, player: str, opponent: str) -> tuple[float, float] | None:
         """Return a player's Elo advantage and its standard error, or None if no games connect it to `opponent`."""
         pair = player, opponent
         if pair not in self._differences:
@@ -331,7 +331,7 @@ def _list_promotions(family: ConfigFamily, key: str, measure: Measure) -> list[t
 
 def _compare_single_runs(
     family: ConfigFamily, pool: RatingPool, branch: Branch, champion: str, other_champion: str
-) -> Comparison | None:
+) -> EloComparisonResult | None:
     """Compare two single runs by their champions. Return None if no games connect the two champions."""
     name = _format_champion_name(family, champion)
     other_name = _format_champion_name(family, other_champion)
@@ -341,7 +341,7 @@ def _compare_single_runs(
         name = f"{name} (the initial champion of {branch.spec.group})"
     player = rated_player_name(champion, family.config)
     opponent = rated_player_name(other_champion, family.config)
-    elo_difference = pool.difference(player, opponent)
+    elo_difference = pool.estimate_elo_difference(player, opponent)
     if elo_difference is None:
         return None
     return compare_champions(name, other_name, *elo_difference)
@@ -353,10 +353,10 @@ def _score_runs(family: ConfigFamily, pool: RatingPool, runs: Iterable[_RunTimel
     for run in runs:
         elo_timeline = []
         for usage, digest in run.champions:
-            elo = pool.elo.get(rated_player_name(digest, family.config))
+            elo = pool.elo_by_player.get(rated_player_name(digest, family.config))
             if elo is not None:
                 elo_timeline.append((usage, elo))
-        score = final_mean_elo(elo_timeline, run.start, run.start + run_usage)
+        score = average_elo_over_end_of_run(elo_timeline, run.start, run.start + run_usage)
         if score is not None:
             scores.append(score)
     return scores

@@ -35,18 +35,18 @@ def end_branches(state: State) -> list[Command]:
         used_ms = spent[branch.branch].machine_ms - branch.start.machine_ms
         if budget_ms and used_ms >= budget_ms:
             reason = f"the branch has used its machine-time budget of {budget_ms / HOUR_MS:g} h"
-            stall = stall_reason(state, branch)
+            stall = explain_why_branch_is_stalled(state, branch)
             if stall:
                 reason = f"{reason}; {stall}"[:256]
             commands.append(EndBranch(branch.branch, str(BranchStatus.COMPLETED), reason))
     return commands
 
 
-def stall_reason(state: State, branch: Branch) -> str:
+def explain_why_branch_is_stalled(state: State, branch: Branch) -> str:
     """Explain why a running branch is not training. Return "" if the branch is training or has ended."""
     if branch.status is not BranchStatus.RUNNING:
         return ""
-    if conflict := settings_conflict(state, branch):
+    if conflict := describe_settings_conflict(state, branch):
         return conflict
     config = state.config(branch.branch)
     if config is not None and not config.enabled:
@@ -56,7 +56,7 @@ def stall_reason(state: State, branch: Branch) -> str:
     return ""
 
 
-def settings_conflict(state: State, branch: Branch) -> str:
+def describe_settings_conflict(state: State, branch: Branch) -> str:
     """Explain why a branch's overrides conflict with its parent's current settings. Return "" if they do not."""
     parent = branch.spec.parent
     try:

@@ -42,7 +42,7 @@ Timeline = Sequence[tuple[float, T]]
 Runs = Sequence[float]
 
 
-class Comparison(Struct, frozen=True):
+class EloComparisonResult(Struct, frozen=True):
     """The result of comparing two sides, with a human-readable summary."""
 
     difference: int
@@ -77,7 +77,7 @@ def timeline_value_at(timeline: Timeline[T], spent: float) -> T | None:
     return current
 
 
-def final_mean_elo(timeline: Timeline[float], start: float, end: float) -> float | None:
+def average_elo_over_end_of_run(timeline: Timeline[float], start: float, end: float) -> float | None:
     """Return the mean Elo of a run's champions over the last quarter of the run, or None if it had no champion then.
 
     `timeline` holds the machine time of each promotion and the new champion's Elo. The run lasted from `start` to
@@ -95,7 +95,7 @@ def final_mean_elo(timeline: Timeline[float], start: float, end: float) -> float
     return fmean([elo for _, elo in steps], durations)
 
 
-def compare_champions(champion: str, other: str, elo: float, stderr: float) -> Comparison:
+def compare_champions(champion: str, other: str, elo: float, stderr: float) -> EloComparisonResult:
     """Compare two single runs by testing whether the branch's champion is stronger than the other champion.
 
     `elo` is the rating difference and `stderr` is its standard error. Both come from the entry for `champion` when
@@ -116,18 +116,18 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> C
         summary = f"No significant difference between {champion} and {other}: {difference:+d} Elo ({low} to {high})."
         detectable_elo = (critical_z_value(SIGNIFICANCE_LEVEL) + critical_z_value(2 - 2 * POWER)) * stderr / 2
         advice = f"Playing 4 times as many games would detect a difference of {_round_up_to_ten(detectable_elo)} Elo."
-    return Comparison(
+    return EloComparisonResult(
         difference, low, high, (1, 1), "champions", _derive_verdict_from_interval(low, high), summary, advice
     )
 
 
 def compare_settings(
     branch: str, runs: Runs, others: Runs, *, spent: str = "", earlier: Iterable[Runs] = ()
-) -> Comparison:
+) -> EloComparisonResult:
     """Test whether a branch's settings train better than its parent's, using several runs per side.
 
-    Each run is represented by one score (see `final_mean_elo`). `spent` describes the usage of each run, such as "40
-    GPU hours".
+    Each run is represented by one score (see `average_elo_over_end_of_run`). `spent` describes the usage of each run,
+    such as "40 GPU hours".
 
     Without `earlier`, the result is Welch's interval. `earlier` holds one group of scores for each earlier experiment.
     The variance is then pooled over all groups, but is at least that of the compared runs, and two runs per side can be
@@ -142,8 +142,8 @@ def compare_settings(
     mean_difference = fmean(runs) - fmean(others)
     difference = round(mean_difference)
     groups = list(earlier)
-    earlier_spread = pooled_spread_of(groups)
-    pooled_spread = pooled_spread_of([runs, others, *groups])
+    earlier_spread = compute_pooled_standard_deviation(groups)
+    pooled_spread = compute_pooled_standard_deviation([runs, others, *groups])
     run_counts_text = _format_run_counts(*counts)
     if min(counts) < 2 or not pooled_spread.elo:
         low, high = -int(MAX_ELO_DIFFERENCE), int(MAX_ELO_DIFFERENCE)
@@ -168,13 +168,13 @@ def compare_settings(
     if verdict == "undecided" and pooled_spread.elo:
         suggested_runs = _suggest_larger_run_count(min(counts))
         spread = RunVariation(pooled_spread.elo, earlier_spread.freedom)
-        detectable_elo = _round_up_to_ten(detectable_difference(suggested_runs, spread))
+        detectable_elo = _round_up_to_ten(estimate_detectable_elo_difference(suggested_runs, spread))
         advice = f"{suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
         summary += f" {advice}"
-    return Comparison(difference, low, high, counts, "settings", verdict, summary, advice)
+    return EloComparisonResult(difference, low, high, counts, "settings", verdict, summary, advice)
 
 
-def pooled_spread_of(groups: Iterable[Runs]) -> RunVariation:
+def compute_pooled_standard_deviation(groups: Iterable[Runs]) -> RunVariation:
     """Return the pooled standard deviation of run scores, given groups of runs with identical settings."""
     repeated_groups = [group for group in groups if len(group) > 1]
     freedom = sum(len(group) - 1 for group in repeated_groups)
@@ -186,7 +186,7 @@ def pooled_spread_of(groups: Iterable[Runs]) -> RunVariation:
     return RunVariation()
 
 
-def detectable_difference(runs: int, spread: RunVariation) -> float:
+def estimate_detectable_elo_difference(runs: int, spread: RunVariation) -> float:
     """Return the Elo difference that `runs` runs per side (at least 2) detect with 80 % power.
 
     `spread.freedom` is the degrees of freedom that earlier experiments contribute. If it is 0, Welch's interval is

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from executors.jobs.templates import FIRST_OPENING
-from ringrift_cluster.controllers.evaluation.pairings import Pairing, next_evaluations
+from ringrift_cluster.controllers.evaluation.pairings import Pairing, build_next_evaluation_items
 from ringrift_cluster.controllers.experiments.searches import WEIGHTS
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine.commands import Command
@@ -36,7 +36,9 @@ def start_weight_tests(state: State) -> list[Command]:
 def build_candidate_evaluation(state: State, key: str, games: int) -> AddWork:
     """Build the work item in which a search candidate plays `games` games against the config's current weights."""
     current_player = heuristics.weights_player_name(heuristics.selfplay_weights_digest(state, key))
-    (item,) = next_evaluations(state, Pairing(key, CANDIDATE, current_player, games, groups=games), ["candidate"])
+    (item,) = build_next_evaluation_items(
+        state, Pairing(key, CANDIDATE, current_player, games, groups=games), ["candidate"]
+    )
     # Omit the seed and the first opening, so that each evaluation derives its own from its name.
     params = {name: value for name, value in item.params.items() if name not in ("seed", FIRST_OPENING)}
     return replace(item, work_type="search", params=params | {"a": WEIGHTS})

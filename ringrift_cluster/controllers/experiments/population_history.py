@@ -12,10 +12,10 @@ from statemachine.commands.populations import ROUNDS
 from statemachine.schema.populations import Population
 
 
-def round_history(population: Population) -> PopulationView:
+def build_round_history(population: Population) -> PopulationView:
     """Return all rounds, oldest first. A member keeps its initial settings until it is replaced."""
     vary = population.spec.vary
-    settings = {entry.branch: varied_values(vary, entry.changes) for entry in population.spec.members}
+    settings = {entry.branch: format_varied_settings(vary, entry.changes) for entry in population.spec.members}
     hours = population.spec.machine_ms / HOUR_MS
     rounds = []
     strongest = ""
@@ -25,7 +25,7 @@ def round_history(population: Population) -> PopulationView:
         if members:
             strongest = members[0].branch
         if entry.weakest:
-            settings[entry.weakest] = varied_values(vary, entry.changes)
+            settings[entry.weakest] = format_varied_settings(vary, entry.changes)
         rounds.append(
             PopulationRound(
                 gpu_hours=hours * entry.number / ROUNDS,
@@ -38,7 +38,7 @@ def round_history(population: Population) -> PopulationView:
     return PopulationView(vary, hours, strongest, rounds)
 
 
-def varied_values(vary: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
+def format_varied_settings(vary: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
     """Return the values of the varied settings in human-readable form."""
     values = {}
     for path in vary:
@@ -55,7 +55,7 @@ def describe_next_step(population: Population, *, running: bool, taken_over: boo
         return f"The next round of matches starts after {hours * (last_round + 1) / ROUNDS:.3g} of {hours:g} GPU hours."
     if not population.is_over:
         return "The final round of matches will determine the strongest member."
-    strongest = round_history(population).strongest
+    strongest = build_round_history(population).strongest
     if not strongest:
         return "No member has promoted a champion of its own, or the matches between members were not played."
     if taken_over:

@@ -44,7 +44,7 @@ class MemberReplacement(NamedTuple):
     strongest: str
 
 
-def games_of_round(members: int) -> int:
+def count_round_games_per_member(members: int) -> int:
     """Return the number of games that each population member plays against the others in one round.
 
     If the members' strengths have a spread of 40 Elo, the top-rated member is then within 10 Elo of the truly strongest
@@ -71,13 +71,13 @@ def choose_member_replacement(
     stderr = math.hypot(weakest_error, strongest_error) * math.sqrt(len(ratings) / (len(ratings) - 1))
     if weakest == strongest:
         return None
-    if always or strongest_elo - weakest_elo > critical_difference(len(ratings)) * stderr:
+    if always or strongest_elo - weakest_elo > compute_significant_rating_gap(len(ratings)) * stderr:
         return MemberReplacement(weakest, strongest)
     return None
 
 
 @lru_cache
-def critical_difference(members: int) -> float:
+def compute_significant_rating_gap(members: int) -> float:
     """Return the significant gap between the strongest and weakest member, in standard errors (studentized range)."""
     points = [k / 10 for k in range(-80, 81)]
     normal = NormalDist()
@@ -149,7 +149,7 @@ def mutate_setting_value(setting: Dimension, value: str, rng: Random) -> str:
         number = float(numbers.parse_finite_number(value))
     except ValueError:
         return initial_values(setting, 1, rng)[0]
-    return _RangeScale(setting).step_value(number, rng.random() < 0.5)
+    return _RangeScale(setting).move_value_by_one_step(number, rng.random() < 0.5)
 
 
 class _RangeScale:
@@ -178,7 +178,7 @@ class _RangeScale:
     def clamp_to_range(self, number: float) -> float:
         return min(max(number, self.low), self.high)
 
-    def step_value(self, number: float, up: bool) -> str:
+    def move_value_by_one_step(self, number: float, up: bool) -> str:
         """Return the value one step above or below `number`, reversing the direction if a bound is too close."""
         number = self.clamp_to_range(number)
         step = STEP

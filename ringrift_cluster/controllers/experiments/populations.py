@@ -19,7 +19,7 @@ from ringrift_cluster.controllers.evaluation.pairings import games_per_group, ra
 from ringrift_cluster.controllers.experiments.branches import HOUR_MS
 from ringrift_cluster.controllers.experiments.population_rules import (
     choose_member_replacement,
-    games_of_round,
+    count_round_games_per_member,
     mutate_setting_value,
     parse_setting_range,
 )
@@ -58,12 +58,12 @@ def run_populations(state: State) -> list[Command]:
     return commands
 
 
-def member_branches(state: State, population: Population) -> list[Branch]:
+def list_member_branches(state: State, population: Population) -> list[Branch]:
     return [state.branches[spec.branch] for spec in population.spec.members]
 
 
 def _advance_population(state: State, population: Population) -> list[Command]:
-    members = member_branches(state, population)
+    members = list_member_branches(state, population)
     running = [member for member in members if member.status is BranchStatus.RUNNING]
     last_round = population.rounds[-1].number if population.rounds else 0
     if running:
@@ -90,7 +90,7 @@ def _advance_population(state: State, population: Population) -> list[Command]:
 
 def _list_failed_members(state: State, population: Population) -> list[Branch]:
     """Return the members whose jobs failed, possibly because of their settings."""
-    return [member for member in member_branches(state, population) if member.status is BranchStatus.FAILED]
+    return [member for member in list_member_branches(state, population) if member.status is BranchStatus.FAILED]
 
 
 def total_machine_ms(state: State, members: list[Branch]) -> int:
@@ -120,7 +120,7 @@ def _start_round(state: State, population: Population, number: int, members: lis
 
     players = tuple(rated_player_name(champion, config) for champion in champions)
     group_size = games_per_group(config)
-    games_per_opponent = games_of_round(len(players)) // (len(players) - 1)
+    games_per_opponent = count_round_games_per_member(len(players)) // (len(players) - 1)
     games = max(games_per_opponent // group_size, 1) * group_size
     # Outrank gating matches, which are queued continuously. A weak member wastes machine time until the round ends.
     priority = min(config.gate.stage.priority + 1, MAX_PRIORITY)
@@ -145,7 +145,7 @@ def _evaluate_round(state: State, population: Population, number: int, plan: Pla
     mean_elo = sum(rating.elo for rating in ratings.values()) / len(ratings)
     trainers = []
     inheritors = []
-    for member in member_branches(state, population):
+    for member in list_member_branches(state, population):
         if member.status in EXCLUDED_STATUSES:
             continue
         player = _find_player_of_member(state, member, ratings)

@@ -102,14 +102,14 @@ def _confirm_best_candidate(state: State, search: Search) -> list[Command]:
     items = [state.work[name] for name in names]
     if any(item.status in OPEN_WORK for item in items):
         return []
-    values = (measured_value(item, search.spec.measure)[0] for item in items)
+    values = (read_measured_value(item, search.spec.measure)[0] for item in items)
     return [ConfirmSearch(search.spec.search, tuple(filter(None, values)))]
 
 
 def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[str, ...]) -> Command:
     evaluation = search.spec.evaluation
     assert evaluation is not None
-    params = evaluation_params(evaluation, parameters_by_name(search, candidate))
+    params = build_candidate_evaluation_params(evaluation, parameters_by_name(search, candidate))
     return apply_work_defaults(state, replace(evaluation, work=name, params=params))
 
 
@@ -142,12 +142,12 @@ def _evaluate_candidates(state: State, search: Search) -> list[Command]:
         if item is None:
             commands.append(_build_evaluation(state, search, name, search.candidates[number]))
         elif item.status not in OPEN_WORK:
-            value, failure = measured_value(item, spec.measure)
+            value, failure = read_measured_value(item, spec.measure)
             commands.append(TellCandidate(spec.search, search.generation, number, value, failure, source=name))
     return commands
 
 
-def evaluation_params(evaluation: AddWork, candidate: dict[str, str]) -> dict[str, str]:
+def build_candidate_evaluation_params(evaluation: AddWork, candidate: dict[str, str]) -> dict[str, str]:
     """Return the parameters of the work item that evaluates a candidate."""
     if not _evaluates_heuristic_weights(evaluation):
         return evaluation.params | candidate
@@ -159,11 +159,11 @@ def _evaluates_heuristic_weights(evaluation: AddWork) -> bool:
     return WEIGHTS in evaluation.params.values()
 
 
-def measured_value(item: Work, measure: str) -> tuple[str, str]:
+def read_measured_value(item: Work, measure: str) -> tuple[str, str]:
     """Return the value that a finished evaluation measured and an error message. One of the two is empty."""
     if item.status is not WorkStatus.COMPLETED:
         return "", f"{item.work} is {item.status}: {item.reason}"[:MAX_REASON]
-    metrics = {**score_metric(item.counts), **item.metrics, **item.counts}
+    metrics = {**compute_score_from_win_counts(item.counts), **item.metrics, **item.counts}
     if measure not in metrics:
         reported_names = ", ".join([*item.counts, *item.metrics]) or "nothing"
         return "", f"{item.work} did not report the metric {measure!r}; it reported {reported_names}"[:MAX_REASON]
@@ -175,7 +175,7 @@ def measured_value(item: Work, measure: str) -> tuple[str, str]:
         return "", f"{item.work} reported {measure} = {text[:40]!r}, which {error}; {remedy}"[:MAX_REASON]
 
 
-def score_metric(counts: Mapping[str, int]) -> dict[str, float]:
+def compute_score_from_win_counts(counts: Mapping[str, int]) -> dict[str, float]:
     """Compute the `score` metric (the fraction of points won) from a program's win counts."""
     won, drawn, lost = wins_draws_losses_from_counts(counts)
     games = won + drawn + lost
@@ -184,7 +184,7 @@ def score_metric(counts: Mapping[str, int]) -> dict[str, float]:
 
 def _start_next_generation(state: State, search: Search) -> list[Command]:
     """End a search, or run its optimizer to generate the next generation of candidates."""
-    outcome = search_outcome(search)
+    outcome = decide_whether_search_ends(search)
     if outcome:
         return _finish_search(state, search, *outcome)
     spec = search.spec
@@ -241,7 +241,7 @@ def _describe_invalid_candidate_value(spec: StartSearch, candidates: Sequence[Se
     return ""
 
 
-def search_outcome(search: Search) -> tuple[SearchStatus, str] | None:
+def decide_whether_search_ends(search: Search) -> tuple[SearchStatus, str] | None:
     """Return the final status and reason if a search ends after its current generation, otherwise None."""
     spec = search.spec
     failed_count = search.values.count(FAILED)

@@ -28,7 +28,7 @@ class SuspectNode:
     helpers: tuple[tuple[str, str], ...]
 
 
-def suspects_to_probe(state: State, leader: str) -> list[SuspectNode]:
+def select_suspects_to_probe(state: State, leader: str) -> list[SuspectNode]:
     """Return the suspect nodes that are due for a probe and have an address.
 
     A probe is due once `suspect_after_ms` or half of `dead_after_ms`, whichever is shorter, has passed since the node's

@@ -17,8 +17,12 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
     build_gating_match_command,
     conclude_without_verdict,
 )
-from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms, obsolete_evaluations, rated_player_name
-from ringrift_cluster.controllers.training.validation import validation_failure
+from ringrift_cluster.controllers.evaluation.pairings import (
+    get_evaluation_settings_change_time_ms,
+    iter_evaluations_of_ended_tests,
+    rated_player_name,
+)
+from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
 from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.commands import Command
@@ -46,14 +50,14 @@ def run_gauntlets(state: State) -> list[Command]:
     commands: list[Command] = []
     for key, config in state.configs().items():
         regression_check = _get_regression_check_name(state, key)
-        running_tests = open_gating_matches(state, key, GauntletStatus.RUNNING)
+        running_tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
         tests = [test for test in running_tests if test.spec.gauntlet != regression_check]
         for test in tests:
             commands += _advance_gating_match(state, config, test)
         if not tests and config.enabled:
             commands += _start_gating_match(state, key, config)
     commands += _supersede_matches_without_config(state)
-    for item, test in obsolete_evaluations(state, state.gauntlets):
+    for item, test in iter_evaluations_of_ended_tests(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
         if item.work.startswith(f"{test.spec.gauntlet}-"):
             commands.append(CancelWork(item.work, f"{GAUNTLET_FINISHED_REASON}: {test.status}"))
@@ -65,12 +69,12 @@ def _supersede_matches_without_config(state: State) -> list[Command]:
     commands: list[Command] = []
     ended_keys = state.index.open_tests.keys() - state.configs().keys()
     for key in sorted(ended_keys):
-        tests = open_gating_matches(state, key, GauntletStatus.RUNNING)
+        tests = list_open_gating_matches(state, key, GauntletStatus.RUNNING)
         commands += [conclude_without_verdict(test, GauntletStatus.SUPERSEDED, f"{key} has ended") for test in tests]
     return commands
 
 
-def open_gating_matches(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]:
+def list_open_gating_matches(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]:
     """Return a config's gating matches with the given status (running or inconclusive), in start order."""
     tests = (state.gauntlets[name] for name in state.index.open_tests.get(key, ()))
     return [test for test in tests if test.status is status]
@@ -88,7 +92,7 @@ def _get_regression_check_name(state: State, key: str) -> str:
     return name
 
 
-def untested_candidates(state: State, key: str) -> list[str]:
+def list_untested_candidates(state: State, key: str) -> list[str]:
     """Return a config's candidate models that have not had a gating match yet, oldest first."""
     waiting = [digest for digest in queries.candidate_digests(state, key) if not failed_tests_of(state.models[digest])]
     if not state.cluster.supports(REPEATABLE_GATING) or not waiting:
@@ -102,7 +106,7 @@ def _find_inconclusive_gating_matches(state: State, key: str) -> dict[str, Gaunt
     config = state.config(key)
     min_games = config.gate.floor_games if config else 0
     tests = {}
-    for test in open_gating_matches(state, key, GauntletStatus.INCONCLUSIVE):
+    for test in list_open_gating_matches(state, key, GauntletStatus.INCONCLUSIVE):
         if test.spec.floor_games >= min_games and participant_model_digest(test.spec.opponent):
             tests[test.spec.candidate] = test
     return tests
@@ -110,7 +114,7 @@ def _find_inconclusive_gating_matches(state: State, key: str) -> dict[str, Gaunt
 
 def _list_candidates_to_retest(state: State, key: str, config: GameConfig) -> list[str]:
     """Return the candidates whose failed gating match is due for a retry, newest first."""
-    settings_changed_at_ms = changed_at_ms(state, key, config)
+    settings_changed_at_ms = get_evaluation_settings_change_time_ms(state, key, config)
     due_candidates = []
     for digest in reversed(queries.candidate_digests(state, key)):
         failures = failed_tests_of(state.models[digest])
@@ -126,7 +130,7 @@ def _list_candidates_to_retest(state: State, key: str, config: GameConfig) -> li
 def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Command]:
     """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
     candidates = queries.candidate_digests(state, key)
-    validated = [digest for digest in candidates if validation_failure(state, key, config, digest) == ""]
+    validated = [digest for digest in candidates if explain_baseline_check_failure(state, key, config, digest) == ""]
     if not validated:
         return []
     champion = queries.champion_digest(state, key)
@@ -140,7 +144,7 @@ def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Comm
                 evidence = Evidence(kind=UNGATED, note="gate.promote is `always`")
                 return [PromoteModel(config=key, model=digest, previous=champion, evidence=evidence)]
 
-    for digest in untested_candidates(state, key):
+    for digest in list_untested_candidates(state, key):
         if digest in validated:
             return [_build_gating_match(state, key, config, digest, champion)]
 

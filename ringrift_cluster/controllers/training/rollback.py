@@ -16,11 +16,11 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
 )
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
-    next_evaluations,
+    build_next_evaluation_items,
     rated_player_name,
     rating_game_priority,
 )
-from ringrift_cluster.controllers.work_items import is_available, next_item_name
+from ringrift_cluster.controllers.work_items import choose_next_item_name, is_available
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
@@ -79,14 +79,14 @@ def _queue_ungated_games(state: State, key: str, config: GameConfig) -> list[Com
     if comparison is None or comparison.is_regression or unique in state.index.unique:
         return []
     model, reference = comparison.model.digest, comparison.reference.digest
-    name = next_item_name(state, f"rating-{key}-{model[:12]}-{reference[:12]}-watch-{comparison.games}")
+    name = choose_next_item_name(state, f"rating-{key}-{model[:12]}-{reference[:12]}-watch-{comparison.games}")
     if name is None or not is_available(state, model) or not is_available(state, reference):
         return []
     player = rated_player_name(model, config)
     opponent = rated_player_name(reference, config)
     games = config.gate.watch_games - comparison.games
     pairing = Pairing(key, player, opponent, games, priority=rating_game_priority(config))
-    return [replace(item, unique=unique) for item in next_evaluations(state, pairing, [name])]
+    return [replace(item, unique=unique) for item in build_next_evaluation_items(state, pairing, [name])]
 
 
 def _start_regression_check(

@@ -11,11 +11,16 @@ from collections import Counter
 from collections.abc import Mapping
 
 from executors.jobs.templates import seed_for_work
-from ringrift_cluster.controllers.training.validation import may_be_first
-from ringrift_cluster.controllers.work_defaults import with_default_inputs
-from ringrift_cluster.controllers.work_items import build_stage_item, models_in_use, next_item_name, scheduled_params_at
-from ringrift_cluster.scheduler.node_cache import NodeCache, node_cache_for
-from ringrift_cluster.scheduler.selfplay_limits import mean_games_per_job, selfplay_job_limit
+from ringrift_cluster.controllers.training.validation import may_become_first_champion
+from ringrift_cluster.controllers.work_defaults import add_default_inputs
+from ringrift_cluster.controllers.work_items import (
+    build_stage_item,
+    choose_next_item_name,
+    get_params_scheduled_at_game_count,
+    select_models_in_use,
+)
+from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
+from ringrift_cluster.scheduler.selfplay_limits import compute_selfplay_job_limit, mean_games_per_job
 from statemachine import queries
 from statemachine.accounting import speeds
 from statemachine.commands import Command
@@ -34,7 +39,7 @@ def queue_selfplay(state: State) -> list[Command]:
     enabled = {key: config for key, config in state.configs().items() if config.enabled}
     champions = {key: queries.champion_digest(state, key) for key in enabled}
     configs_with_champion = {key: config for key, config in enabled.items() if champions[key]}
-    nodes = node_cache_for(state)
+    nodes = get_node_cache(state)
     nodes.refresh(state)
     targets = _compute_target_queue_depths(state, configs_with_champion, nodes)
     unreachable_jobs = _count_jobs_on_unreachable_nodes(state)
@@ -42,7 +47,7 @@ def queue_selfplay(state: State) -> list[Command]:
     for key, config in enabled.items():
         if champions[key]:
             commands += _refill_queue(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
-        elif not any(may_be_first(state, key, digest) for digest in queries.candidate_digests(state, key)):
+        elif not any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
             commands += _queue_initial_model(state, key, config)
     return commands
 
@@ -81,11 +86,11 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
         limits = {}
         for key, config in group.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
-            limits[key] = selfplay_job_limit(state, key, config.selfplay, job_games)
+            limits[key] = compute_selfplay_job_limit(state, key, config.selfplay, job_games)
         total = sum(config.selfplay.stock for config in group.values())
         is_sized_by_duration = any(config.selfplay.job_ms for config in group.values())
         if needs.gpus or fills_budget or is_sized_by_duration:
-            total = max(total, nodes.target_jobs(state, needs) + len(group))
+            total = max(total, nodes.count_selfplay_job_capacity(state, needs) + len(group))
         shares = {key: nodes.share[key] for key in group}
         targets |= divide_by_share(total, shares, limits)
     return targets
@@ -108,7 +113,7 @@ def divide_by_share(total: int, shares: Mapping[str, float], limits: Mapping[str
 
 
 def _queue_initial_model(state: State, key: str, config: GameConfig) -> list[Command]:
-    name = next_item_name(state, f"initial-{key}")
+    name = choose_next_item_name(state, f"initial-{key}")
     if name is None:
         return []
     # Vary the seed, because the seed of a rejected model would produce the same model again.
@@ -132,7 +137,7 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
     missing_count = min(target - queue_depth, state.limits.pending_per_class - pending_count)
 
     totals = state.totals.get(key)
-    params = scheduled_params_at(selfplay.params_by_games, totals.champion_game_count if totals else 0)
+    params = get_params_scheduled_at_game_count(selfplay.params_by_games, totals.champion_game_count if totals else 0)
     if selfplay.job_ms and state.cluster.supports(SPEED_MEASUREMENT):
         params["games"] = speeds.AUTO
     else:
@@ -142,7 +147,7 @@ def _refill_queue(state: State, key: str, config: GameConfig, champion: str, tar
         # The sequence number increases with every item, so names are never reused.
         name = f"selfplay-{key}-{state.cluster.seq + offset}"
         item = build_stage_item(name, "selfplay", key, selfplay.stage, params=params, inputs=inputs)
-        commands.append(with_default_inputs(state, item))
+        commands.append(add_default_inputs(state, item))
     return commands
 
 
@@ -151,7 +156,7 @@ def _list_items_with_lost_inputs(state: State, key: str, champion: str) -> list[
 
     After a rollback from a lost champion, these items would otherwise count towards the queue depth indefinitely.
     """
-    unavailable = models_in_use(state, key, availability.is_artifact_unavailable) - {champion}
+    unavailable = select_models_in_use(state, key, availability.is_artifact_unavailable) - {champion}
     group = state.index.group("selfplay", key)
     if not unavailable or group is None:
         return []

@@ -17,7 +17,7 @@ from statemachine.work.availability import is_artifact_unavailable
 NEWEST_RETAINED = 2
 
 
-def model_to_continue(state: State, key: str) -> Model | None:
+def find_model_to_continue_training(state: State, key: str) -> Model | None:
     """Return the model that a config's training continues, with the state that it continues as `state`, or None."""
     continued = state_to_continue(state, key)
     if continued is None:
@@ -28,7 +28,7 @@ def model_to_continue(state: State, key: str) -> Model | None:
     return replace(model, state=continued.digest)
 
 
-def models_by_stored_state(state: State, key: str) -> dict[str, str]:
+def map_training_states_to_models(state: State, key: str) -> dict[str, str]:
     """Map each stored state of a config, newest first, to the model that training would continue with it.
 
     If a training job produced several models, that model is the last one.
@@ -36,7 +36,7 @@ def models_by_stored_state(state: State, key: str) -> dict[str, str]:
     return {stored.digest: stored.model for stored in stored_states(state, key)}
 
 
-def retained_states(state: State) -> set[str]:
+def collect_training_states_to_retain(state: State) -> set[str]:
     """Return the states that training, a new branch or a reproduction may need. Configs can share identical states."""
     models = [branch.model for branch in state.branches.values() if not branch.finished_at_ms]
     retained: set[str] = set()

@@ -24,17 +24,17 @@ from msgspec import structs
 
 from executors.jobs import stage_inputs, templates
 from ringrift_cluster.controllers.evaluation.pairings import head_to_head_score, rated_player_name
-from ringrift_cluster.controllers.training.promotion import untested_candidates
+from ringrift_cluster.controllers.training.promotion import list_untested_candidates
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
     build_stage_item,
-    dependency_failure,
+    choose_next_item_name,
+    describe_failed_dependency,
+    get_params_scheduled_at_game_count,
     has_lost_input,
     is_available,
-    next_item_name,
-    numbered_items,
-    scheduled_params_at,
+    list_numbered_items_and_next_names,
     transitive_dependencies,
 )
 from statemachine import queries
@@ -74,23 +74,23 @@ def queue_training(state: State) -> list[Command]:
         totals = totals_with_shared_games(state, key)
         if not config.enabled or totals is None:
             continue
-        current_item = unfinished_training(state, key)
+        current_item = find_unfinished_training_item(state, key)
         if current_item is not None:
             if current_item.work.startswith(f"training-{key}-"):
                 commands += (
-                    _cancel_if_blocked(state, current_item)
-                    or _cancel_if_outdated(state, current_item)
+                    _cancel_training_if_blocked(state, current_item)
+                    or _cancel_training_if_outdated(state, current_item)
                     or _build_missing_later_items(state, config, current_item)
                 )
             continue
         if totals.untrained_game_count < config.training.games_between:
             continue
-        if len(untested_candidates(state, key)) < config.training.max_candidates:
+        if len(list_untested_candidates(state, key)) < config.training.max_candidates:
             commands += _build_training_items(state, key, config, totals)
     return commands
 
 
-def unfinished_training(state: State, key: str) -> Work | None:
+def find_unfinished_training_item(state: State, key: str) -> Work | None:
     """Return a config's unfinished training item or, after it, the item of the last stage that follows it."""
     unique = state.index.unique
     return state.work.get(unique.get(f"training/{key}") or unique.get(f"{AFTER_TRAINING}/{key}", ""))
@@ -215,7 +215,7 @@ def _choose_next_training_name(state: State, stem: str) -> str | None:
     The delay after a failure is skipped if one of the failed item's input files has been removed, or if its state was
     outdated.
     """
-    earlier_items, (name,) = numbered_items(state, stem)
+    earlier_items, (name,) = list_numbered_items_and_next_names(state, stem)
     if earlier_items and earlier_items[-1].status not in OPEN_WORK:
         previous = earlier_items[-1]
         if previous.reason == OUTDATED_STATE_REASON:
@@ -223,21 +223,21 @@ def _choose_next_training_name(state: State, stem: str) -> str | None:
         for item in list_training_and_preprocessing_items(state, previous):
             if any(digest not in state.artifacts for digest in item.reads):
                 return name
-    return next_item_name(state, stem)
+    return choose_next_item_name(state, stem)
 
 
-def _cancel_if_blocked(state: State, training: Work) -> list[Command]:
+def _cancel_training_if_blocked(state: State, training: Work) -> list[Command]:
     """Cancel a training item and its preprocessing items if any of them can never run."""
     chain = [training, *transitive_dependencies(state, training)]
     for item in chain:
-        reason = LOST_INPUT_REASON if has_lost_input(state, item) else dependency_failure(state, item)
+        reason = LOST_INPUT_REASON if has_lost_input(state, item) else describe_failed_dependency(state, item)
         if reason:
             pending_names = [link.work for link in chain if link.status is WorkStatus.PENDING]
             return [CancelWork(work=name, reason=reason[:256]) for name in pending_names]
     return []
 
 
-def _cancel_if_outdated(state: State, training: Work) -> list[Command]:
+def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
     """Cancel a training item, even a running one, whose result would displace a newer state than its own input.
 
     The newer state may come from a node that has returned or from a branch. The item may also be an old one that was
@@ -305,4 +305,4 @@ def scheduled_training_params(rules: Training, totals: Totals) -> dict[str, str]
     if rules.steps_per_thousand_games:
         new_games = min(totals.untrained_game_count, BUCKET_CAPACITY * rules.games_between)
         params["steps"] = str(max(1, new_games * rules.steps_per_thousand_games // 1_000))
-    return params | scheduled_params_at(rules.params_by_games, totals.champion_game_count)
+    return params | get_params_scheduled_at_game_count(rules.params_by_games, totals.champion_game_count)

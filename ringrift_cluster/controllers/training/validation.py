@@ -20,10 +20,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
-    changed_at_ms,
+    build_next_evaluation_items,
+    get_evaluation_settings_change_time_ms,
     head_to_head_score,
     is_on_unreachable_node,
-    next_evaluations,
     rated_player_name,
 )
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON, has_lost_input, is_available
@@ -89,17 +89,17 @@ def _validate_candidates(state: State, key: str, config: GameConfig) -> list[Com
         commands += [CancelWork(item.work, REPLACED) for item in items[:-1] if item.status in OPEN_WORK]
         if digest in next_players and is_available(state, digest):
             pairing = Pairing(key, rated_player_name(digest, config), config.gate.baselines[0], GAMES, groups=GAMES)
-            new_items = next_evaluations(state, pairing, [next_name])
+            new_items = build_next_evaluation_items(state, pairing, [next_name])
             commands += [replace(item, max_attempts=ATTEMPTS) for item in new_items]
     return commands
 
 
-def validation_failure(state: State, key: str, config: GameConfig, digest: str) -> str | None:
+def explain_baseline_check_failure(state: State, key: str, config: GameConfig, digest: str) -> str | None:
     """Return why a candidate failed the baseline check, "" if it passed, or None if the outcome is not known yet."""
     return _check_candidate(state, key, config, digest).problem
 
 
-def may_be_first(state: State, key: str, digest: str) -> bool:
+def may_become_first_champion(state: State, key: str, digest: str) -> bool:
     """Return whether a candidate is likely to become the first champion of its config."""
     if not state.cluster.supports(BASELINE_CHECKS):
         return True
@@ -134,7 +134,7 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
     if champion and last_item.error_class not in MODEL_ERROR_CLASSES:
         return BaselineCheckResult("")
 
-    settings_changed_at_ms = changed_at_ms(state, key, config)
+    settings_changed_at_ms = get_evaluation_settings_change_time_ms(state, key, config)
     failed = [
         item for item in items if item.status is WorkStatus.FAILED and item.created_at_ms >= settings_changed_at_ms
     ]

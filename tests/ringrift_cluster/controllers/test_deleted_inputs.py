@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.training.train import queue_training, unfinished_training
+from ringrift_cluster.controllers.training.train import find_unfinished_training_item, queue_training
 from statemachine.commands.artifacts import ForgetArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, RetryWork
@@ -34,4 +34,4 @@ def test_a_retried_training_item_with_a_deleted_input_is_cancelled() -> None:
     cluster.apply_steps(CancelWork(name), ForgetArtifact(digest_of("old"), "expired"), RetryWork(name))
     cluster.apply_steps(*queue_training(cluster.state))
     assert cluster.status(name) == "cancelled"
-    assert unfinished_training(cluster.state, CONFIG) is None
+    assert find_unfinished_training_item(cluster.state, CONFIG) is None

@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.garbage_collection import expire_artifacts, expired_artifacts
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts, find_expired_artifacts
 from ringrift_cluster.controllers.training.window import window_size_in_games
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeOverBranch
@@ -148,7 +148,7 @@ def test_an_import_never_makes_a_played_file_expire(seed: int) -> None:
     state = history.state
 
     def expired_played() -> set[str]:
-        rows = (state.artifacts[digest] for digest, _ in expired_artifacts(state))
+        rows = (state.artifacts[digest] for digest, _ in find_expired_artifacts(state))
         return {row.digest for row in rows if row.kind == "games" and row.job}
 
     for number in range(30):

@@ -11,9 +11,9 @@ from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.work_defaults import (
     apply_work_defaults,
-    external_worker_note,
-    missing_arguments,
-    stage_problem,
+    describe_invalid_stage_params,
+    describe_missing_arguments,
+    explain_wait_for_external_worker,
 )
 from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import ChangeSetting
@@ -98,10 +98,10 @@ def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(
     item, problem = queued(fleet, work_type)
     assert (item.template, problem) == ("", "")
     said = ItemWarningBuilder(fleet.state, [item]).get_item_warnings(item)
-    assert external_worker_note(fleet.state, item) in said
+    assert explain_wait_for_external_worker(fleet.state, item) in said
     stage = fleet.state.config(CONFIG).stages.get(work_type)
     if stage is not None:
-        missing = missing_arguments(fleet.state, replace(item, template=stage.template, params=stage.params))
+        missing = describe_missing_arguments(fleet.state, replace(item, template=stage.template, params=stage.params))
         assert missing
         assert missing in said
         assert stage.template in said
@@ -231,16 +231,16 @@ def test_a_config_whose_program_does_not_play_its_engine_is_refused(adopted, at)
     fleet, _ = adopted
     config = next(iter(fleet.state.configs().values()))
     selfplay = config.selfplay
-    assert stage_problem(fleet.state, config) == ""
+    assert describe_invalid_stage_params(fleet.state, config) == ""
     stage = replace(selfplay.stage, template="gpu-selfplay", params={"engine": "mcts" if at == "stage" else "random"})
     selfplay = replace(selfplay, stage=stage, params_by_games={1000: {"engine": "mcts"}} if at == "later" else {})
-    why = stage_problem(fleet.state, replace(config, selfplay=selfplay))
+    why = describe_invalid_stage_params(fleet.state, replace(config, selfplay=selfplay))
     assert all(value in why for value in ("gpu-selfplay", "mcts", "engine-selfplay"))
     named = replace(config.selfplay, stage=replace(stage, params={"engine_mode": "random"}))
-    told = stage_problem(fleet.state, replace(config, selfplay=named))
+    told = describe_invalid_stage_params(fleet.state, replace(config, selfplay=named))
     assert all(value in told for value in ("engine_mode", "gpu-selfplay"))
     renamed = replace(config.selfplay, stage=replace(stage, params={"engine": "random"}))
-    assert stage_problem(fleet.state, replace(config, selfplay=renamed)) == ""
+    assert describe_invalid_stage_params(fleet.state, replace(config, selfplay=renamed)) == ""
 
 
 @pytest.mark.parametrize("engine", ["maxn", "brs", "mcts", "nn-descent", "nn-minimax", "nnue-guided"])

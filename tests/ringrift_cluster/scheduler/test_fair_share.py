@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_priorities, elo_gain
+from ringrift_cluster.scheduler.curriculum import LearningProgress, compute_curriculum_priorities, estimate_elo_gain
 from ringrift_cluster.scheduler.fair_share import (
     ConfigPriority,
     FairShareBalance,
     RunningJobUsage,
     ShareTracker,
-    config_priorities,
-    config_shares,
+    compute_config_priorities,
+    compute_config_shares,
 )
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
@@ -64,12 +64,12 @@ def two_configs(**more: object) -> StateMachineCluster:
 def test_the_curriculum_follows_the_elo_of_a_gpu_hour_as_far_as_that_is_certain(
     known: dict[str, LearningProgress], terms: dict[str, float]
 ) -> None:
-    assert curriculum_priorities(known) == terms
+    assert compute_curriculum_priorities(known) == terms
 
 
 def test_a_result_says_how_much_stronger_a_model_is_and_how_sure_that_is() -> None:
-    even, unsure = elo_gain((Tally(1, 1, 50, 50, 0),))
-    better, sure = elo_gain((Tally(1, 1, 600, 400, 0),))
+    even, unsure = estimate_elo_gain((Tally(1, 1, 50, 50, 0),))
+    better, sure = estimate_elo_gain((Tally(1, 1, 600, 400, 0),))
     assert even == pytest.approx(0)
     assert better == pytest.approx(70, abs=2)
     assert sure < unsure
@@ -77,7 +77,9 @@ def test_a_result_says_how_much_stronger_a_model_is_and_how_sure_that_is() -> No
 
 def test_terms_are_shown_one_by_one_and_bounded() -> None:
     cluster = two_configs(weight=7, boost=6)
-    found = config_priorities(cluster.state, {CONFIG: LearningProgress(elo=900), "hex8_2p": LearningProgress(elo=-50)})
+    found = compute_config_priorities(
+        cluster.state, {CONFIG: LearningProgress(elo=900), "hex8_2p": LearningProgress(elo=-50)}
+    )
     assert found[CONFIG] == ConfigPriority(weight=7, elo=3, curriculum=0, boost=6, starvation=0)
     assert found["hex8_2p"] == ConfigPriority(weight=10, elo=0, curriculum=0, boost=0, starvation=0)
 
@@ -85,29 +87,29 @@ def test_terms_are_shown_one_by_one_and_bounded() -> None:
 def test_a_config_whose_selfplay_stands_still_rises() -> None:
     cluster = two_configs()
     cluster.apply_steps(add_work("w"), assign_work("w", "a"), start_job("w"), complete_job("w"))
-    assert config_priorities(cluster.state)[CONFIG].starvation == 0
+    assert compute_config_priorities(cluster.state)[CONFIG].starvation == 0
     cluster.advance_time(24 * MINUTE, beating=("a",))
-    assert config_priorities(cluster.state)[CONFIG].starvation == pytest.approx(2)
+    assert compute_config_priorities(cluster.state)[CONFIG].starvation == pytest.approx(2)
     cluster.apply_steps(add_work("v"), assign_work("v", "a"))
-    assert config_priorities(cluster.state)[CONFIG].starvation == 0
+    assert compute_config_priorities(cluster.state)[CONFIG].starvation == 0
 
 
 def test_every_config_has_a_quarter_of_the_mean_at_least() -> None:
-    given_parts = config_shares({"a": ConfigPriority(1000, 0, 0, 0, 0), "b": ConfigPriority(0, 0, -2, 0, 0)})
+    given_parts = compute_config_shares({"a": ConfigPriority(1000, 0, 0, 0, 0), "b": ConfigPriority(0, 0, -2, 0, 0)})
     assert given_parts == {"a": 1000, "b": 125}
-    assert config_shares({"a": ConfigPriority(0, 0, 0, 0, 0)}) == {"a": 1}
+    assert compute_config_shares({"a": ConfigPriority(0, 0, 0, 0, 0)}) == {"a": 1}
 
 
 def test_exceeding_the_share_by_one_job_counts_as_over_the_share() -> None:
     claims = ShareTracker({"a": 60, "b": 20, "c": 20}.__getitem__)
-    claims.use("a", 60 * MINUTE)
-    assert not claims.is_over("a"), "nobody else wants any"
-    claims.use("b", 0)
-    assert claims.wanted("a") == 0.75
-    assert claims.fair_usage("a") == 45 * MINUTE
-    assert claims.is_over("a")
-    claims.use("b", 12 * MINUTE)
-    assert not claims.is_over("a")
+    claims.add_usage("a", 60 * MINUTE)
+    assert not claims.is_over_share("a"), "nobody else wants any"
+    claims.add_usage("b", 0)
+    assert claims.get_target_fraction("a") == 0.75
+    assert claims.get_fair_usage("a") == 45 * MINUTE
+    assert claims.is_over_share("a")
+    claims.add_usage("b", 12 * MINUTE)
+    assert not claims.is_over_share("a")
 
 
 def test_gpus_and_cpu_slots_are_shared_separately() -> None:
@@ -131,7 +133,7 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     )
     balance = FairShareBalance(cluster.state, RunningJobUsage())
     rows = [cluster.state.work[name] for name in ("more", "others", "search-1")]
-    assert min(rows, key=lambda row: balance.urgency(row, on_gpu=False)).work == "search-1"
+    assert min(rows, key=lambda row: balance.compute_sort_key(row, on_gpu=False)).work == "search-1"
 
 
 @pytest.mark.parametrize("turns", [150, pytest.param(700, marks=pytest.mark.long("simulate-scheduling"))])

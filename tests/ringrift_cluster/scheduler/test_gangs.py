@@ -130,7 +130,7 @@ def test_a_gang_that_can_never_fit_reserves_nothing_and_rents_nothing() -> None:
 def test_only_one_gang_per_network_holds_a_reservation() -> None:
     cluster = fleet(*(gang_node(name, gpus=1) for name in "abcd"), *(step for n in "abcd" for step in busy(n, n)))
     cluster.apply_steps(gang_item("w1", gpus=1), gang_item("w2", gpus=1, config="hex8_2p"))
-    assert list(plan_scheduling_pass(cluster.state).given) == ["w1"]
+    assert list(plan_scheduling_pass(cluster.state).allocations) == ["w1"]
 
 
 @pytest.mark.parametrize(("other_type", "stopped"), [("selfplay", {"on-a.1", "on-b.1"}), ("task", set())])
@@ -179,7 +179,7 @@ def test_gangs_over_their_fair_share_yield_to_selfplay(work: str, work_type: str
     assert preempt_selfplay(cluster.state) == []
     if not goes_first:
         # The gang gets its turn once self-play has caught up.
-        assert work in plan_scheduling_pass(cluster.advance_time(12 * GANG_STARVATION_MS).state).given
+        assert work in plan_scheduling_pass(cluster.advance_time(12 * GANG_STARVATION_MS).state).allocations
 
 
 def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:

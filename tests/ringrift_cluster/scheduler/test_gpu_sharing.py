@@ -7,7 +7,7 @@ import pytest
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.scheduler.gpu_sharing import (
     MEASUREMENT_TTL_MS,
-    gpu_speeds,
+    fit_relative_gpu_speeds,
     max_jobs_per_gpu,
     target_jobs_per_node,
 )
@@ -68,7 +68,7 @@ def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -
         for k, (gpu, rate) in enumerate(rates.items())
         if (n + k) % 3
     )
-    found = gpu_speeds(known)
+    found = fit_relative_gpu_speeds(known)
     assert found["NVIDIA H100", 2] / found["NVIDIA H100", 1] == pytest.approx(0.8, rel=0.05)
     assert found[CARD, 1] / found["NVIDIA H100", 1] == pytest.approx(0.18, rel=0.05)
 

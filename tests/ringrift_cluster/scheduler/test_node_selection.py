@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics.node_ranking import rank_nodes_for_work_type
-from ringrift_cluster.scheduler.gpu_affinity import board_size_class, gpu_ranges_by_board
-from ringrift_cluster.scheduler.node_cache import node_cache_for
+from ringrift_cluster.scheduler.gpu_affinity import assign_gpu_ranges_to_board_sizes, infer_board_size_class
+from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from statemachine.commands import Command
@@ -95,13 +95,13 @@ def test_an_item_that_yields_keeps_its_position_in_its_own_queue(monkeypatch: py
     placed(fleet, play("hex8_2p"))
     fleet.apply(play("hex8_2p", "small"), AddWork("export", "export", template="selfplay", priority=1, needs=Needs()))
     asked: dict[str, set[bool]] = {}
-    add = QueueHeads.add
+    add = QueueHeads.add_head
 
     def noted(turns: QueueHeads, number: int, row: Work, *, on_gpu: bool) -> None:
         asked.setdefault(row.work, set()).add(on_gpu)
         add(turns, number, row, on_gpu=on_gpu)
 
-    monkeypatch.setattr(QueueHeads, "add", noted)
+    monkeypatch.setattr(QueueHeads, "add_head", noted)
     assert {command.work for command in place_work(fleet.state) if isinstance(command, PlaceWork)} == {
         "small",
         "export",
@@ -144,7 +144,7 @@ def test_a_loaded_machine_gets_work_last(load: MachineLoad, needs: Needs) -> Non
     ],
 )
 def test_the_name_of_a_board_tells_its_size(config: str, size: int) -> None:
-    assert board_size_class(config) == size
+    assert infer_board_size_class(config) == size
 
 
 @settings(max_examples=60, deadline=None)
@@ -155,8 +155,8 @@ def test_the_name_of_a_board_tells_its_size(config: str, size: int) -> None:
 def test_each_board_size_gets_gpus_in_proportion_to_its_config_weights(
     weights: dict[str, int], powers: dict[int, int]
 ) -> None:
-    found = gpu_ranges_by_board(weights, powers)
-    sizes = {board_size_class(config) for config in weights}
+    found = assign_gpu_ranges_to_board_sizes(weights, powers)
+    sizes = {infer_board_size_class(config) for config in weights}
     assert set(found) == (sizes if len(sizes) > 1 and any(powers.values()) else set())
     ordered = [found[size] for size in sorted(found)]
     assert all(a.least <= b.least and a.most <= b.most for a, b in pairwise(ordered))
@@ -164,7 +164,7 @@ def test_each_board_size_gets_gpus_in_proportion_to_its_config_weights(
         there = [power for power, count in powers.items() if count]
         assert (ordered[0].least, ordered[-1].most) == (min(there), max(there))
         parts = {
-            size: sum(max(weight, 1) for config, weight in weights.items() if board_size_class(config) == size)
+            size: sum(max(weight, 1) for config, weight in weights.items() if infer_board_size_class(config) == size)
             for size in sizes
         }
         whole = sum(parts.values())
@@ -196,6 +196,6 @@ def test_the_ranking_is_the_order_in_which_nodes_get_work_and_says_what_is_again
 @pytest.mark.parametrize(("profile", "even"), [(Profile.FLEET, False), (Profile.DEMO, True)])
 def test_only_configs_that_play_on_gpus_get_more_time_for_weak_ones(profile: Profile, even: bool) -> None:
     fleet = fleet_of(profile, a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
-    nodes = node_cache_for(fleet.state)
+    nodes = get_node_cache(fleet.state)
     nodes.refresh(fleet.state)
-    assert {nodes.time(config) == 1.0 for config in fleet.state.configs()} == {even}
+    assert {nodes.get_relative_gpu_time(config) == 1.0 for config in fleet.state.configs()} == {even}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.health.suspect_probes import suspects_to_probe
+from ringrift_cluster.controllers.health.suspect_probes import select_suspects_to_probe
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler import node_selection, placement
 from ringrift_cluster.scheduler.gpu_performance import relative_gpu_power
@@ -229,7 +229,7 @@ def test_a_suspect_that_answers_a_probe_is_vouched_for_and_does_not_die(fleet: F
     seen = False
     for _ in range(40):
         fleet.apply(step_ms=2_000)
-        found = suspects_to_probe(fleet.state, "leader")
+        found = select_suspects_to_probe(fleet.state, "leader")
         seen = seen or bool(found)
         fleet.apply(*(VouchForPeer(one.peer, one.incarnation, "leader") for one in found))
     assert seen

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from ringrift_cluster.scheduler.fair_share import FairShareBalance, RunningJobUsage
-from ringrift_cluster.scheduler.node_selection import placeholder_job
+from ringrift_cluster.scheduler.node_selection import build_placeholder_job
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from statemachine.commands.work import AddWork
 from statemachine.types import Needs
@@ -32,20 +32,22 @@ def test_the_next_item_is_the_one_of_the_least_urgency_whatever_was_placed_befor
     turns = QueueHeads(balance)
     heads = dict(enumerate(queue.pop(0) for queue in queues))
     for number, row in heads.items():
-        turns.add(number, row, on_gpu=state.resource_needs(row.spec).gpus > 0)
+        turns.add_head(number, row, on_gpu=state.resource_needs(row.spec).gpus > 0)
     for _ in range(250):
-        urgency = {n: balance.urgency(row, on_gpu=state.resource_needs(row.spec).gpus > 0) for n, row in heads.items()}
-        turn = turns.take()
+        urgency = {
+            n: balance.compute_sort_key(row, on_gpu=state.resource_needs(row.spec).gpus > 0) for n, row in heads.items()
+        }
+        turn = turns.pop_most_urgent()
         assert turn is not None
         number, row = turn
         assert row is heads.pop(number)
         assert urgency[number][:-1] == pytest.approx(min(urgency.values())[:-1])
         if rng.random() < 0.8:
             needs = state.resource_needs(row.spec)
-            balance.add(placeholder_job(state, row, "a", ("GPU-1",) * needs.gpus))
+            balance.charge_job(build_placeholder_job(state, row, "a", ("GPU-1",) * needs.gpus))
         if queues[number]:
             row = heads[number] = queues[number].pop(0)
-            turns.add(number, row, on_gpu=state.resource_needs(row.spec).gpus > 0)
+            turns.add_head(number, row, on_gpu=state.resource_needs(row.spec).gpus > 0)
         if not heads:
-            assert turns.take() is None
+            assert turns.pop_most_urgent() is None
             break

@@ -26,7 +26,7 @@ from tests.simulation.cluster.run import Outcome, simulate
 NEVER = 1_000
 _CONTROLLERS = "ringrift_cluster.controllers"
 _build_origin = orphan_survey._build_origin
-_any_artifact_lost = work_items._any_artifact_lost
+_is_any_artifact_lost = work_items._is_any_artifact_lost
 
 
 class Revert(NamedTuple):
@@ -117,9 +117,9 @@ REVERTS = {
         Rule.PROGRESS,
         {
             "statemachine.work.obsolete_items.OBSOLETE_ITEM_CHECKS": NEVER,
-            f"{_CONTROLLERS}.training.train._cancel_if_outdated": lambda state, training: [],
-            f"{_CONTROLLERS}.work_items._any_artifact_lost": (
-                lambda state, digests: _any_artifact_lost(state, filter(state.artifacts.__contains__, digests))
+            f"{_CONTROLLERS}.training.train._cancel_training_if_outdated": lambda state, training: [],
+            f"{_CONTROLLERS}.work_items._is_any_artifact_lost": (
+                lambda state, digests: _is_any_artifact_lost(state, filter(state.artifacts.__contains__, digests))
             ),
         },
     ),
@@ -137,7 +137,7 @@ REVERTS = {
         Rule.FILES, {"statemachine.artifacts.registry.RELEASE_REQUIRES_REMAINING_COPY": NEVER}
     ),
     "promotion-deletes-games": Revert(
-        Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._games_for_rollback": lambda state, game: set()}
+        Rule.FILES, {f"{_CONTROLLERS}.garbage_collection._collect_games_needed_for_rollback": lambda state, game: set()}
     ),
 }
 

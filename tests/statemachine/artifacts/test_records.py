@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.games import list_game_files
-from ringrift_cluster.controllers.garbage_collection import expired_artifacts
+from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
 from ringrift_cluster.protocol.games import GamesFilter
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -67,6 +67,6 @@ def test_the_listing_shows_each_game_once() -> None:
 def test_records_expire_with_their_work_item_but_uploads_do_not() -> None:
     cluster = with_games()
     cluster.apply_steps(RegisterArtifact(digest_of("upload"), 1, "records", CONFIG, "a"))
-    assert not list(expired_artifacts(cluster.state))
+    assert not list(find_expired_artifacts(cluster.state))
     cluster.advance_time(cluster.state.retention.work_ms + 1)
-    assert {digest for digest, _ in expired_artifacts(cluster.state)} == {SGF.digest, digest_of("match")}
+    assert {digest for digest, _ in find_expired_artifacts(cluster.state)} == {SGF.digest, digest_of("match")}

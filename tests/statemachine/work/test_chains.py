@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.work_items import with_upstream_inputs
+from ringrift_cluster.controllers.work_items import add_upstream_inputs
 from statemachine.artifacts.replication import required_copies
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import KeepModel, ReproduceModel
@@ -48,7 +48,7 @@ def test_an_item_gets_all_outputs_in_order_under_valid_names() -> None:
     paths = ["b.npz", "sub/ü a.json", f"{'x' * 200}.npz"]
     outputs = (output("state", TRAINING_STATE), *map(output, paths), output("log", "text"))
     takes = Take("data", "shuffle"), Take("data-", "shuffle", "*"), Take("rows-", "shuffle", "*dataset")
-    cluster, reader = new_cluster(), with_upstream_inputs(add_work("reader", "other"), *takes)
+    cluster, reader = new_cluster(), add_upstream_inputs(add_work("reader", "other"), *takes)
     cluster.apply_steps(
         add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), complete_job("shuffle", outputs=outputs)
     )
@@ -67,16 +67,16 @@ def test_selecting_all_outputs_is_refused_below_level_4_and_if_names_collide() -
     shuffle = run_work(add_work("shuffle", "other"), outputs=(output("a"),))
     cluster = new_cluster(3)
     cluster.apply_steps(*shuffle)
-    cluster.assert_refused(with_upstream_inputs(add_work("reader", "other"), take), Code.INVALID, "shuffle")
+    cluster.assert_refused(add_upstream_inputs(add_work("reader", "other"), take), Code.INVALID, "shuffle")
     cluster = new_cluster()
     cluster.apply_steps(*shuffle)
     colliding = add_work("reader", "other", inputs=(Input("data-0000-a", digest_of("a")),))
-    cluster.assert_refused(with_upstream_inputs(colliding, take), Code.INVALID, "reader")
+    cluster.assert_refused(add_upstream_inputs(colliding, take), Code.INVALID, "reader")
 
 
 def test_an_item_that_would_have_too_many_inputs_is_cancelled() -> None:
     cluster, outputs = new_cluster(), tuple(output(str(number)) for number in range(MAX_INPUTS))
-    reader = with_upstream_inputs(add_work("reader", "other"), Take("data", "shuffle"), Take("data-", "shuffle", "*"))
+    reader = add_upstream_inputs(add_work("reader", "other"), Take("data", "shuffle"), Take("data-", "shuffle", "*"))
     cluster.apply_steps(
         add_work("shuffle", "other"), reader, assign_work("shuffle", "a"), complete_job("shuffle", outputs=outputs)
     )
@@ -93,7 +93,7 @@ def trained_with_export(level: int = 4) -> StateMachineCluster:
     export = add_work("export", "export", params={TRAINING_ITEM: "train"})
     cluster.apply_steps(
         add_work("train", "training", inputs=inputs, params={NEXT_ITEM: "export", "steps": "7"}),
-        with_upstream_inputs(export, Take("data", "train")),
+        add_upstream_inputs(export, Take("data", "train")),
         assign_work("train", "a"),
         complete_job("train", counts={}, outputs=(model_file("raw"), output("new state", TRAINING_STATE))),
         assign_work("export", "a"),

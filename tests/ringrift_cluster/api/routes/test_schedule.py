@@ -8,7 +8,7 @@ import pytest
 
 from ringrift_cluster.api.routes.schedule import build_schedule
 from ringrift_cluster.cli.commands.schedule import _format_schedule
-from ringrift_cluster.scheduler.curriculum import learning_progress
+from ringrift_cluster.scheduler.curriculum import estimate_learning_progress
 from statemachine.commands.jobs import ReportJob
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.fleet import Fleet
@@ -57,7 +57,7 @@ def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
     assert {row.target_jobs for row in found.nodes} == {2}
     assert set(found.lately.boards) == {"connect4", "hex8", "square8"}
     assert found.lately.engines == {"gumbel-mcts": 1.0}
-    assert learning_progress(fleet.state, "connect4_2p").gpu_hours < 3
+    assert estimate_learning_progress(fleet.state, "connect4_2p").gpu_hours < 3
     assert any("gumbel-mcts" in str(line) for line in _format_schedule(found, {}))
 
 

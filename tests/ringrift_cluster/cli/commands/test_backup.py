@@ -24,7 +24,7 @@ from executors.storage.store import BlobStore, BlobWriter
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands import backup
-from ringrift_cluster.controllers.training.state import model_to_continue
+from ringrift_cluster.controllers.training.state import find_model_to_continue_training
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.commands.artifacts import RegisterArtifact, RemoveArtifacts
@@ -131,7 +131,7 @@ def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_cham
     contents = {new.path_for_digest(digest).read_text() for digest in new.digests()}
     assert {name for name in contents if name.endswith("state")} == {"champion state", f"{continued} state"}
     assert continued in contents
-    model = model_to_continue(backup_archive.read_backup(file).machine.state, CONFIG)
+    model = find_model_to_continue_training(backup_archive.read_backup(file).machine.state, CONFIG)
     assert model is not None
     assert (model.digest, model.state) == (digests[continued], digests[f"{continued} state"])
 

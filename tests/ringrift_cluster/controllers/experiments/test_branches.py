@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms
-from ringrift_cluster.controllers.experiments.branches import stall_reason
-from ringrift_cluster.controllers.work_items import next_item_name
+from ringrift_cluster.controllers.evaluation.pairings import get_evaluation_settings_change_time_ms
+from ringrift_cluster.controllers.experiments.branches import explain_why_branch_is_stalled
+from ringrift_cluster.controllers.work_items import choose_next_item_name
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine import queries
 from statemachine.accounting import spending
@@ -122,11 +122,11 @@ def test_a_restarted_branch_trains_without_the_failure_backoff():
     cluster.advance_time(5)
     keys = (populations.WEAK, populations.STRONG)
     cluster.apply_steps(*(add_work(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
-    assert [next_item_name(cluster.state, key) for key in keys] == [None, None]
+    assert [choose_next_item_name(cluster.state, key) for key in keys] == [None, None]
     cluster.apply_steps(populations.restart())
-    assert [next_item_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
+    assert [choose_next_item_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
     cluster.apply_steps(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
-    assert next_item_name(cluster.state, keys[1]) == f"{keys[1]}-1"
+    assert choose_next_item_name(cluster.state, keys[1]) == f"{keys[1]}-1"
 
 
 def test_old_failures_are_ignored_after_a_restart_or_parent_change():
@@ -143,21 +143,24 @@ def test_old_failures_are_ignored_after_a_restart_or_parent_change():
         cluster.apply_steps(*mends)
         assert find_selfplay_failures(cluster.state, populations.WEAK) is None
     config = cluster.state.config(populations.WEAK)
-    assert changed_at_ms(cluster.state, populations.WEAK, config) == cluster.state.now_ms
+    assert get_evaluation_settings_change_time_ms(cluster.state, populations.WEAK, config) == cluster.state.now_ms
 
 
 def test_a_branch_says_why_it_learns_nothing():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", {"selfplay.ahead_games": "2000"}))
     row = fleet.state.branches[SLOW]
-    assert stall_reason(fleet.state, row) == ""
+    assert explain_why_branch_is_stalled(fleet.state, row) == ""
     for enabled in (False, True):
         fleet.apply(change_setting(f"config/{GAME}", replace(fleet.state.configs()[GAME], enabled=enabled)))
-        reason = stall_reason(fleet.state, row)
+        reason = explain_why_branch_is_stalled(fleet.state, row)
         assert (reason == "") if enabled else (f"config/{GAME}" in reason)
     while not fleet.state.index.failed.get(("selfplay", SLOW)):
         fail(fleet, SLOW)
-    assert any(work in stall_reason(fleet.state, row) for _, work in fleet.state.index.failed["selfplay", SLOW])
-    assert "no such rate" in stall_reason(fleet.state, row)
+    assert any(
+        work in explain_why_branch_is_stalled(fleet.state, row)
+        for _, work in fleet.state.index.failed["selfplay", SLOW]
+    )
+    assert "no such rate" in explain_why_branch_is_stalled(fleet.state, row)
     config = fleet.state.config(GAME)
     slower = replace(config.training, games_between=3_000)
     fleet.apply(
@@ -166,10 +169,12 @@ def test_a_branch_says_why_it_learns_nothing():
             replace(config, selfplay=replace(config.selfplay, ahead_games=9_000), training=slower),
         )
     )
-    assert all(name in stall_reason(fleet.state, row) for name in (f"config/{GAME}", "ahead_games"))
-    assert explain_idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == stall_reason(fleet.state, row)
+    assert all(name in explain_why_branch_is_stalled(fleet.state, row) for name in (f"config/{GAME}", "ahead_games"))
+    assert explain_idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == explain_why_branch_is_stalled(
+        fleet.state, row
+    )
     fleet.apply(EndBranch(SLOW, "cancelled", "enough"))
-    assert stall_reason(fleet.state, fleet.state.branches[SLOW]) == ""
+    assert explain_why_branch_is_stalled(fleet.state, fleet.state.branches[SLOW]) == ""
 
 
 def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_there_is():

@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringrift_cluster.controllers.experiments.comparison import (
-    Comparison,
+    EloComparisonResult,
     RunVariation,
+    average_elo_over_end_of_run,
     compare_champions,
     compare_settings,
-    detectable_difference,
-    final_mean_elo,
+    estimate_detectable_elo_difference,
     t_quantile,
     timeline_value_at,
 )
@@ -35,7 +35,7 @@ elos = st.floats(-3_000, 3_000)
 some_runs = st.lists(elos, min_size=1, max_size=6)
 
 
-def rates(compare: Callable[[np.random.Generator], Comparison], cases: int = CASES) -> dict[str, float]:
+def rates(compare: Callable[[np.random.Generator], EloComparisonResult], cases: int = CASES) -> dict[str, float]:
     """Return the frequency of each verdict over many simulated cases."""
     rng = np.random.default_rng(1)
     found = Counter(compare(rng).verdict for _ in range(cases))
@@ -48,7 +48,7 @@ def runs_of(rng: np.random.Generator, count: int, spread: float, elo: float = 0.
     return numbers
 
 
-def check(found: Comparison) -> None:
+def check(found: EloComparisonResult) -> None:
     """Check that the verdict holds for the whole confidence interval."""
     better, worse = found.low > 0, found.high < 0
     assert found.verdict == ("better" if better else "worse" if worse else "undecided")
@@ -91,7 +91,7 @@ def test_at_most_one_in_twenty_equal_champions_is_called_stronger() -> None:
         won = int(rng.binomial(games, expected_score(elo)))
         return PairStanding("", a, b, (Tally(1, 1, won, games - won, 0),))
 
-    def compare(rng: np.random.Generator) -> Comparison:
+    def compare(rng: np.random.Generator) -> EloComparisonResult:
         rows = (
             meeting(rng, ours, theirs, 400, 0),
             meeting(rng, old, theirs, 100, -200),
@@ -115,7 +115,7 @@ def test_at_most_one_in_twenty_equal_champions_is_called_stronger() -> None:
     ],
 )
 def test_a_comparison_states_its_difference_and_interval(
-    comparison: Comparison, verdict: str, difference: int, interval: tuple[int, int]
+    comparison: EloComparisonResult, verdict: str, difference: int, interval: tuple[int, int]
 ) -> None:
     assert (comparison.verdict, comparison.difference) == (verdict, difference)
     assert (comparison.low, comparison.high) == interval
@@ -125,7 +125,7 @@ def test_a_comparison_states_its_difference_and_interval(
 @pytest.mark.parametrize("runs", [2, 3, 5])
 @pytest.mark.parametrize("spreads", [(20, 20), (40, 80)])
 def test_at_most_one_in_twenty_equal_settings_is_called_different(runs: int, spreads: tuple[int, int]) -> None:
-    def compare(rng: np.random.Generator) -> Comparison:
+    def compare(rng: np.random.Generator) -> EloComparisonResult:
         return compare_settings("", *(runs_of(rng, runs, spread) for spread in spreads))
 
     assert rates(compare)["undecided"] >= 0.945
@@ -133,23 +133,23 @@ def test_at_most_one_in_twenty_equal_settings_is_called_different(runs: int, spr
 
 @pytest.mark.parametrize("runs", [2, 3, 5])
 def test_earlier_runs_help_to_find_a_difference_and_add_no_error(runs: int) -> None:
-    def compare(rng: np.random.Generator, elo: float, with_earlier: bool) -> Comparison:
+    def compare(rng: np.random.Generator, elo: float, with_earlier: bool) -> EloComparisonResult:
         earlier = [runs_of(rng, 3, 40, 300 * n) for n in range(5)]
         ours, theirs = runs_of(rng, runs, 40, elo), runs_of(rng, runs, 40)
         return compare_settings("", ours, theirs, earlier=earlier if with_earlier else ())
 
     assert rates(lambda rng: compare(rng, 0, True))["undecided"] >= 0.945
-    finds = detectable_difference(runs, RunVariation(math.hypot(40, RATING), 10))
+    finds = estimate_detectable_elo_difference(runs, RunVariation(math.hypot(40, RATING), 10))
     assert rates(lambda rng: compare(rng, finds, True))["better"] == pytest.approx(0.8, abs=0.04)
     assert rates(lambda rng: compare(rng, finds, False))["better"] < 0.77
 
 
 @pytest.mark.parametrize(("runs", "spread", "elo"), [(2, 20, 251), (3, 20, 86), (3, 80, 284), (5, 40, 88)])
 def test_the_stated_detectable_difference_has_80_percent_power(runs: int, spread: int, elo: int) -> None:
-    finds = detectable_difference(runs, RunVariation(math.hypot(spread, RATING)))
+    finds = estimate_detectable_elo_difference(runs, RunVariation(math.hypot(spread, RATING)))
     assert finds == pytest.approx(elo, rel=0.02)
 
-    def compare(rng: np.random.Generator) -> Comparison:
+    def compare(rng: np.random.Generator) -> EloComparisonResult:
         return compare_settings("", runs_of(rng, runs, spread, finds), runs_of(rng, runs, spread))
 
     assert rates(compare)["better"] == pytest.approx(0.8, abs=0.04)
@@ -169,10 +169,10 @@ def test_a_line_of_champions_is_read_at_a_machine_time() -> None:
 
 def test_a_run_score_is_its_mean_champion_rating_in_the_last_quarter() -> None:
     line = [(0.0, 0.0), (100.0, 100.0), (135.0, 200.0), (139.0, 600.0), (150.0, 9_000.0)]
-    assert final_mean_elo(line, 100, 140) == (5 * 100 + 4 * 200 + 1 * 600) / 10
-    assert final_mean_elo(line, 140, 140) == 600
-    assert final_mean_elo(line[2:], 100, 140) == (4 * 200 + 1 * 600) / 5
-    assert final_mean_elo(line, -8, -4) is None
+    assert average_elo_over_end_of_run(line, 100, 140) == (5 * 100 + 4 * 200 + 1 * 600) / 10
+    assert average_elo_over_end_of_run(line, 140, 140) == 600
+    assert average_elo_over_end_of_run(line[2:], 100, 140) == (4 * 200 + 1 * 600) / 5
+    assert average_elo_over_end_of_run(line, -8, -4) is None
 
 
 @given(st.lists(st.tuples(st.floats(0, 100), elos), min_size=1, max_size=8), st.floats(0, 50), st.floats(0, 50))
@@ -180,7 +180,7 @@ def test_a_run_score_lies_between_the_ratings_of_its_champions(
     line: list[tuple[float, float]], start: float, more: float
 ) -> None:
     line.sort()
-    found = final_mean_elo(line, start, start + more)
+    found = average_elo_over_end_of_run(line, start, start + more)
     had = [elo for at, elo in line if at <= start + more]
     if found is None:
         assert not had

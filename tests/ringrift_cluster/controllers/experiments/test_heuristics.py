@@ -9,7 +9,7 @@ from executors.engines import heuristic_weights
 from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
 from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation, start_weight_tests
-from ringrift_cluster.controllers.experiments.searches import TEMPLATE, score_metric
+from ringrift_cluster.controllers.experiments.searches import TEMPLATE, compute_score_from_win_counts
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import StartSearch
@@ -116,4 +116,4 @@ def test_weights_that_lose_their_test_change_nothing():
     ],
 )
 def test_the_score_is_the_share_of_the_points(counts: dict[str, int], score: float | None):
-    assert score_metric(counts).get("score") == score
+    assert compute_score_from_win_counts(counts).get("score") == score

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.controllers.experiments.population_rules import (
     choose_member_replacement,
-    critical_difference,
-    games_of_round,
+    compute_significant_rating_gap,
+    count_round_games_per_member,
     initial_values,
     mutate_setting_value,
     parse_setting_range,
@@ -29,7 +29,7 @@ ENDS = st.floats(1e-12, 1e12) | st.integers(1, 10**9)
 
 def round_of(strengths: list[float], rng: Random) -> dict[str, tuple[float, float]]:
     """Simulate a round robin between members of the given strengths, and return their ratings."""
-    games = games_of_round(len(strengths)) // (len(strengths) - 1)
+    games = count_round_games_per_member(len(strengths)) // (len(strengths) - 1)
     rows = []
     for a, strong in enumerate(strengths):
         for b in range(a):
@@ -39,8 +39,8 @@ def round_of(strengths: list[float], rng: Random) -> dict[str, tuple[float, floa
 
 
 def test_more_members_play_more_games() -> None:
-    assert [games_of_round(members) for members in (4, 8, 16)] == [90, 150, 200]
-    assert [round(critical_difference(members), 2) for members in (2, 4, 8, 16)] == [1.96, 2.57, 3.03, 3.43]
+    assert [count_round_games_per_member(members) for members in (4, 8, 16)] == [90, 150, 200]
+    assert [round(compute_significant_rating_gap(members), 2) for members in (2, 4, 8, 16)] == [1.96, 2.57, 3.03, 3.43]
 
 
 @pytest.mark.parametrize("members", [2, 4, 8])

@@ -8,8 +8,8 @@ from statistics import fmean
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.experiments.population_history import round_history
-from ringrift_cluster.controllers.experiments.population_rules import games_of_round
+from ringrift_cluster.controllers.experiments.population_history import build_round_history
+from ringrift_cluster.controllers.experiments.population_rules import count_round_games_per_member
 from ringrift_cluster.controllers.experiments.populations import run_populations
 from statemachine import queries, snapshot_format
 from statemachine.commands.artifacts import DropHolder
@@ -53,7 +53,7 @@ def population(seed: int, members: int = 4, machine_ms: int = MACHINE_MS, text: 
 @pytest.mark.long("test-learning")
 def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average() -> None:
     fleet = ended(population(1))
-    strongest = round_history(fleet.population).strongest
+    strongest = build_round_history(fleet.population).strongest
     assert fleet.elo(strongest) > fmean(single(1, rate) for rate in (1e-4, 1e-3, 1e-2)) + 50
     assert any(one.weakest for one in fleet.population.rounds)
     assert fleet.refused == []
@@ -62,7 +62,7 @@ def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average(
             total_games(row.tally)
             for row in plan_results(fleet.state, fleet.population.round_plan_name(one.number)).values()
         ]
-        assert 2 * sum(played) <= 4 * games_of_round(4)
+        assert 2 * sum(played) <= 4 * count_round_games_per_member(4)
     fleet.must(TakeOverBranch(strongest, "it is the strongest"))
     assert fleet.elo(GAME) == fleet.elo(strongest)
     rate = fleet.state.config(GAME).training.stage.params["learning_rate"]

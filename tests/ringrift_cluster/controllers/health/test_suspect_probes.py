@@ -93,7 +93,7 @@ def test_other_peers_are_asked_each_time_and_neither_the_leader_nor_the_suspect(
     replica = suspected(*(f"n{number}" for number in range(9)))
     seen = set()
     for _ in range(20):
-        (suspect,) = suspect_probes.suspects_to_probe(replica.machine.state, leader="n0")
+        (suspect,) = suspect_probes.select_suspects_to_probe(replica.machine.state, leader="n0")
         assert len(suspect.helpers) == suspect_probes.INDIRECT_PROBERS
         seen |= {name for name, _ in suspect.helpers}
         replica.tick(1)
@@ -103,8 +103,10 @@ def test_other_peers_are_asked_each_time_and_neither_the_leader_nor_the_suspect(
 def test_a_host_without_an_agent_is_not_probed_where_only_its_gateway_answers() -> None:
     replica = suspected("b")
     replica.run(JoinPeer("h1", 1, "boot-h1", "ssh", "http://b", PeerFacts()))
-    (suspect,) = suspect_probes.suspects_to_probe(replica.machine.state, leader="n0")
+    (suspect,) = suspect_probes.select_suspects_to_probe(replica.machine.state, leader="n0")
     assert suspect.helpers == (("b", "http://b"),)
     while replica.machine.state.peers["h1"].status is not PeerStatus.DEAD:
         replica.tick(2_000)
-        assert "h1" not in {one.peer for one in suspect_probes.suspects_to_probe(replica.machine.state, leader="n0")}
+        assert "h1" not in {
+            one.peer for one in suspect_probes.select_suspects_to_probe(replica.machine.state, leader="n0")
+        }

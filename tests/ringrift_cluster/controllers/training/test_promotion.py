@@ -11,8 +11,8 @@ from ringrift_cluster.controllers.evaluation.ratings import rate_champions
 from ringrift_cluster.controllers.training.promotion import (
     MAX_TESTS,
     RETEST_AFTER_MS,
+    list_untested_candidates,
     run_gauntlets,
-    untested_candidates,
 )
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS
 from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
@@ -181,7 +181,7 @@ def test_a_candidate_whose_test_failed_is_tested_again_behind_those_that_never_w
     assert failed_test.spec.gauntlet in failed_test.evidence.note
     assert "no such option --bord" in failed_test.evidence.note
     assert running(decided(cluster)) == [second]
-    assert untested_candidates(cluster.state, CONFIG) == [second], "it keeps no training waiting"
+    assert list_untested_candidates(cluster.state, CONFIG) == [second], "it keeps no training waiting"
     assert fail_all(cluster) == second
     assert running(decided(cluster)) == []
     cluster.advance_time(RETEST_AFTER_MS, beating=("a",))
@@ -210,7 +210,7 @@ def test_a_test_that_always_fails_is_given_up_until_its_settings_change() -> Non
 def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_waiting() -> None:
     cluster = league_of("candidate").advance_time(LOST_AFTER_MS + 200_000)
     cluster.apply_steps(DropHolder(CANDIDATE, "trainer"))
-    assert untested_candidates(cluster.state, CONFIG) == []
+    assert list_untested_candidates(cluster.state, CONFIG) == []
     assert running(decided(cluster)) == []
 
 

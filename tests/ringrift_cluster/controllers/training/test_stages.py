@@ -8,8 +8,8 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.garbage_collection import expired_artifacts
-from ringrift_cluster.controllers.training.state import model_to_continue
+from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
+from ringrift_cluster.controllers.training.state import find_model_to_continue_training
 from ringrift_cluster.controllers.training.train import queue_training
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact, RemoveArtifacts
@@ -74,7 +74,7 @@ class Pipeline(Fleet):
         return {file.name: file.digest for file in self.state.work[work].spec.inputs}
 
     def stored_states(self) -> set[str]:
-        expired = {digest for digest, _ in expired_artifacts(self.state)}
+        expired = {digest for digest, _ in find_expired_artifacts(self.state)}
         return {row.digest for row in self.state.artifacts.values() if row.kind == TRAINING_STATE} - expired
 
 
@@ -141,17 +141,17 @@ def test_training_falls_back_if_its_state_is_removed_or_lost_and_restarts_from_a
     fleet.run_until(lambda: len(fleet.trained()) == 2)
     first, second = fleet.trained()
     fleet.apply(RegisterArtifact(digest_of("imported"), 1, "model", fleet.key, "node-0"))
-    assert model_to_continue(fleet.state, fleet.key) == second
+    assert find_model_to_continue_training(fleet.state, fleet.key) == second
 
     assert first.state
     assert second.state
     fleet.apply(*(DropHolder(second.state, holder) for holder in fleet.names))
-    assert model_to_continue(fleet.state, fleet.key) == first
+    assert find_model_to_continue_training(fleet.state, fleet.key) == first
     fleet.apply(RemoveArtifacts(digests=(second.state,), reason="it contains NaN"))
-    assert model_to_continue(fleet.state, fleet.key) == first
+    assert find_model_to_continue_training(fleet.state, fleet.key) == first
     champion = fleet.state.index.champions[fleet.key]
     fleet.apply(PromoteModel(fleet.key, digest_of("imported"), champion, Evidence("operator", note="stronger")))
-    assert model_to_continue(fleet.state, fleet.key) is None
+    assert find_model_to_continue_training(fleet.state, fleet.key) is None
 
 
 def test_a_branch_forks_the_state_of_the_champion_which_is_retained() -> None:

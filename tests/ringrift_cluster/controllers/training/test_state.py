@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.garbage_collection import expired_artifacts
-from ringrift_cluster.controllers.training.train import queue_training, unfinished_training
+from ringrift_cluster.controllers.garbage_collection import find_expired_artifacts
+from ringrift_cluster.controllers.training.train import find_unfinished_training_item, queue_training
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine.alarms.current import active_alarms
@@ -74,7 +74,7 @@ class StatefulPipeline(Pipeline):
             self.turn()
         config = self.state.configs()[self.key]
         assert self.state.totals[self.key].untrained_game_count >= config.training.games_between
-        assert (len(self.trained()), unfinished_training(self.state, self.key)) == (model_count, None)
+        assert (len(self.trained()), find_unfinished_training_item(self.state, self.key)) == (model_count, None)
         assert self.key in self.state_alert()
 
 
@@ -229,6 +229,6 @@ def test_a_branch_resumes_from_its_newest_state_after_a_take_over_is_undone() ->
     fleet.apply(StartBranches((BranchSpec(branch=branch, parent=fleet.key, group="fork"),)))
     *_, newest = fleet.train(2, branch)
     fleet.apply(TakeOverBranch(branch, "try"))
-    assert not {newest.state, newest.digest} & {digest for digest, _ in expired_artifacts(fleet.state)}
+    assert not {newest.state, newest.digest} & {digest for digest, _ in find_expired_artifacts(fleet.state)}
     fleet.apply(TakeBackBranch(branch, "undo"))
     assert fleet.next_state(branch) == newest.state

@@ -14,7 +14,7 @@ from ringrift_cluster.cli.commands.orphan_survey import (
     build_registration_commands,
     select_files_to_register,
 )
-from ringrift_cluster.controllers.garbage_collection import MIN_RECOVERED_LIFETIME_MS, expired_artifacts
+from ringrift_cluster.controllers.garbage_collection import MIN_RECOVERED_LIFETIME_MS, find_expired_artifacts
 from statemachine.commands.artifacts import AddGames
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.models import PromoteModel
@@ -94,10 +94,10 @@ def test_registered_orphans_expire_only_after_their_nodes_had_time_to_see_them_l
         orphans |= {file.digest: file for file in orphans_of(lost, empty)}
     empty.apply(change_setting("retention", Retention(rejected_models=1)))
     register(empty, list(orphans.values()))
-    assert not list(expired_artifacts(empty.state))
+    assert not list(find_expired_artifacts(empty.state))
 
     empty.idle(MIN_RECOVERED_LIFETIME_MS)
-    assert expiring_kind in {empty.state.artifacts[digest].kind for digest, _ in expired_artifacts(empty.state)}
+    assert expiring_kind in {empty.state.artifacts[digest].kind for digest, _ in find_expired_artifacts(empty.state)}
 
 
 def test_an_empty_cluster_waits_if_only_the_models_survived() -> None:
@@ -117,4 +117,4 @@ def test_an_import_displaces_recovered_imports_but_not_recovered_self_play_games
 
     empty.apply(AddGames(digest_of("new import"), 10, lost.key, "node-0", 10**8))
     empty.idle(MIN_RECOVERED_LIFETIME_MS)
-    assert [digest for digest, _ in expired_artifacts(empty.state)] == [digest_of("old import")]
+    assert [digest for digest, _ in find_expired_artifacts(empty.state)] == [digest_of("old import")]
