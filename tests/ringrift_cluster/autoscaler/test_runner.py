@@ -12,10 +12,11 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import runner as scaling_runner
+from ringrift_cluster.autoscaler.execution import ClusterAccess
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
-from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
+from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.supervise import TaskReport
 from statemachine.alarms.current import active_alarms
