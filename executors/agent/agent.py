@@ -55,7 +55,7 @@ from executors.jobs import secrets_file
 from executors.jobs.logs import JobLogReader
 from executors.machine.gpu.grant import AllowedGpuScanner
 from executors.machine.gpu.idle import GpuIdleTracker
-from executors.machine.gpu.nvml import NvmlScanner, Scanner, TimeLimitedScanner
+from executors.machine.gpu.nvml import GpuScanner, NvmlScanner, TimeLimitedScanner
 from executors.tracking import recorder
 from statemachine.feature_levels import IDLE_GPU_REPORTS, PROGRAM_STATUS
 from statemachine.replica import ReplicaError
@@ -101,7 +101,7 @@ class AgentStats:
 class Agent:
     """Runs the jobs of one node or SSH host. Use an agent only from the event loop that calls `run`."""
 
-    def __init__(self, resources: NodeResources, send_heartbeat: SendHeartbeat, gpus: Scanner | None = None) -> None:
+    def __init__(self, resources: NodeResources, send_heartbeat: SendHeartbeat, gpus: GpuScanner | None = None) -> None:
         """Create an agent, which takes ownership of `resources`. Raises StateDbError.
 
         `gpus` scans the GPUs of the machine that runs the jobs. The default scans this machine.
@@ -110,7 +110,7 @@ class Agent:
         self.resources = resources
         self.runtime = runtime = AgentRuntimeState(ProgramFailureTracker(events.program_failed.emit))
         self.options = resources.options
-        self.gpus: Scanner = TimeLimitedScanner(gpus or AllowedGpuScanner(NvmlScanner(), self.options.gpu_grant))
+        self.gpus: GpuScanner = TimeLimitedScanner(gpus or AllowedGpuScanner(NvmlScanner(), self.options.gpu_grant))
         self.logs = JobLogReader(resources.data_dir)
         self._idle_gpus = GpuIdleTracker()
         self._replica = resources.replica

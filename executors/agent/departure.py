@@ -93,7 +93,7 @@ class NodeShutdownCoordinator:
         has_time_limit = options.last_start_ms > 0
         if has_time_limit and self._resources.clock.wall_ms() >= options.last_start_ms:
             return f"{STOPPING} soon, because of its time limit"
-        return options.notice.refusal()
+        return options.notice.find_reason_to_refuse_jobs()
 
     async def watch_for_preemption(self) -> None:
         """Poll for a preemption notice until cancelled. On notice, stop the jobs and copy artifacts to other nodes."""

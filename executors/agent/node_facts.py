@@ -21,8 +21,8 @@ from executors.jobs.logs import JobLogReader
 from executors.machine import host
 from executors.machine.gang_network import interface_address
 from executors.machine.gpu import health
-from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, devices_to_blame
-from executors.machine.gpu.nvml import GpuReading, GpuScanResult, Scanner
+from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, find_gpus_causing_failures
+from executors.machine.gpu.nvml import GpuReading, GpuScanner, GpuScanResult
 from statemachine.commands.peers import DrainGpu
 from statemachine.feature_levels import LOAD_REPORTS
 from statemachine.replica import ReplicaError
@@ -43,7 +43,7 @@ CPU_STEP_PERCENT = 20
 class NodeFactsCollector:
     """Measures the resources of one agent's machine. The agent calls it every few seconds."""
 
-    def __init__(self, resources: NodeResources, runtime: AgentRuntimeState, gpus: Scanner) -> None:
+    def __init__(self, resources: NodeResources, runtime: AgentRuntimeState, gpus: GpuScanner) -> None:
         self.suspects = SuspectGpuTracker()
         #: Telemetry of all GPUs as of the last scan, for /metrics.
         self.telemetry: tuple[GpuTelemetry, ...] = ()
@@ -67,7 +67,7 @@ class NodeFactsCollector:
         #: Baseline memory use of each GPU while none of this node's jobs was using it.
         self._idle_bytes: dict[str, int] = {}
         #: None outside a container, where the GPU driver's PIDs are valid in this process's PID namespace.
-        self._foreign_programs = health.ExternalProcessTracker() if health.in_container() else None
+        self._foreign_programs = health.ExternalProcessTracker() if health.is_in_container() else None
         #: GPUs whose memory has not been freed since their job finished, with the time at which the job finished.
         self._settling: dict[str, float] = {}
         #: GPUs in `_settling` that had timed out when the last scan started. Only a scan can show that memory is still
@@ -227,7 +227,7 @@ class NodeFactsCollector:
         invalid.
         """
         jobs_dir, pids_are_valid = self._resources.data_dir / "jobs", self._foreign_programs is None
-        return health.memory_of_jobs(
+        return health.compute_gpu_memory_by_job(
             reading,
             foreign,
             holders,
@@ -238,13 +238,15 @@ class NodeFactsCollector:
         """Return the GPU memory used by other processes. `busy` means that a job uses the GPU or has yet to free it."""
         jobs_dir = self._resources.data_dir / "jobs"
         if self._foreign_programs is None:
-            return health.external_gpu_memory(
+            return health.compute_external_gpu_memory(
                 reading, lambda pid: bool(health.find_job_of_process(pid, jobs_dir)), busy
             )
         # A finished job's processes do not outlive the timeout, so any that remain were started by others during the
         # job.
-        foreign_pids = self._foreign_programs.seen(uuid, reading, busy and not self._is_memory_overdue(uuid))
-        return health.external_gpu_memory(reading, lambda pid: pid not in foreign_pids, busy)
+        foreign_pids = self._foreign_programs.update_external_pids(
+            uuid, reading, busy and not self._is_memory_overdue(uuid)
+        )
+        return health.compute_external_gpu_memory(reading, lambda pid: pid not in foreign_pids, busy)
 
     def _is_memory_overdue(self, uuid: str) -> bool:
         """Return whether a GPU still has memory in use that a finished job should have freed by now."""
@@ -288,9 +290,9 @@ class NodeFactsCollector:
 
     async def _drain_suspect_gpus(self) -> None:
         """Ask the cluster to drain suspect GPUs."""
-        if failed := self.suspects.failures_to_check():
+        if failed := self.suspects.list_repeated_failures_by_gpu():
             blamed = await self._resources.replica.read(
-                partial(devices_to_blame, peer=self._resources.peer, failed=failed)
+                partial(find_gpus_causing_failures, peer=self._resources.peer, failed=failed)
             )
             self.suspects.mark_gpus_suspect(blamed)
         if not self.suspects.suspicions:
@@ -303,4 +305,4 @@ class NodeFactsCollector:
         await self._resources.replica.propose(drains)
         for drain in drains:
             log.warning("event=gpu_drained gpu=%s for_ms=%d reason=%s", drain.gpu, drain.for_ms, drain.reason)
-            self.suspects.drained(drain.gpu)
+            self.suspects.clear_suspicion(drain.gpu)

@@ -15,7 +15,7 @@ from executors.jobs.job_dir import JobDir
 from executors.jobs.logs import tail_file
 from executors.process import control as process_control
 from executors.process import shim, shim_client
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from executors.storage.file_copies import remove_tree
 from executors.text.files import InvalidTextError
 from statemachine.settings.templates import Template
@@ -65,7 +65,7 @@ class ProbeRunner:
         program = self.driver.build_program_context(folder)
         template = Template(argv=(self.python or program.python, "-c", script))
         inherited = {name: value for name, value in program.environ.items() if not name.startswith("RINGRIFT_")}
-        order = ShimOrder(
+        order = ShimJobSpec(
             argv=template.argv,
             env={**inherited, **env, "RINGRIFT_JOB_DIR": str(program.folder)},
             cwd=str(program.folder),

@@ -30,7 +30,7 @@ from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import Clock
 from executors.process import control as process_control
 from executors.process import shim_client
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from executors.storage import packed_tree
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
@@ -156,7 +156,7 @@ class ProjectBuildCache:
         except InvalidTextError as error:
             raise BuildFailed(str(error)) from error
         arguments = str(folder / "tree"), version.python, python, *version.build
-        order = ShimOrder(
+        order = ShimJobSpec(
             # Run outside the project directory, whose package names may shadow the node's own packages.
             argv=(sys.executable, "-m", project_build.__name__, *arguments),
             env={**base_env, "RINGRIFT_JOB_DIR": str(build_dir)},
@@ -168,9 +168,9 @@ class ProjectBuildCache:
         deadline_s, abort_reason = clock.boot_s() + BUILD_TIMEOUT_S, ""
         lease_ends_s = clock.boot_s() + LEASE_S
         process = await run_in_thread_pool(
-            self._disk, shim_client.start, build_dir, order, lease_ends_s, self._boot_id, secrets
+            self._disk, shim_client.start_shim, build_dir, order, lease_ends_s, self._boot_id, secrets
         )
-        exit_task = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
+        exit_task = asyncio.ensure_future(shim_client.wait_for_shim_exit(process, self._boot_id))
         try:
             while not exit_task.done():
                 abort_reason = await run_in_thread_pool(self._disk, self._find_abort_reason, deadline_s)

@@ -102,15 +102,15 @@ class StartCapacity:
     #: Number of process starts that the rate limit allows in this pass.
     starts: int = 1_000_000
     #: Reason why job starts are temporarily paused, or empty.
-    wait: str = ""
+    pause_reason: str = ""
     #: Reason why new jobs are released back to the cluster, or empty.
-    refusal: str = ""
+    refusal_reason: str = ""
     #: GPUs on which a finished job's memory has not been freed yet.
     unsettled_gpus: frozenset[str] = frozenset()
     #: Number of new jobs that may start in this pass, regardless of how many are already running.
-    fresh: int = 1_000_000
+    new_jobs: int = 1_000_000
     #: Reason why failed jobs must not restart on this node, or empty.
-    elsewhere: str = ""
+    no_restart_reason: str = ""
     #: GPUs that accept no new jobs.
     closed_gpus: frozenset[str] = frozenset()
 
@@ -142,7 +142,7 @@ def plan_job_actions(
         is_finishing = job.phase in (LocalJobPhase.STOPPING, LocalJobPhase.ENDED, LocalJobPhase.REPORTED)
         if key not in assigned or is_finishing:
             busy_gpus.update(job.gpus)
-    starts_left = 0 if capacity.wait else capacity.starts
+    starts_left = 0 if capacity.pause_reason else capacity.starts
     waiting_jobs = [job for job in actual if job.phase is LocalJobPhase.WAITING]
     for job in sorted(waiting_jobs, key=lambda job: job.due_s):
         key = job.job, job.fence
@@ -153,7 +153,7 @@ def plan_job_actions(
                 JobAction(ActionKind.RESTART, *key, "the job process failed and the restart delay has elapsed")
             )
             starts_left -= 1
-    free_slots = min(capacity.processes - len(unfinished), capacity.fresh)
+    free_slots = min(capacity.processes - len(unfinished), capacity.new_jobs)
     active_work_ids = {job.work for job in unfinished}
     new_jobs = [job for key, job in assigned.items() if key not in local]
     for new_job in sorted(new_jobs, key=lambda job: job.fence):
@@ -170,8 +170,8 @@ def plan_job_actions(
             actions.append(
                 JobAction(ActionKind.RELEASE, *key, new_job.reason or "stop requested before the job started")
             )
-        elif capacity.refusal:
-            actions.append(JobAction(ActionKind.RELEASE, *key, capacity.refusal))
+        elif capacity.refusal_reason:
+            actions.append(JobAction(ActionKind.RELEASE, *key, capacity.refusal_reason))
         elif (
             free_slots > 0
             and starts_left > 0
@@ -224,7 +224,7 @@ def _find_reason_against_restart(local: LocalJob, assigned: Job | None, now: flo
         return "the job's lease has expired"
     if closed_gpus := capacity.closed_gpus & set(local.gpus):
         return f"GPU {min(closed_gpus)} accepts no new jobs"
-    return capacity.refusal or capacity.elsewhere
+    return capacity.refusal_reason or capacity.no_restart_reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +235,7 @@ class AgentClusterView:
     timing: Timing
     assignments: tuple[Assignment, ...]
     #: Reason why this node currently receives no new jobs, or empty.
-    closed: str = ""
+    closed_reason: str = ""
     #: UUIDs of this node's drained GPUs.
     drained_gpus: frozenset[str] = frozenset()
 
@@ -296,10 +296,10 @@ class JobStartLimiter:
         return StartCapacity(
             processes=max_processes,
             starts=int(self._allowance),
-            fresh=resources.driver.count_free_job_slots(),
-            wait=wait_reason,
-            refusal=facts.not_ready or self.stale_view_reason(),
+            new_jobs=resources.driver.count_free_job_slots(),
+            pause_reason=wait_reason,
+            refusal_reason=facts.not_ready or self.stale_view_reason(),
             unsettled_gpus=unsettled,
-            elsewhere=view.closed,
+            no_restart_reason=view.closed_reason,
             closed_gpus=view.drained_gpus | {gpu.uuid for gpu in facts.gpus if gpu.fault},
         )

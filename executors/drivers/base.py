@@ -21,7 +21,7 @@ from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
 from executors.machine import host
 from executors.process.control import ProcessIdentity
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from statemachine.settings.templates import Template
 
 
@@ -51,7 +51,7 @@ class Driver(Protocol):
         """Return the disks that jobs write to, starting with the disk of the driver's machine. This call blocks."""
         ...
 
-    def measure_load(self) -> host.Load | None:
+    def measure_load(self) -> host.HostLoad | None:
         """Return the machine's load since the last call, or None if it is unknown."""
         ...
 
@@ -76,7 +76,7 @@ class Driver(Protocol):
         ...
 
     async def start_shim(
-        self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
+        self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         """Start the shim. `secrets` are environment variables for the job that must never be written to a file.
 

@@ -16,7 +16,7 @@ from executors.machine import host
 from executors.process import control as process_control
 from executors.process import shim_client
 from executors.process.control import ProcessIdentity
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
 from executors.threads import run_in_thread_pool
 from statemachine.settings.templates import Template
@@ -44,7 +44,7 @@ class LocalDriver:
         usage = shutil.disk_usage(self._data_dir)
         return (host.DiskSpace(usage.free, usage.total),)
 
-    def measure_load(self) -> host.Load:
+    def measure_load(self) -> host.HostLoad:
         return host.measure_machine_load()
 
     async def claim_machine(self, incarnation: int, held: Collection[Path]) -> None:
@@ -66,11 +66,11 @@ class LocalDriver:
             raise
 
     async def start_shim(
-        self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
+        self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         def check_and_start_shim() -> ProcessIdentity:
             process_control.require_program(order.argv, order.cwd, order.env)
-            return shim_client.start(folder, order, lease_ends_at_s, self.boot_id, secrets)
+            return shim_client.start_shim(folder, order, lease_ends_at_s, self.boot_id, secrets)
 
         return await run_in_thread_pool(self._starts, check_and_start_shim)
 
@@ -83,7 +83,7 @@ class LocalDriver:
         return shim_client.read_exit_record(folder) is not None
 
     async def wait_for_shim_exit(self, folder: Path, process: ProcessIdentity) -> None:
-        await shim_client.wait_for_end(process, self.boot_id)
+        await shim_client.wait_for_shim_exit(process, self.boot_id)
 
     def request_job_stop(self, folder: Path, process: ProcessIdentity) -> None:
         process_control.request_graceful_stop(process, self.boot_id)

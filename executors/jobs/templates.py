@@ -22,7 +22,7 @@ import regex
 from executors.engines import modes as engine_modes
 from executors.jobs.environment import build_job_environment
 from executors.jobs.input_files import STATE_DIR
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import AUTOMATIC_PLACEHOLDERS
 from statemachine.schema.jobs import Job
@@ -293,7 +293,7 @@ def _validate_output_rule(rule: OutputRule, template: Template) -> list[str]:
     return problems
 
 
-def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherited: Mapping[str, str]) -> ShimOrder:
+def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherited: Mapping[str, str]) -> ShimJobSpec:
     """Render the template for one job. The caller sets the limits in the returned order.
 
     `inherited` is the base environment. Its RINGRIFT_ variables are removed, because they hold the node's configuration
@@ -362,7 +362,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
     variables = {name: render_field(f"env {name}", text) for name, text in template.env.items()}
     env = build_job_environment(job, paths.job_dir, inherited, variables, private=template.private)
     cwd = render_field("cwd", template.cwd) if template.cwd else str(paths.job_dir)
-    return ShimOrder(argv, env, cwd, template.nice, result=result)
+    return ShimJobSpec(argv, env, cwd, template.nice, result=result)
 
 
 def _expand_each_placeholder(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:

@@ -32,10 +32,10 @@ class FreeSpaceThreshold:
             f"{self.free_bytes / GIB:.1f} GiB or {self.percent:g} %"
         )
 
-    def of(self, total_bytes: int) -> int:
+    def compute_min_free_bytes(self, total_bytes: int) -> int:
         """Return the number of free bytes below which a disk of this size is low."""
         return min(int(total_bytes * self.percent / 100), self.free_bytes)
 
     def headroom_bytes(self, disk: DiskSpace) -> int:
         """Return the number of bytes that can still be written before the disk is low."""
-        return max(disk.free_bytes - self.of(disk.total_bytes), 0)
+        return max(disk.free_bytes - self.compute_min_free_bytes(disk.total_bytes), 0)

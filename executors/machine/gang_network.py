@@ -13,6 +13,6 @@ def interface_address(interface: str) -> str:
     return next((address.address for address in addresses if address.family == socket.AF_INET), "")
 
 
-def interface_variables(interface: str) -> dict[str, str]:
+def build_interface_env_variables(interface: str) -> dict[str, str]:
     """Return the variables that keep Gloo and NCCL on one interface. Without `=`, NCCL would match a name prefix."""
     return {"GLOO_SOCKET_IFNAME": interface, "NCCL_SOCKET_IFNAME": f"={interface}"}

@@ -77,16 +77,16 @@ def _read_sysctl(name: str) -> str:
     return "" if failed else buffer.value.decode()
 
 
-class Load(NamedTuple):
+class HostLoad(NamedTuple):
     """A machine's CPU utilization and available RAM."""
 
     cpu_busy_percent: float
     ram_free_bytes: int
 
 
-def measure_machine_load() -> Load:
+def measure_machine_load() -> HostLoad:
     """Measure this machine's load. CPU utilization is averaged over the time since the previous call."""
-    return Load(psutil.cpu_percent(), psutil.virtual_memory().available)
+    return HostLoad(psutil.cpu_percent(), psutil.virtual_memory().available)
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,7 @@ class DiskSpace:
 
 def read_host_facts(data_dir: Path) -> HostFacts:
     """Return the host properties that stay constant while the process runs. The disk is the one holding `data_dir`."""
-    ram_bytes = memory_bytes()
+    ram_bytes = read_usable_memory_bytes()
     return HostFacts(
         hostname=platform.node()[:256],
         platform=f"{sys.platform}-{platform.machine()}",
@@ -121,7 +121,7 @@ def read_host_facts(data_dir: Path) -> HostFacts:
     )
 
 
-def memory_bytes() -> int:
+def read_usable_memory_bytes() -> int:
     """Return the bytes of memory that this process may use, taking container limits into account."""
     return cgroups.usable_memory(psutil.virtual_memory().total)
 

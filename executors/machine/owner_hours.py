@@ -35,14 +35,14 @@ class OwnerHours:
                     for minute in range(begin, begin + ((end - begin) % DAY or DAY)):
                         self._available[(day * DAY + minute) % WEEK] = 1
 
-    def notice(self, now: datetime) -> str:
+    def describe_owner_reservation(self, now: datetime) -> str:
         """Return a message if the machine is currently reserved for its owner, or an empty string otherwise."""
         minute = _minute_of_week(now)
         if self._available[minute]:
             return ""
         return f"{OWNER_HOURS_PREFIX} until {self._format_next_availability_change(minute, 1)}"
 
-    def refusal(self, now: datetime) -> str:
+    def find_reason_to_refuse_jobs(self, now: datetime) -> str:
         """Return why no job may start because the owner has, or will soon have, the machine. Return "" if jobs may
         start.
         """
@@ -52,7 +52,7 @@ class OwnerHours:
             f"{OWNER_HOURS_PREFIX} from {self._format_next_availability_change(minute, 0)} on, "
             "so no new jobs start shortly before that time"
         )
-        return self.notice(now) or (closing_message if closes_soon else "")
+        return self.describe_owner_reservation(now) or (closing_message if closes_soon else "")
 
     def _format_next_availability_change(self, minute: int, availability: int) -> str:
         """Return the next day and time at which the machine becomes available (1) or unavailable (0)."""

@@ -107,14 +107,14 @@ class PreemptionNoticePoller:
                     self.left_s = max(self._notice_period_s - (now - self._since_s), 0.0)
                 return f"{PREEMPTED}: {notice}"[: 2 * MAX_NOTICE_CHARS]
         self._since_s = None
-        return self._hours.notice(self._now()) if self._hours else ""
+        return self._hours.describe_owner_reservation(self._now()) if self._hours else ""
 
-    def refusal(self) -> str:
+    def find_reason_to_refuse_jobs(self) -> str:
         """Return why the owner's schedule blocks new jobs, or an empty string if jobs may start.
 
         New jobs are also blocked shortly before the allowed hours end.
         """
-        return self._hours.refusal(self._now()) if self._hours else ""
+        return self._hours.find_reason_to_refuse_jobs(self._now()) if self._hours else ""
 
     def _record_query_error(self, source: str, name: str, reason: str) -> None:
         """Log why a source could not be queried, unless the reason is unchanged. An empty reason clears the error."""

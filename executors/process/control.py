@@ -33,7 +33,7 @@ SHIM = (sys.executable, "-X", "utf8", "-I", "-S", shim.__file__)
 SHIM_VARIABLE = "RINGRIFT_KEEPER"
 
 
-def restore_open_files() -> None:
+def restore_open_file_limit() -> None:
     """Restore the soft limit on open files to its value when this process started."""
     with contextlib.suppress(OSError, ValueError):  # The hard limit may have been lowered since then.
         resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
@@ -49,7 +49,7 @@ class ProcessIdentity(NamedTuple):
 
 def process_start_ticks(pid: int) -> int:
     """Return a process's start time, or 0 if it has exited or is a zombie."""
-    stat = shim.proc_stat(pid)
+    stat = shim.read_proc_stat(pid)
     if stat is not None:
         return 0 if stat[0] in "ZX" else stat[1]
     if platform.system() == "Linux":
@@ -257,7 +257,7 @@ def kill_leftover_processes(job_dir: Path, boot_id: str) -> bool:
     Processes are found by the recorded process group, and by the job directory in their environment. This call blocks
     for up to 5 seconds.
     """
-    group = shim.recorded_process_group(str(job_dir))
+    group = shim.read_recorded_process_group(str(job_dir))
     for pid in find_job_pids(job_dir, "RINGRIFT_JOB_DIR"):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)

@@ -100,7 +100,7 @@ def read_json_record(path: str) -> dict[str, Any] | None:
     return value if isinstance(value, dict) else None
 
 
-def proc_stat(pid: int) -> tuple[str, int] | None:
+def read_proc_stat(pid: int) -> tuple[str, int] | None:
     """Return a process's state letter and start time from /proc, or None if the process or /proc does not exist."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
@@ -147,7 +147,7 @@ def become_subreaper() -> None:
         pass  # ctypes or prctl is unavailable. Orphans can still be found by their environment.
 
 
-def child_pids() -> list[int]:
+def list_child_pids() -> list[int]:
     """Return this process's children, including adopted orphans, or [] if the kernel does not list them."""
     try:
         with open(f"/proc/{os.getpid()}/task/{os.getpid()}/children", encoding="utf-8") as file:
@@ -158,7 +158,7 @@ def child_pids() -> list[int]:
 
 def kill_adopted_processes(deadline: float, guard: int) -> None:
     """Kill adopted processes and their descendants, until none remain or the boot-time `deadline` passes."""
-    while (orphans := [pid for pid in child_pids() if pid != guard]) and seconds_since_boot() < deadline:
+    while (orphans := [pid for pid in list_child_pids() if pid != guard]) and seconds_since_boot() < deadline:
         for pid in orphans:
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -227,7 +227,7 @@ class ShimWatchdog:
         if os.waitpid(self.pid, os.WNOHANG)[0]:
             self.start()
 
-    def end(self) -> None:
+    def kill_guard_process(self) -> None:
         """Kill the guard. Call this after the job has exited and exit.json has been written."""
         os.kill(self.pid, signal.SIGKILL)
         os.waitpid(self.pid, 0)
@@ -243,17 +243,17 @@ class ShimWatchdog:
             break
         if read_json_record(f"{self._job_dir}/exit.json") is None:
             for _ in range(2):
-                kill_process_group(recorded_process_group(self._job_dir), self._job_dir)
+                kill_process_group(read_recorded_process_group(self._job_dir), self._job_dir)
                 time.sleep(EXEC_DELAY_S)  # Let a newly forked process call exec, so that the next pass can find it.
 
 
-def recorded_process_group(job_dir: str) -> int:
+def read_recorded_process_group(job_dir: str) -> int:
     """Return the job's process group ID, or 0 if the recorded process no longer exists."""
     record = read_json_record(f"{job_dir}/pids.json") or {}
     pid, ticks = record.get("pid"), record.get("ticks")
     if not isinstance(pid, int) or not isinstance(ticks, int):
         return 0
-    return pid if (proc_stat(pid) or ("", 0))[1] == ticks else 0
+    return pid if (read_proc_stat(pid) or ("", 0))[1] == ticks else 0
 
 
 def oom_kill_count() -> int:
@@ -359,7 +359,7 @@ def clear_oom_protection(score: str = "/proc/self/oom_score_adj") -> None:
         pass  # This is not Linux, or the score cannot be changed.
 
 
-def start(order: dict[str, Any], job_dir: str) -> int:
+def start_job_process(order: dict[str, Any], job_dir: str) -> int:
     """Start the job's process as the leader of a new process group, and return its PID.
 
     Raises OSError, with the executable's name, if the process could not be started.
@@ -399,7 +399,9 @@ def start(order: dict[str, Any], job_dir: str) -> int:
     return pid
 
 
-def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: ShimWatchdog) -> tuple[int, str]:
+def supervise_job_process(
+    order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: ShimWatchdog
+) -> tuple[int, str]:
     """Wait for the job's process to exit, stopping it on request or lease expiry. Return (wait status, cause).
 
     The cause is `exited`, `stop` (graceful stop requested), `kill` (immediate kill requested) or `lease`.
@@ -425,10 +427,10 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: S
         signals = os.read(wake, 512) if ready else b""
         if status is None:
             # Slurm signals the shim and the job at the same time.
-            status = exit_status(pid, is_stopping=cause in ("stop", "lease") or signal.SIGTERM in signals)
+            status = poll_exit_status(pid, is_stopping=cause in ("stop", "lease") or signal.SIGTERM in signals)
         if signal.SIGCHLD in signals:
             guard.restart_if_killed()
-            for orphan in child_pids():
+            for orphan in list_child_pids():
                 if orphan not in (pid, guard.pid):
                     os.waitpid(orphan, os.WNOHANG)
         if status is not None:
@@ -444,7 +446,7 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: S
             rotate_log(f"{job_dir}/{name}", max_log_bytes)
 
 
-def exit_status(pid: int, is_stopping: bool = False) -> int | None:
+def poll_exit_status(pid: int, is_stopping: bool = False) -> int | None:
     """Return the job process's wait status, or None if it is still running. On exit, kill the rest of its group.
 
     The group is spared if a requested stop killed the process. It is then usually a wrapper, such as a shell or a
@@ -480,13 +482,13 @@ def main(job_dir: str) -> int:
     guard = ShimWatchdog(job_dir, order["margin_s"])
     become_subreaper()
     try:
-        pid = start(order, job_dir)
+        pid = start_job_process(order, job_dir)
     except OSError as error:
         record["error"] = str(error)
     else:
-        ticks = (proc_stat(pid) or ("", 0))[1]
+        ticks = (read_proc_stat(pid) or ("", 0))[1]
         write_atomically(f"{job_dir}/pids.json", json.dumps({"pid": pid, "pgid": pid, "ticks": ticks}))
-        status, cause = supervise(order, job_dir, pid, reader, guard)
+        status, cause = supervise_job_process(order, job_dir, pid, reader, guard)
         code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
         record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
         # A shell whose child was killed exits with 128 plus the signal number.
@@ -497,7 +499,7 @@ def main(job_dir: str) -> int:
             record["error"] = "some of the job's processes were still running after SIGKILL"
     record.update(started_at_s=round(started_at, 3), ended_at_s=round(seconds_since_boot(), 3))
     write_atomically(f"{job_dir}/exit.json", json.dumps(record))
-    guard.end()
+    guard.kill_guard_process()
     return 0
 
 

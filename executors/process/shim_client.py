@@ -19,7 +19,7 @@ from executors.process.control import ProcessIdentity, is_process_alive, reap_ch
 POLL_S = 0.25
 
 
-class ShimOrder(Struct, frozen=True):
+class ShimJobSpec(Struct, frozen=True):
     """The contents of order.json: a job's command, environment and limits."""
 
     argv: tuple[str, ...]
@@ -52,9 +52,9 @@ class ExitRecord(Struct, frozen=True):
     ended_at_s: float = 0.0
 
 
-def start(
+def start_shim(
     job_dir: Path,
-    order: ShimOrder,
+    order: ShimJobSpec,
     lease_ends_at_s: float,
     boot_id: str,
     secrets: Mapping[str, str] = MappingProxyType({}),
@@ -77,7 +77,7 @@ def renew_lease(job_dir: Path, ends_at_s: float) -> None:
     shim.write_lease(str(job_dir), ends_at_s)
 
 
-async def wait_for_end(process: ProcessIdentity, boot_id: str) -> None:
+async def wait_for_shim_exit(process: ProcessIdentity, boot_id: str) -> None:
     """Wait until a shim exits, even if an earlier node process started it."""
     try:
         fd = process_control.open_pidfd(process.pid)

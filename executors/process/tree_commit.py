@@ -58,7 +58,7 @@ def _fingerprint_git_head(git: Path) -> int:
     )
 
 
-def hidden_changes(git: Callable[..., str], tree: Path) -> list[str]:
+def find_changes_hidden_from_git_status(git: Callable[..., str], tree: Path) -> list[str]:
     """Return the tracked paths that are changed or missing although `git status` does not report them.
 
     Git skips files that are marked assume-unchanged or skip-worktree, as in a sparse checkout. `git` runs a Git command
@@ -92,7 +92,9 @@ def _query_git(tree: str) -> str:
 
     try:
         lines = run_git("status", "--porcelain=v2", "--branch", "--untracked-files=normal", "--", ".").splitlines()
-        changed = any(map(_is_local_change_line, lines)) or bool(hidden_changes(run_git, Path(tree)))
+        changed = any(map(_is_local_change_line, lines)) or bool(
+            find_changes_hidden_from_git_status(run_git, Path(tree))
+        )
     except (OSError, subprocess.SubprocessError):
         return ""
     commit = next((line.split()[-1] for line in lines if line.startswith("# branch.oid ")), "")

@@ -187,7 +187,7 @@ class ArtifactDownloader:
                         not error.unreachable or elapsed_s > self.timeouts.unreachable_s
                     ):
                         raise
-                    pause = Backoff(self.timeouts.pause_s, MAX_RETRY_DELAY_S).pause_s(attempt)
+                    pause = Backoff(self.timeouts.pause_s, MAX_RETRY_DELAY_S).compute_delay_s(attempt)
             await asyncio.sleep(pause)
             item = await refresh_holders()
 

@@ -27,7 +27,7 @@ class PeerBackoff:
         self,
         clock_s: Callable[[], float] = time.monotonic,
         rng: random.Random | None = None,
-        backoff: Backoff = Backoff(first_s=1.0, most_s=60.0),
+        backoff: Backoff = Backoff(first_s=1.0, max_s=60.0),
     ) -> None:
         self._backoff = backoff
         self._clock_s = clock_s
@@ -37,7 +37,7 @@ class PeerBackoff:
 
     def record_failure(self, name: str) -> None:
         self._failures[name] += 1
-        self._until_s[name] = self._clock_s() + self._backoff.pause_s(self._failures[name], self._rng.random())
+        self._until_s[name] = self._clock_s() + self._backoff.compute_delay_s(self._failures[name], self._rng.random())
 
     def record_success(self, name: str) -> None:
         self._failures.pop(name, None)

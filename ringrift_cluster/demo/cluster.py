@@ -104,7 +104,7 @@ class NodeProcesses:
                 uptime_s = now - node.started_s
                 node.consecutive_exits = 1 if uptime_s > STABLE_UPTIME_S else node.consecutive_exits + 1
                 node.process = None
-                delay_s = BACKOFF.pause_s(node.consecutive_exits)
+                delay_s = BACKOFF.compute_delay_s(node.consecutive_exits)
                 node.next_start_s = now + delay_s
                 cause = f"signal {-exit_code}" if exit_code < 0 else f"exit code {exit_code}"
                 self.restart_messages.append(f"{node.name} exited with {cause}; restarting it in {delay_s:g} s")

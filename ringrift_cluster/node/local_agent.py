@@ -282,7 +282,7 @@ def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
     default_reserved = int(votes and cgroups.usable_cores() >= MIN_CORES_TO_RESERVE)
     return AgentOptions(
         cpu_slots=config.cpu_slots,
-        gpu_grant=GpuAllowlist.of(config.gpus, os.environ),
+        gpu_grant=GpuAllowlist.from_setting_and_environment(config.gpus, os.environ),
         max_processes=config.max_processes,
         starts_per_s=config.starts_per_s,
         reserve_cpus=config.reserve_cpus if config.reserve_cpus is not None else default_reserved,

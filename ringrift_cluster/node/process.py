@@ -111,7 +111,7 @@ def _reexecute_process() -> int:
     """
     command = [sys.executable, *sys.orig_argv[1:]]
     log.info("event=node_begins_anew pid=%d", os.getpid())
-    process_control.restore_open_files()  # Jobs inherit the open-file limit that the new process starts with.
+    process_control.restore_open_file_limit()  # Jobs inherit the open-file limit that the new process starts with.
     # Ignore SIGHUP, which would otherwise kill the new process before it installs its own handler.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:

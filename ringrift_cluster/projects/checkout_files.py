@@ -59,7 +59,7 @@ def list_files_to_pack(root: Path) -> CheckoutFiles:
         empty_submodules = tuple(path for path in listed if path.endswith("/"))
         # Untracked files count only if they are packed, which is determined below.
         status = run_git(root, "status", "--porcelain", "--untracked-files=no", "--ignore-submodules=untracked", ".")
-        hidden = tree_commit.hidden_changes(lambda *arguments: run_git(root, *arguments), root)
+        hidden = tree_commit.find_changes_hidden_from_git_status(lambda *arguments: run_git(root, *arguments), root)
         clean = not (status or hidden or empty_submodules)
         if missing := [path for path in hidden if not os.path.lexists(root / path)]:
             notices.append(

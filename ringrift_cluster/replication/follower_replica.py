@@ -150,7 +150,7 @@ class FollowerReplica:
         if self.failures == WARN_AFTER_FAILURES:
             log.warning("event=feed_waits failures=%d reason=%s", self.failures, reason)
         backoff = Backoff(self.config.backoff_s, self.config.backoff_cap_s)
-        await asyncio.sleep(backoff.pause_s(self.failures, self._rng.random()))
+        await asyncio.sleep(backoff.compute_delay_s(self.failures, self._rng.random()))
 
     async def _fetch_snapshot(self) -> None:
         applier = self.applier

@@ -77,14 +77,14 @@ async def measure(starts: int, jobs: int, data: Path) -> None:
     cluster.change_setting("timing", QUIET)
     cluster.change_setting("template/sleep", SLEEP)
     begun: dict[str, float] = {}
-    real = shim_client.start
+    real = shim_client.start_shim
 
     def start(folder: Path, *rest: Any) -> process_control.ProcessIdentity:
         process = real(folder, *rest)
         begun[folder.name] = shim.seconds_since_boot()
         return process
 
-    shim_client.start = start
+    shim_client.start_shim = start
     one = agent(cluster, data)
     life = asyncio.create_task(one.run())
     await wait_until_async(lambda: one.status().joined)

@@ -145,7 +145,7 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
 def test_failed_bucket_audit_is_reported_and_retried_soon(
     run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bucket_audit, "AUDIT_BACKOFF", Backoff(first_s=0.02, most_s=0.02))
+    monkeypatch.setattr(bucket_audit, "AUDIT_BACKOFF", Backoff(first_s=0.02, max_s=0.02))
     failures = 10**6
     tries = 0
     contents = S3ObjectStore.contents

@@ -35,7 +35,7 @@ R = TypeVar("R")
 #: Age at which an object is deleted if this cluster stored it but the cluster state does not list it.
 UNKNOWN_OBJECT_AGE_S = 86_400.0
 #: Backoff between retries of a failed audit.
-AUDIT_BACKOFF = Backoff(first_s=60.0, most_s=3600.0)
+AUDIT_BACKOFF = Backoff(first_s=60.0, max_s=3600.0)
 CONCURRENT_REQUESTS = 16
 
 

@@ -116,7 +116,7 @@ class Trial:
             order = replace(order, stdin=str(pipes[0]), stdout=str(pipes[1]))
         start_s = time.monotonic()
         try:
-            process = shim_client.start(
+            process = shim_client.start_shim(
                 self.folder.path, order, shim.seconds_since_boot() + LEASE_S, boot_id, self._secrets
             )
         except OSError as error:

@@ -133,8 +133,8 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             if runner.phase is LocalJobPhase.REPORTED and key not in assigned and key not in self.tasks:
                 del self[key]
                 template, succeeded = runner.assignment.work.spec.template, not runner.error_class
-                self.node.suspects.ended(
-                    runner.job, template, succeeded=succeeded, over_cuda=runner.failed_with_cuda_error
+                self.node.suspects.record_job_outcome(
+                    runner.job, template, succeeded=succeeded, has_cuda_error=runner.failed_with_cuda_error
                 )
                 with tolerate_write_failure(*key):
                     self.resources.state_db.delete_job_record(*key)

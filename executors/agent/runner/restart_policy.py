@@ -80,7 +80,7 @@ def decide_restart_delay_s(policy: Restart, failed: ProcessFailureDetails, now_s
 
 def compute_backoff_s(policy: Restart, restarts: int, draw: float) -> float:
     """Return the restart delay, which doubles with each restart up to the maximum and is then extended by jitter."""
-    wait_s = Backoff(policy.delay_ms / 1000, policy.cap_ms / 1000).pause_s(restarts + 1)
+    wait_s = Backoff(policy.delay_ms / 1000, policy.cap_ms / 1000).compute_delay_s(restarts + 1)
     return wait_s * (1 + policy.jitter_percent / 100 * draw)
 
 

@@ -29,10 +29,10 @@ from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
 from executors.jobs.input_files import STATE_DIR
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, id_to_file_name
 from executors.machine import host
-from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, GpuScanResult, placeholder_gpu
+from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, GpuScanResult, create_placeholder_gpu
 from executors.process import shim
 from executors.process.control import ProcessIdentity
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from executors.results import collect
 from executors.results.collect import NoUsableResult
 from executors.storage.file_copies import ProgramNotInstalled
@@ -101,7 +101,7 @@ def parse_nvidia_smi(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -
         if gpu.uuid not in listed_uuids
     ]
     if not gpus and first_line not in ("", NO_DEVICES_OUTPUT):
-        gpus += placeholder_gpu(f"driver: {first_line}")
+        gpus += create_placeholder_gpu(f"driver: {first_line}")
     absent_reason = ""
     if not listed_uuids:
         absent_reason = f"nvidia-smi shows no device: {first_line}" if first_line else "nvidia-smi shows no device"
@@ -298,7 +298,7 @@ class SshDriver:
         folder.commit = str(response["commit"])
 
     async def start_shim(
-        self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
+        self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         fields = msgspec.to_builtins(order)
         while True:

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from executors.machine.gpu.nvml import PLACEHOLDER_UUID, GpuScanResult, Scanner, placeholder_gpu
+from executors.machine.gpu.nvml import PLACEHOLDER_UUID, GpuScanner, GpuScanResult, create_placeholder_gpu
 from statemachine.types import Gpu
 
 log = logging.getLogger(__name__)
@@ -65,7 +65,7 @@ class GpuAllowlist:
     pci_order: bool = False
 
     @classmethod
-    def of(cls, setting: str, environment: Mapping[str, str]) -> GpuAllowlist:
+    def from_setting_and_environment(cls, setting: str, environment: Mapping[str, str]) -> GpuAllowlist:
         """Build the grant from a node's `gpus` setting and environment. Raises ValueError if the setting is invalid."""
         variable = environment.get("CUDA_VISIBLE_DEVICES")
         visible = None if variable is None else tuple(entry.strip() for entry in variable.rstrip(", ").split(","))
@@ -95,7 +95,7 @@ class AllowedGpuScanner:
     """A scanner wrapper that reports only the GPUs that this node is allowed to use."""
 
     def __init__(
-        self, scanner: Scanner, grant: GpuAllowlist, ask_cuda: Callable[[], list[str]] = uuids_in_cuda_order
+        self, scanner: GpuScanner, grant: GpuAllowlist, ask_cuda: Callable[[], list[str]] = uuids_in_cuda_order
     ) -> None:
         self._scanner = scanner
         self._grant = grant
@@ -127,7 +127,7 @@ class AllowedGpuScanner:
             absent_reason = fault or "the gpus setting and CUDA_VISIBLE_DEVICES exclude all GPUs"
         return dataclasses.replace(
             scan,
-            gpus=gpus + (placeholder_gpu(fault) if fault else ()),
+            gpus=gpus + (create_placeholder_gpu(fault) if fault else ()),
             readings={uuid: reading for uuid, reading in (scan.readings or {}).items() if uuid in granted},
             absent=absent_reason,
         )

@@ -6,7 +6,7 @@ A suspect GPU is drained temporarily, while the other GPUs of its node stay in s
     XID error       immediately, unless a GPU keeps working after that XID (see `xids`)
     slow clocks     after hardware throttling in several consecutive scans
     job failures    after jobs of several consecutive work items failed on it with CUDA errors, if no job succeeded
-                    in between and the programs are not at fault (see `devices_to_blame`)
+                    in between and the programs are not at fault (see `find_gpus_causing_failures`)
 
 A GPU's used memory consists of the cluster's jobs, external programs, and memory that the driver attributes to no
 process. While a job holds the GPU, unattributed memory counts as that job's, because NVML may list no processes in a
@@ -71,7 +71,7 @@ class GpuFailure(NamedTuple):
     granted_at_ms: int
 
 
-def devices_to_blame(state: State, peer: str, failed: Mapping[str, Collection[GpuFailure]]) -> dict[str, str]:
+def find_gpus_causing_failures(state: State, peer: str, failed: Mapping[str, Collection[GpuFailure]]) -> dict[str, str]:
     """Return the GPUs of a node that caused their consecutive job failures, as a mapping from UUID to reason.
 
     The decision depends on how the same programs have fared on other GPUs since the first failure:
@@ -134,18 +134,18 @@ class SuspectGpuTracker:
             self._throttled_scans[uuid] = 0
             self.suspicions.setdefault(uuid, GpuSuspicion(f"slow: {slowdown} in {SLOW_SCANS} consecutive scans"))
 
-    def ended(self, job: Job, template: str, *, succeeded: bool, over_cuda: bool) -> None:
-        """Record a job's outcome for its GPUs. `over_cuda` means a CUDA failure other than running out of memory."""
+    def record_job_outcome(self, job: Job, template: str, *, succeeded: bool, has_cuda_error: bool) -> None:
+        """Record a job's outcome for its GPUs. `has_cuda_error` does not include running out of memory."""
         for uuid in job.gpus:
             if succeeded:
                 self._failed.pop(uuid, None)
-            elif over_cuda:
+            elif has_cuda_error:
                 failures = self._failed.setdefault(uuid, {})
                 if len(failures) < MAX_FAILURES:
                     failures.setdefault(job.work, GpuFailure(job.work, template, job.granted_at_ms))
 
-    def failures_to_check(self) -> dict[str, tuple[GpuFailure, ...]]:
-        """Return the GPUs with enough consecutive failures to be checked by `devices_to_blame`."""
+    def list_repeated_failures_by_gpu(self) -> dict[str, tuple[GpuFailure, ...]]:
+        """Return the GPUs with enough consecutive failures to be checked by `find_gpus_causing_failures`."""
         return {u: tuple(items.values()) for u, items in self._failed.items() if len(items) >= MIN_FAILED_ITEMS}
 
     def mark_gpus_suspect(self, devices: Mapping[str, str]) -> None:
@@ -154,7 +154,7 @@ class SuspectGpuTracker:
             self._failed.pop(uuid, None)
             self.suspicions.setdefault(uuid, GpuSuspicion(reason))
 
-    def drained(self, uuid: str) -> None:
+    def clear_suspicion(self, uuid: str) -> None:
         """Stop tracking a suspect GPU that the cluster has drained or no longer lists."""
         self.suspicions.pop(uuid, None)
 
@@ -173,7 +173,7 @@ class GpuTelemetry:
     jobs: Mapping[str, int] = field(default_factory=dict)
 
 
-def external_gpu_memory(reading: GpuReading, is_ours: Callable[[int], bool], busy: bool) -> int:
+def compute_external_gpu_memory(reading: GpuReading, is_ours: Callable[[int], bool], busy: bool) -> int:
     """Return the GPU memory used by programs outside the cluster. `busy` means that a cluster job holds the GPU."""
     attributed = sum(used or 0 for _, used in reading.processes)
     foreign = sum(used or 0 for pid, used in reading.processes if not is_ours(pid))
@@ -189,7 +189,7 @@ class ExternalProcessTracker:
     def __init__(self) -> None:
         self._external_pids: dict[str, frozenset[int]] = {}
 
-    def seen(self, uuid: str, reading: GpuReading, busy: bool) -> frozenset[int]:
+    def update_external_pids(self, uuid: str, reading: GpuReading, busy: bool) -> frozenset[int]:
         """Record a scan and return the external PIDs. `busy` means that a job holds the GPU or has just finished."""
         pids = frozenset(pid for pid, _ in reading.processes)
         if busy:
@@ -198,7 +198,7 @@ class ExternalProcessTracker:
         return pids
 
 
-def in_container() -> bool:
+def is_in_container() -> bool:
     """Return whether this process runs in a separate PID namespace."""
     try:
         return Path("/proc/self/ns/pid").readlink().name != INITIAL_PID_NAMESPACE
@@ -206,7 +206,7 @@ def in_container() -> bool:
         return False
 
 
-def memory_of_jobs(
+def compute_gpu_memory_by_job(
     reading: GpuReading, foreign: int, holders: Collection[str], job_of: Callable[[int], str]
 ) -> dict[str, int]:
     """Return the GPU memory used by each job, or an empty dict if unknown. `holders` are the jobs that hold the GPU."""

@@ -120,7 +120,7 @@ class GpuScanResult:
     mig_names: dict[str, str] = field(default_factory=dict)
 
 
-class Scanner(Protocol):
+class GpuScanner(Protocol):
     """Scans the GPUs of a machine."""
 
     def scan(self) -> GpuScanResult:
@@ -167,7 +167,7 @@ class NvmlScanner:
                     set(self._known_devices), f"lost: NVML reports no devices: {error}"
                 )
                 if not faulty_gpus and error.value != self._nvml.NVML_ERROR_LIBRARY_NOT_FOUND:
-                    faulty_gpus = placeholder_gpu(f"driver: {error}")
+                    faulty_gpus = create_placeholder_gpu(f"driver: {error}")
                 return GpuScanResult(
                     faulty_gpus, {}, absent=f"NVML reports no devices: {error}", xids=xids, mig_names=self._mig_names
                 )
@@ -181,7 +181,7 @@ class NvmlScanner:
                 set(self._known_devices) - listed, "lost: the driver no longer lists this GPU"
             )
             if count and not gpus:
-                gpus += placeholder_gpu(
+                gpus += create_placeholder_gpu(
                     f"driver: this node has no access to any of the machine's GPUs ({count} installed)"
                 )
             driver = _decode_nvml_string(self._call_nvml("nvmlSystemGetDriverVersion") or "")
@@ -266,9 +266,9 @@ class NvmlScanner:
             if error.value not in UNAVAILABLE_VALUE_ERRORS:
                 raise
             shared = error.value == self._nvml.NVML_ERROR_NOT_SUPPORTED
-            return GpuMemory(host.memory_bytes() if shared else UNKNOWN_MEMORY_BYTES, None)
+            return GpuMemory(host.read_usable_memory_bytes() if shared else UNKNOWN_MEMORY_BYTES, None)
         if not info.total:
-            return GpuMemory(host.memory_bytes(), None)
+            return GpuMemory(host.read_usable_memory_bytes(), None)
         return GpuMemory(int(info.total), None if kernel_managed else int(info.used))
 
     def _query_memory_info(self, device: Any) -> Any:
@@ -418,7 +418,7 @@ class TimeLimitedScanner:
     While the driver hangs, or if a scan fails, all GPUs from the last scan are reported as faulty.
     """
 
-    def __init__(self, scanner: Scanner, within_s: float = SCAN_TIMEOUT_S) -> None:
+    def __init__(self, scanner: GpuScanner, within_s: float = SCAN_TIMEOUT_S) -> None:
         self._scanner = scanner
         self._timeout_s = within_s
         #: Receives the result of the scan in progress. None if no scan is running.
@@ -453,7 +453,7 @@ class TimeLimitedScanner:
 
     def _mark_last_scanned_gpus_faulty(self, fault: str) -> GpuScanResult:
         """Return the GPUs from the last scan, all marked with `fault`."""
-        gpus = tuple(replace(gpu, fault=fault) for gpu in self._last.gpus) or placeholder_gpu(fault)
+        gpus = tuple(replace(gpu, fault=fault) for gpu in self._last.gpus) or create_placeholder_gpu(fault)
         return GpuScanResult(gpus, {}, fault, self._last.driver, self._last.cuda)
 
     def close(self) -> None:
@@ -461,7 +461,7 @@ class TimeLimitedScanner:
             self._scanner.close()
 
 
-def placeholder_gpu(fault: str) -> tuple[Gpu, ...]:
+def create_placeholder_gpu(fault: str) -> tuple[Gpu, ...]:
     """Return a faulty placeholder GPU, so that operators notice a machine whose driver lists no devices."""
     return (Gpu(uuid=PLACEHOLDER_UUID, fault=fault[:256]),)
 

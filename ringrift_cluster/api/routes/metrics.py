@@ -235,7 +235,9 @@ def collect_machine_metrics(disk: DiskSpace, floor: FreeSpaceThreshold) -> Itera
     yield gauge("machine_disk_bytes", "Size of the disk that holds this node's data directory", disk.total_bytes)
     yield gauge("machine_disk_free_bytes", "Free space on the disk that holds the data directory", disk.free_bytes)
     yield gauge(
-        "machine_disk_floor_bytes", "Free disk space below which this node accepts no jobs", floor.of(disk.total_bytes)
+        "machine_disk_floor_bytes",
+        "Free disk space below which this node accepts no jobs",
+        floor.compute_min_free_bytes(disk.total_bytes),
     )
 
 

@@ -155,7 +155,7 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
 
 
 async def _check_local_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
-    granted = AllowedGpuScanner(NvmlScanner(), GpuAllowlist.of(config.gpus, os.environ))
+    granted = AllowedGpuScanner(NvmlScanner(), GpuAllowlist.from_setting_and_environment(config.gpus, os.environ))
     with contextlib.closing(TimeLimitedScanner(granted)) as scanner:
         scan = scanner.scan()
     machine = f"{sys.platform}-{platform.machine()}"

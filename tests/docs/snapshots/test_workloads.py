@@ -106,8 +106,8 @@ def test_job_failures(snapshot: SnapshotAssertion) -> None:
 def test_reasons_to_refuse_work(snapshot: SnapshotAssertion) -> None:
     hours = OwnerHours("Mon-Fri 20:00-08:00")
     reasons = [
-        hours.refusal(at("Sat 09:00")),
-        hours.refusal(at("Tue 07:46")),
+        hours.find_reason_to_refuse_jobs(at("Sat 09:00")),
+        hours.find_reason_to_refuse_jobs(at("Tue 07:46")),
         FreeSpaceThreshold().low_disk_message(5 * GIB, 500 * GIB),
     ]
     assert "\n".join(reasons) == snapshot

@@ -25,7 +25,7 @@ def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(idle, "START_UP_S", 0.0)
-    grant = GpuAllowlist.of("all", {"CUDA_VISIBLE_DEVICES": "1"})
+    grant = GpuAllowlist.from_setting_and_environment("all", {"CUDA_VISIBLE_DEVICES": "1"})
     options = replace(OPTIONS, gpu_grant=grant, gpu_scan_every_s=0.0, feature_level=4)
 
     async def go() -> None:

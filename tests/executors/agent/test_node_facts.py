@@ -321,7 +321,7 @@ def test_memory_of_a_running_job_is_not_foreign(tmp_path: Path, driver: Driver) 
 def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "in_container", lambda: True)
+    monkeypatch.setattr(health, "is_in_container", lambda: True)
 
     async def go() -> None:
         stranger = "process gpu=GPU-0 pid=800000 used=0.1"
@@ -347,7 +347,7 @@ def test_container_jobs_share_a_gpu_although_the_driver_reports_host_pids(
 def test_unreleased_memory_in_a_container_eventually_counts_as_foreign(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "in_container", lambda: True)
+    monkeypatch.setattr(health, "is_in_container", lambda: True)
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")

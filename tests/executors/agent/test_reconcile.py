@@ -37,8 +37,14 @@ TABLE = [
     ("a grant is started", [wanted()], [], StartCapacity(), ActionKind.START),
     ("a start waits for a free process", [wanted()], [], StartCapacity(processes=0), None),
     ("a start waits for the spawn rate", [wanted()], [], StartCapacity(starts=0), None),
-    ("a start waits while the lease is not fresh", [wanted()], [], StartCapacity(wait="no heartbeat"), None),
-    ("a node that refuses work hands it back", [wanted()], [], StartCapacity(refusal="low disk"), ActionKind.RELEASE),
+    ("a start waits while the lease is not fresh", [wanted()], [], StartCapacity(pause_reason="no heartbeat"), None),
+    (
+        "a node that refuses work hands it back",
+        [wanted()],
+        [],
+        StartCapacity(refusal_reason="low disk"),
+        ActionKind.RELEASE,
+    ),
     (
         "a start waits for the memory of its GPU",
         [wanted(gpus=("g",))],
@@ -145,14 +151,14 @@ TABLE = [
         "what waits on a node that refuses work",
         [wanted()],
         [waits()],
-        StartCapacity(refusal="low disk"),
+        StartCapacity(refusal_reason="low disk"),
         ActionKind.GIVE_UP,
     ),
     (
         "what waits on a node that is drained",
         [wanted()],
         [waits()],
-        StartCapacity(elsewhere="drained"),
+        StartCapacity(no_restart_reason="drained"),
         ActionKind.GIVE_UP,
     ),
     (
@@ -163,13 +169,19 @@ TABLE = [
         ActionKind.GIVE_UP,
     ),
     ("what waits for the memory of its GPU", [wanted()], [waits()], StartCapacity(unsettled_gpus=frozenset("g")), None),
-    ("what waits while the lease is not fresh", [wanted()], [waits()], StartCapacity(wait="no heartbeat"), None),
+    (
+        "what waits while the lease is not fresh",
+        [wanted()],
+        [waits()],
+        StartCapacity(pause_reason="no heartbeat"),
+        None,
+    ),
     ("what waits for the spawn rate", [wanted()], [waits()], StartCapacity(starts=0), None),
     (
         "what waits has its process already",
         [wanted()],
         [waits()],
-        StartCapacity(processes=1, fresh=0),
+        StartCapacity(processes=1, new_jobs=0),
         ActionKind.RESTART,
     ),
     ("what waits and is not ours is forgotten", [], [waits()], StartCapacity(), ActionKind.FORGET),
@@ -243,7 +255,7 @@ def test_node_never_starts_more_jobs_than_its_limit() -> None:
         "w0.1",
         "w1.1",
     ]
-    assert [a.job for a in plan_job_actions(desired, [waiting], NOW, StartCapacity(fresh=1))] == ["a.1", "w0.1"]
+    assert [a.job for a in plan_job_actions(desired, [waiting], NOW, StartCapacity(new_jobs=1))] == ["a.1", "w0.1"]
 
 
 def test_no_attempt_of_an_item_begins_while_another_one_waits() -> None:

@@ -46,8 +46,8 @@ BOTH = ("Sat 12:00", "Fri 21:00", "Mon 04:00", "Tue 07:00"), ("Mon 12:00", "Fri 
 )
 def test_hours_are_read_as_people_write_them(text: str, given: tuple[str, ...], kept: tuple[str, ...]) -> None:
     hours = OwnerHours(text)
-    assert [hours.notice(at(one)) for one in given] == [""] * len(given)
-    assert all(hours.notice(at(one)) for one in kept)
+    assert [hours.describe_owner_reservation(at(one)) for one in given] == [""] * len(given)
+    assert all(hours.describe_owner_reservation(at(one)) for one in kept)
 
 
 #: invalid hours, and the part of each that the error must quote
@@ -73,11 +73,11 @@ def test_invalid_or_ambiguous_hours_are_rejected(text: str, part: str | None) ->
 
 def test_a_node_says_when_it_works_again_and_starts_nothing_shortly_before_the_end() -> None:
     hours = OwnerHours("Mon-Fri 20:00-08:00")
-    assert "Mon 20:00" in hours.notice(at("Sat 09:00"))
-    assert hours.refusal(at("Tue 07:44")) == ""
-    assert hours.notice(at("Tue 07:46")) == ""
-    assert "Tue 08:00" in hours.refusal(at("Tue 07:46"))
-    assert OwnerHours("daily").refusal(at("Sun 23:59")) == ""
+    assert "Mon 20:00" in hours.describe_owner_reservation(at("Sat 09:00"))
+    assert hours.find_reason_to_refuse_jobs(at("Tue 07:44")) == ""
+    assert hours.describe_owner_reservation(at("Tue 07:46")) == ""
+    assert "Tue 08:00" in hours.find_reason_to_refuse_jobs(at("Tue 07:46"))
+    assert OwnerHours("daily").find_reason_to_refuse_jobs(at("Sun 23:59")) == ""
 
 
 @settings(max_examples=100, derandomize=True)
@@ -86,7 +86,7 @@ def test_a_span_is_given_on_its_day_and_no_longer(begin: int, end: int, day: int
     hours = OwnerHours(f"{DAYS[day]} {begin // 60}:{begin % 60:02}-{end // 60:02}:{end % 60:02}")
     now = datetime(2026, 12, 21 + minute // 1440, minute // 60 % 24, minute % 60)
     since = (minute - day * 1440 - begin) % 10_080
-    assert (hours.notice(now) == "") == (since < ((end - begin) % 1440 or 1440))
+    assert (hours.describe_owner_reservation(now) == "") == (since < ((end - begin) % 1440 or 1440))
 
 
 async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_later(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from executors.machine import host
 from executors.process import control as process_control
 from executors.process import shim, shim_client
 from executors.process.control import ProcessIdentity
-from executors.process.shim_client import ExitRecord, ShimOrder
+from executors.process.shim_client import ExitRecord, ShimJobSpec
 from tests.executors.agents import STUBBORN, UNTIL_GO, WAIT
 from tests.support.selection import UNSUPPORTED
 from tests.support.waiting import wait_until
@@ -36,8 +36,8 @@ class Kept:
         folder.mkdir()
         self.folder = folder
         environment = dict(os.environ) | {"RINGRIFT_JOB_DIR": str(folder)}
-        order = ShimOrder((sys.executable, "-c", code), environment, str(folder), **terms)  # type: ignore[arg-type]
-        self.identity = shim_client.start(folder, order, shim.seconds_since_boot() + lease_s, BOOT)
+        order = ShimJobSpec((sys.executable, "-c", code), environment, str(folder), **terms)  # type: ignore[arg-type]
+        self.identity = shim_client.start_shim(folder, order, shim.seconds_since_boot() + lease_s, BOOT)
 
     @property
     def program(self) -> int:
@@ -111,8 +111,8 @@ def test_the_exit_code_is_kept_and_the_streams_are_files(keep: Keep) -> None:
 
 
 def test_a_program_that_cannot_be_started_is_named_in_the_exit_record(tmp_path: Path) -> None:
-    order = ShimOrder(("/no/such/program",), {}, str(tmp_path))
-    identity = shim_client.start(tmp_path, order, shim.seconds_since_boot() + 600, BOOT)
+    order = ShimJobSpec(("/no/such/program",), {}, str(tmp_path))
+    identity = shim_client.start_shim(tmp_path, order, shim.seconds_since_boot() + 600, BOOT)
     wait_for_shim(lambda: shim_client.read_exit_record(tmp_path) is not None)
     record = shim_client.read_exit_record(tmp_path)
     assert record is not None
@@ -147,8 +147,8 @@ def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_
     for lead in ("", "a"):  # one of them is cut within a character
         folder = tmp_path / f"job{lead}"
         folder.mkdir()
-        order = ShimOrder(("/" + lead + "\u00e9" * 1500,), {}, str(tmp_path))
-        identity = shim_client.start(folder, order, shim.seconds_since_boot() + 600, BOOT)
+        order = ShimJobSpec(("/" + lead + "\u00e9" * 1500,), {}, str(tmp_path))
+        identity = shim_client.start_shim(folder, order, shim.seconds_since_boot() + 600, BOOT)
         wait_for_shim(lambda identity=identity: not process_control.is_process_alive(identity, BOOT))
         process_control.reap_child(identity.pid)
         record = shim_client.read_exit_record(folder)
@@ -374,8 +374,8 @@ from pathlib import Path
 from executors.machine import host
 from executors.process import shim, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
-order = shim_client.ShimOrder((sys.executable, "-c", {UNTIL_GO!r}), mark, {str(folder)!r})
-process = shim_client.start(Path({str(folder)!r}), order, shim.seconds_since_boot() + 600, host.boot_id())
+order = shim_client.ShimJobSpec((sys.executable, "-c", {UNTIL_GO!r}), mark, {str(folder)!r})
+process = shim_client.start_shim(Path({str(folder)!r}), order, shim.seconds_since_boot() + 600, host.boot_id())
 print(process.pid, process.ticks, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """
@@ -402,8 +402,8 @@ from executors.machine import host
 from executors.process import shim, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
 program = (sys.executable, "-c", "import time; time.sleep(60)")
-order = shim_client.ShimOrder(program, mark, "/", grace_s=0.2, margin_s=100.0)
-shim_client.start(Path({str(folder)!r}), order, shim.seconds_since_boot() + 100.6, host.boot_id())
+order = shim_client.ShimJobSpec(program, mark, "/", grace_s=0.2, margin_s=100.0)
+shim_client.start_shim(Path({str(folder)!r}), order, shim.seconds_since_boot() + 100.6, host.boot_id())
 os.kill(os.getpid(), signal.SIGKILL)
 """
     subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=30, check=False)
@@ -470,7 +470,7 @@ def test_programs_and_a_restarted_node_get_the_original_open_file_limit(
         process_control.run_result_command(kept.folder, (sys.executable, "-c", LIMITS), 10.0, 1000).split()[0] == b"300"
     )
     try:
-        process_control.restore_open_files()
+        process_control.restore_open_file_limit()
         assert resource.getrlimit(resource.RLIMIT_NOFILE) == (300, hard)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
@@ -501,7 +501,7 @@ def test_shims_are_signaled_and_monitored_without_pidfd_support(
     kept = keep("import time; print('up', flush=True); time.sleep(60)")
     kept.wait_for_output("up")
     assert process_control.request_graceful_stop(kept.identity, BOOT)
-    asyncio.run(asyncio.wait_for(shim_client.wait_for_end(kept.identity, BOOT), 10))
+    asyncio.run(asyncio.wait_for(shim_client.wait_for_shim_exit(kept.identity, BOOT), 10))
     assert kept.ended().cause == "stop"
     assert not process_control.request_graceful_stop(kept.identity, BOOT)
 

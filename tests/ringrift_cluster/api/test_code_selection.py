@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from executors.engines import heuristic_weights, version_players
 from executors.jobs import templates
 from executors.jobs.placeholder_roles import JOB_DIRECTORIES, NODE_CODE
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from ringrift_cluster.api.authorizer import Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.config.settings_profiles import builtin_job_templates
@@ -82,7 +82,7 @@ def item(work: str = "w", **fields: Any) -> AddWork:
     return AddWork(work, "selfplay", **{"config": CONFIG, "template": "t", **fields})
 
 
-def rendered(replica: MemoryReplica, template: Template, work: AddWork) -> ShimOrder:
+def rendered(replica: MemoryReplica, template: Template, work: AddWork) -> ShimJobSpec:
     """Return what a node would start for an item. The placeholders that it leaves out get the value 1."""
     single, _ = templates.find_single_and_list_placeholders(template)
     defaults = dict.fromkeys(single - {*BUILT_IN_NAMES}, "1") | {"machine_speed": "1"} | template.defaults

@@ -14,8 +14,8 @@ from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.agent.state_db import StateDbError
 from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
-from executors.machine.gang_network import interface_variables
-from executors.process.shim_client import ShimOrder
+from executors.machine.gang_network import build_interface_env_variables
+from executors.process.shim_client import ShimJobSpec
 from executors.storage.file_copies import ProgramNotInstalled
 from executors.text.files import InvalidTextError
 from executors.threads import run_in_thread_pool
@@ -64,12 +64,12 @@ def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> N
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
-def _write_job_description(runner: JobContext, template: Template, prepared: PreparedJob) -> ShimOrder:
+def _write_job_description(runner: JobContext, template: Template, prepared: PreparedJob) -> ShimJobSpec:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     resources, assignment = runner.resources, runner.assignment
     program = resources.driver.build_program_context(runner.folder)
     paths = runner.folder.prepare(assignment, prepared.files, template, program)
-    gang_variables = interface_variables(resources.options.gang_interface) if runner.job.gang else {}
+    gang_variables = build_interface_env_variables(resources.options.gang_interface) if runner.job.gang else {}
     order = templates.render(template, assignment.work.spec, runner.job, paths, {**program.environ, **gang_variables})
     return replace(
         order,

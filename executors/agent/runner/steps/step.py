@@ -15,7 +15,7 @@ from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, 
 from executors.agent.runtime_state import AgentRuntimeState
 from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
-from executors.process.shim_client import ShimOrder
+from executors.process.shim_client import ShimJobSpec
 from executors.results.outcome import Failure, Success
 from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
@@ -112,7 +112,7 @@ class PreparedJob:
     template: Template | None = None
     #: Paths of the verified input files, by input name.
     files: dict[str, Path] = field(default_factory=dict)
-    order: ShimOrder | None = None
+    order: ShimJobSpec | None = None
 
 
 @dataclass

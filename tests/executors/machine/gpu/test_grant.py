@@ -29,7 +29,9 @@ def granted(driver: Driver) -> Iterator[Granted]:
         visible: str | None, setting: str = "all", order: str = "", cuda: tuple[str, ...] = ()
     ) -> AllowedGpuScanner:
         environment = {"CUDA_DEVICE_ORDER": order} | ({} if visible is None else {"CUDA_VISIBLE_DEVICES": visible})
-        return AllowedGpuScanner(scanner, GpuAllowlist.of(setting, environment), lambda: list(cuda))
+        return AllowedGpuScanner(
+            scanner, GpuAllowlist.from_setting_and_environment(setting, environment), lambda: list(cuda)
+        )
 
     yield make
     scanner.close()

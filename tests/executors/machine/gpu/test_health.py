@@ -17,10 +17,10 @@ from executors.machine.gpu.health import (
     GpuSuspicion,
     SuspectGpuTracker,
     build_gpu_report,
-    devices_to_blame,
-    external_gpu_memory,
+    compute_external_gpu_memory,
+    compute_gpu_memory_by_job,
+    find_gpus_causing_failures,
     find_job_of_process,
-    memory_of_jobs,
     round_to_step,
 )
 from executors.machine.gpu.nvml import GpuReading, NvmlScanner
@@ -52,8 +52,8 @@ def test_xid_marks_a_gpu_suspect_until_the_cluster_knows() -> None:
     suspects.record_xid_event("GPU-0", 79)
     assert suspects.suspicions["GPU-0"].reason.startswith("xid 79: ")
     assert advice_for_xid(79).text in suspects.suspicions["GPU-0"].reason
-    suspects.drained("GPU-0")
-    suspects.drained("GPU-0")
+    suspects.clear_suspicion("GPU-0")
+    suspects.clear_suspicion("GPU-0")
     assert suspects.suspicions == {}
 
 
@@ -116,23 +116,23 @@ def grant(work: str, gpus: tuple[str, ...] = ("gpu0",), at_ms: int = 5_000) -> J
 def test_items_that_fail_over_cuda_in_a_row_with_no_success_in_between_are_compared() -> None:
     suspects = SuspectGpuTracker()
     for n in range(MIN_FAILED_ITEMS):
-        assert not suspects.failures_to_check()
-        suspects.ended(grant(f"w{n}", ("gpu0", "gpu1")), "run", succeeded=False, over_cuda=True)
-        suspects.ended(grant("by", ("gpu1",)), "run", succeeded=True, over_cuda=False)
-        suspects.ended(grant("stopped"), "run", succeeded=False, over_cuda=False)
-    assert suspects.failures_to_check() == {
+        assert not suspects.list_repeated_failures_by_gpu()
+        suspects.record_job_outcome(grant(f"w{n}", ("gpu0", "gpu1")), "run", succeeded=False, has_cuda_error=True)
+        suspects.record_job_outcome(grant("by", ("gpu1",)), "run", succeeded=True, has_cuda_error=False)
+        suspects.record_job_outcome(grant("stopped"), "run", succeeded=False, has_cuda_error=False)
+    assert suspects.list_repeated_failures_by_gpu() == {
         "gpu0": tuple(GpuFailure(f"w{n}", "run", 5_000) for n in range(MIN_FAILED_ITEMS))
     }
     assert not suspects.suspicions
     suspects.mark_gpus_suspect({"gpu0": "cuda: it"})
-    assert (suspects.suspicions, suspects.failures_to_check()) == ({"gpu0": GpuSuspicion("cuda: it")}, {})
+    assert (suspects.suspicions, suspects.list_repeated_failures_by_gpu()) == ({"gpu0": GpuSuspicion("cuda: it")}, {})
 
 
 def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> None:
     suspects = SuspectGpuTracker()
     for _ in range(10):
-        suspects.ended(grant("w"), "run", succeeded=False, over_cuda=True)
-    assert not suspects.failures_to_check()
+        suspects.record_job_outcome(grant("w"), "run", succeeded=False, has_cuda_error=True)
+    assert not suspects.list_repeated_failures_by_gpu()
 
 
 def fleet() -> StateMachineCluster:
@@ -147,7 +147,7 @@ def on_gpu(cluster: StateMachineCluster, work: str, peer: str, gpu: str, program
 
 def blamed(cluster: StateMachineCluster, *templates: str) -> dict[str, str]:
     failures = tuple(GpuFailure(f"f{n}", name, 1_000) for n, name in enumerate(templates))
-    return devices_to_blame(cluster.state, "a", {"gpu0": failures})
+    return find_gpus_causing_failures(cluster.state, "a", {"gpu0": failures})
 
 
 def test_a_program_that_fails_on_other_gpus_as_well_is_to_blame_and_no_device() -> None:
@@ -182,14 +182,14 @@ def test_what_happened_on_the_same_device_or_before_says_nothing_of_other_device
     on_gpu(cluster, "v", "b", "gpu0")
     cluster.apply_steps(complete_job("v"))
     late = tuple(GpuFailure(f"f{n}", "run", cluster.now_ms + 1) for n in range(3))
-    assert not devices_to_blame(cluster.state, "a", {"gpu0": late})
+    assert not find_gpus_causing_failures(cluster.state, "a", {"gpu0": late})
 
 
 def test_a_device_on_which_several_programs_fail_is_to_blame_when_nothing_can_be_compared() -> None:
     cluster = given(join_node("a", gpus=1))
     assert not blamed(cluster, "run", "run", "run")
     assert blamed(cluster, "run", "run", "other")
-    assert not devices_to_blame(cluster.state, "a", {})
+    assert not find_gpus_causing_failures(cluster.state, "a", {})
 
 
 BROKEN = "raise SystemExit('RuntimeError: CUDA error: device-side assert triggered')"
@@ -208,7 +208,7 @@ async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp
             job = cluster.place_work(f"w{n}", "n1", ("GPU-0",))
             await wait_until_async(lambda job=job: cluster.state.jobs[job.job].actual is Actual.FAILED)
             assert cluster.state.jobs[job.job].error_class == "user"
-        await wait_until_async(suspects.failures_to_check)
+        await wait_until_async(suspects.list_repeated_failures_by_gpu)
         assert not cluster.state.peers["n1"].gpu_drains
         cluster.apply_commands(
             JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts(gpus=(Gpu("GPU-9", "x", 1),)))
@@ -242,7 +242,7 @@ def reading(used: int, *programs: tuple[int, int | None]) -> GpuReading:
     ],
 )
 def test_foreign_memory_is_distinguished_from_job_memory(look: GpuReading, busy: bool, foreign: int) -> None:
-    assert external_gpu_memory(look, lambda pid: pid == 1, busy) == foreign * GIB
+    assert compute_external_gpu_memory(look, lambda pid: pid == 1, busy) == foreign * GIB
 
 
 @pytest.mark.parametrize(
@@ -259,7 +259,7 @@ def test_foreign_memory_is_distinguished_from_job_memory(look: GpuReading, busy:
 def test_memory_is_attributed_to_jobs_where_possible(
     look: GpuReading, foreign: int, holders: list[str], jobs: dict[str, int]
 ) -> None:
-    found = memory_of_jobs(look, foreign * GIB, holders, lambda pid: {1: "a", 3: "b"}.get(pid, ""))
+    found = compute_gpu_memory_by_job(look, foreign * GIB, holders, lambda pid: {1: "a", 3: "b"}.get(pid, ""))
     assert found == {job: size * GIB for job, size in jobs.items()}
 
 

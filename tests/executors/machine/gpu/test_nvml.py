@@ -198,7 +198,7 @@ def test_a_device_without_memory_figures_shares_the_machines_or_says_no_more_tha
     )
     scan = gpus.scan()
     assert [(gpu.uuid, gpu.name, gpu.memory_bytes, gpu.fault) for gpu in scan.gpus] == [
-        ("GPU-0", "NVIDIA_GB10", host.memory_bytes(), ""),
+        ("GPU-0", "NVIDIA_GB10", host.read_usable_memory_bytes(), ""),
         ("GPU-1", "Fake", GIB, ""),
     ]
     assert (scan.readings or {})["GPU-0"].used_bytes == 5 * GIB
@@ -273,7 +273,7 @@ def test_a_driver_that_can_answer_next_to_nothing_still_shows_its_devices(
 
     monkeypatch.setattr(pynvml, "_nvmlGetFunctionPointer", old)
     driver.plays("device uuid=GPU-0 name=NVIDIA_GB10 untold=3")
-    assert gpus.scan().gpus == (Gpu("GPU-0", "NVIDIA_GB10", host.memory_bytes()),)
+    assert gpus.scan().gpus == (Gpu("GPU-0", "NVIDIA_GB10", host.read_usable_memory_bytes()),)
 
 
 def test_mig_device_is_offered_and_lost_as_its_instances(

@@ -165,7 +165,7 @@ async def test_metrics_tell_of_the_machine_and_its_floor(client: httpx.AsyncClie
     found = await numbers(client)
     assert 0 < found["ringrift_machine_memory_available_bytes"] < found["ringrift_machine_memory_bytes"]
     assert 0 < found["ringrift_machine_disk_free_bytes"] < found["ringrift_machine_disk_bytes"]
-    assert found["ringrift_machine_disk_floor_bytes"] == services.files.disk_floor.of(
+    assert found["ringrift_machine_disk_floor_bytes"] == services.files.disk_floor.compute_min_free_bytes(
         int(found["ringrift_machine_disk_bytes"])
     )
     assert found["ringrift_machine_cpu_busy_seconds_total"] > 0
