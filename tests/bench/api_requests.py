@@ -41,8 +41,8 @@ class NoHeartbeats:
 
 def serve(port_of: socket.socket, folder: str) -> None:
     replica = MemoryReplica()
-    replica.run(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9))))
+    replica.commit_commands(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    replica.commit_commands(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9))))
     services = Services(
         replica=replica,
         heartbeats=NoHeartbeats(),

@@ -119,7 +119,9 @@ class Bench:
         """Record another match."""
         self.number += 1
         result = MatchResult("heuristic", "random", (Tally(seats_a=1, seats_b=1, wins_a=1, wins_b=1, draws=0),))
-        self.replica.run(RecordMatch(match=f"m-{self.number}", config=self.key, result=result, peer="node-1"))
+        self.replica.commit_commands(
+            RecordMatch(match=f"m-{self.number}", config=self.key, result=result, peer="node-1")
+        )
 
     def policy(self, run: Callable[[State], object]) -> Cost:
         times = []

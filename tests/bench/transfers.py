@@ -55,7 +55,7 @@ def serve(root: Path, listener: socket.socket) -> None:
         process=NodeProcessControl(lambda order: None),
     )
     # Raise the limit so that every round downloads from this server; earlier recipients do not serve the file here.
-    replica.run(ChangeSetting("artifacts", '{"copies_per_holder": 10000}'))
+    replica.commit_commands(ChangeSetting("artifacts", '{"copies_per_holder": 10000}'))
     interpreter_tuning.tune_interpreter()
     server = create_http_server(services, ConnectionTracker(ConnectionLimits()), None)
     asyncio.run(server.serve(sockets=[listener]))

@@ -14,7 +14,7 @@ import pytest
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.client import AsyncClient, Client
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 ROOT = Path(__file__).parents[2]
 #: Unusable proxies: a closed port, a protocol that is not installed, and malformed values.
@@ -62,7 +62,7 @@ def test_a_client_goes_straight_to_its_node(proxy: str, tmp_path: Path, monkeypa
         async with AsyncClient(url) as cluster:
             return (await cluster.raft_state()).role
 
-    with served(create_app(build_services(FakeVoter("a", tmp_path), {}))) as url:
+    with serve_app(create_app(build_services(FakeVoter("a", tmp_path), {}))) as url:
         with Client(url) as cluster:
             assert cluster.raft_state().role == "leader"
         assert asyncio.run(ask(url)) == "leader"
@@ -70,7 +70,7 @@ def test_a_client_goes_straight_to_its_node(proxy: str, tmp_path: Path, monkeypa
 
 def test_cli_command_bypasses_the_proxy(tmp_path: Path) -> None:
     environment = {**os.environ, **dict.fromkeys(NAMES, "socks5://127.0.0.1:9")}
-    with served(create_app(build_services(FakeVoter("a", tmp_path), {}))) as url:
+    with serve_app(create_app(build_services(FakeVoter("a", tmp_path), {}))) as url:
         command = [sys.executable, "-m", "ringrift_cluster", "leader", "--api", url]
         ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")

@@ -55,7 +55,7 @@ class FakeVoter(MemoryReplica):
         results = self.take(index, entry)
         for other in self.followers:
             other.take(index, entry)
-        return CommittedProposal(index, self.says.term, results)
+        return CommittedProposal(index, self.reported_status.term, results)
 
     def pass_time(self, seconds: int) -> None:
         """Advance the cluster clock, with one entry per second."""
@@ -64,8 +64,8 @@ class FakeVoter(MemoryReplica):
             self.commit([])
 
     def take(self, index: int, entry: bytes) -> tuple[Any, ...]:
-        results = self.machine.apply(index, self.says.term, entry)
-        self.window.append(AppliedEntry(index, self.says.term, entry, self.machine.chain))
+        results = self.machine.apply(index, self.reported_status.term, entry)
+        self.window.append(AppliedEntry(index, self.reported_status.term, entry, self.machine.chain))
         self.window.notify_subscribers()
         if self._grown is not None:
             self._grown.set()
@@ -87,10 +87,10 @@ class FakeVoter(MemoryReplica):
 
     async def snapshot_file(self, max_behind: int = 5_000) -> FakeSnapshotFile:
         self.snapshots += 1
-        path = self.directory / f"{self.says.node_id}-{self.machine.index}.snap"
+        path = self.directory / f"{self.reported_status.node_id}-{self.machine.index}.snap"
         frozen = freeze_state(self.machine)
         with path.open("wb") as out:
-            write(frozen, build_header(frozen, self.says.cluster_id, self.says.voters), out)
+            write(frozen, build_header(frozen, self.reported_status.cluster_id, self.reported_status.voters), out)
         frozen.release()
         return FakeSnapshotFile(path)
 
@@ -194,7 +194,7 @@ class FakeVoterGroup:
         self.urls = {name: f"http://{name}:8770" for name in self.voters}
         for name, voter in self.voters.items():
             if voter is not self.leader:
-                voter.pretend(leader_id="a", role="voter")
+                voter.override_status(leader_id="a", role="voter")
                 voter.propose = self.leader.propose  # type: ignore[method-assign]
             self.net.add(name, LazyApp(lambda voter=voter: create_app(build_services(voter, self.urls, token=token))))
 

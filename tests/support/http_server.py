@@ -13,7 +13,7 @@ import uvicorn
 
 
 @contextmanager
-def served(app: Any) -> Iterator[str]:
+def serve_app(app: Any) -> Iterator[str]:
     """Serve `app` on loopback until the block ends; yields "http://127.0.0.1:PORT"."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         # asyncio leaves Nagle's algorithm on for such a socket, which delays each response by 40 ms.

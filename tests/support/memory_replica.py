@@ -44,9 +44,9 @@ class MemoryReplica:
         self.machine = StateMachine()
         self.proposed: list[bytes] = []
         #: The error that all subsequent proposals raise.
-        self.refusing: ReplicaError | None = None
+        self.proposal_error: ReplicaError | None = None
         #: The value that `status` returns. The log position and clock come from the state machine.
-        self.says = ReplicaStatus(
+        self.reported_status = ReplicaStatus(
             node_id=node_id,
             cluster_id="memory",
             role="leader",
@@ -66,9 +66,9 @@ class MemoryReplica:
         self._grown: asyncio.Event | None = None
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
-        if self.refusing is not None:
-            raise self.refusing
-        if self.says.leader_id is None:
+        if self.proposal_error is not None:
+            raise self.proposal_error
+        if self.reported_status.leader_id is None:
             raise NoLeader("no leader is known")
         return self.commit(commands)
 
@@ -77,13 +77,13 @@ class MemoryReplica:
         self.proposed += commands
         index = self.machine.index + 1
         entry = encode_entry(1, self._clock_ms() + self._elapsed_ms, commands)
-        results = self.machine.apply(index, self.says.term, entry)
+        results = self.machine.apply(index, self.reported_status.term, entry)
         if self._grown is not None:
             self._grown.set()
             self._grown = None
-        return CommittedProposal(index, self.says.term, tuple(results))
+        return CommittedProposal(index, self.reported_status.term, tuple(results))
 
-    def run(self, *commands: Command) -> list[object]:
+    def commit_commands(self, *commands: Command) -> list[object]:
         """Commit commands that must succeed, and return their values."""
         values: list[object] = []
         for command in commands:
@@ -92,7 +92,7 @@ class MemoryReplica:
             values.append(result.value)
         return values
 
-    def tick(self, ms: int, step_ms: int = 2_000) -> None:
+    def advance_time(self, ms: int, step_ms: int = 2_000) -> None:
         """Advance the cluster clock."""
         while ms > 0:
             step = min(ms, step_ms)
@@ -110,8 +110,8 @@ class MemoryReplica:
     ) -> ReadResult[T]:
         if consistency is Consistency.LINEARIZABLE:
             at_least = max(at_least, (await self.propose(())).index)
-        if consistency is Consistency.FRESH and self.says.contact_age_ms > 2_000:
-            raise Stale(f"the last word from the leader is {self.says.contact_age_ms} ms old")
+        if consistency is Consistency.FRESH and self.reported_status.contact_age_ms > 2_000:
+            raise Stale(f"the last word from the leader is {self.reported_status.contact_age_ms} ms old")
         if await self.wait_for(at_least, wait_s) < at_least:
             raise Stale(f"entry {at_least} is not applied here yet; this replica is at {self.machine.index}")
         return ReadResult(query(self.machine.state), self.machine.index)
@@ -130,7 +130,7 @@ class MemoryReplica:
     def status(self) -> ReplicaStatus:
         machine = self.machine
         return replace(
-            self.says,
+            self.reported_status,
             commit=machine.index,
             applied=machine.index,
             chain=machine.chain.hex(),
@@ -140,16 +140,18 @@ class MemoryReplica:
     def live_state(self) -> State:
         return self.machine.state
 
-    def pretend(self, **fields: object) -> None:
+    def override_status(self, **fields: object) -> None:
         """Override fields of the value that `status` returns."""
-        self.says = replace(self.says, **fields)  # type: ignore[arg-type]
+        self.reported_status = replace(self.reported_status, **fields)  # type: ignore[arg-type]
+
+    run, tick, pretend = commit_commands, advance_time, override_status
 
     async def transfer_leadership(self, target: str | None = None) -> str:
-        others = [voter for voter in self.says.voters if voter != self.says.node_id]
+        others = [voter for voter in self.reported_status.voters if voter != self.reported_status.node_id]
         chosen = target or (others[0] if others else None)
-        if chosen is None or chosen not in self.says.voters:
+        if chosen is None or chosen not in self.reported_status.voters:
             raise NoLeader(f"{chosen!r} is no voter that could lead")
-        self.pretend(leader_id=chosen, role="voter")
+        self.override_status(leader_id=chosen, role="voter")
         return chosen
 
     async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> VoterConfiguration:
@@ -162,4 +164,4 @@ class MemoryReplica:
         return []
 
     async def stop(self) -> None:
-        self.pretend(halted="stopped by the test", ready=False)
+        self.override_status(halted="stopped by the test", ready=False)

@@ -142,7 +142,7 @@ async def test_probe_failures(
     services.process.loop_ages = lambda: {"consensus": 31.0}
     lines = (await client.get("/health")).json()["problems"]
     for change in ({"ready": False}, {"leader_id": None}, {"halted": "it diverged"}):
-        replica.pretend(**change)
+        replica.override_status(**change)
         lines.append((await client.get("/ready")).json()["reason"])
     services.process.closing = lambda: True
     lines.append((await client.get("/ready")).json()["reason"])
@@ -153,7 +153,7 @@ async def test_shutdown_responses(
     client: httpx.AsyncClient, replica: MemoryReplica, snapshot: SnapshotAssertion
 ) -> None:
     of_leader = (await client.post("/admin/shutdown")).text
-    replica.pretend(role="voter", leader_id="b")
+    replica.override_status(role="voter", leader_id="b")
     assert f"{of_leader}\n{(await client.post('/admin/shutdown')).text}" == snapshot
 
 
@@ -166,7 +166,7 @@ async def test_voters_without_a_leader(
     replica: MemoryReplica,
     snapshot: SnapshotAssertion,
 ) -> None:
-    replica.pretend(role="voter", leader_id=None, voters_heard=heard, contact_age_ms=age_ms)
+    replica.override_status(role="voter", leader_id=None, voters_heard=heard, contact_age_ms=age_ms)
     voters.ask(services, {})
     listing = await voters.listed(client)
     assert "\n".join([*(f"{row.node_id}: {row.detail}" for row in listing.voters), listing.note]) == snapshot

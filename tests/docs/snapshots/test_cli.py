@@ -35,7 +35,7 @@ from tests.ringrift_cluster.fleet import test_hosts_file, test_update
 from tests.ringrift_cluster.projects import test_adoption
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 #: runs one command per line, and returns the commands with their output and exit codes
 Shell = Callable[[str], str]
@@ -57,7 +57,7 @@ def voter(tmp_path: Path) -> FakeVoter:
 
 @pytest.fixture
 def shell(voter: FakeVoter, tmp_path: Path) -> Iterator[Shell]:
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
 
         def run(script: str) -> str:
             transcript = ""
@@ -81,7 +81,7 @@ def shell(voter: FakeVoter, tmp_path: Path) -> Iterator[Shell]:
 @pytest.fixture
 def worker(voter: FakeVoter) -> None:
     facts = PeerFacts(cpu_slots=4, feature_level=4, release="0.3.9")
-    voter.run(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts), RaiseFeatureLevel(4))
+    voter.commit_commands(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts), RaiseFeatureLevel(4))
 
 
 @pytest.fixture
@@ -104,8 +104,8 @@ def test_work_items_and_nodes(shell: Shell, voter: FakeVoter, snapshot: Snapshot
         why w1
         why gpu-1
     """)
-    voter.run(ClaimWork("c-1", "gpu-1"))
-    voter.run(FailJob("w1.1", voter.machine.state.jobs["w1.1"].fence, "user", "KeyError: 'board'", 1))
+    voter.commit_commands(ClaimWork("c-1", "gpu-1"))
+    voter.commit_commands(FailJob("w1.1", voter.machine.state.jobs["w1.1"].fence, "user", "KeyError: 'board'", 1))
     transcript += shell("""
         work show w1
         work add export --id batch --count 3

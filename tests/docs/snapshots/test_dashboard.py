@@ -12,7 +12,7 @@ from syrupy.assertion import SnapshotAssertion
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST, orders, replica, services  # noqa: F401
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.system.dashboard.conftest import browser, page  # noqa: F401 - fixtures
 from tests.system.dashboard.page import DIALOG, Page
 
@@ -47,7 +47,7 @@ Promise.all(modules).then(([{ progressHeading }, { branchesHeading }, { outageBa
 
 @pytest.fixture
 def url(services: Services, browser: webdriver.Chrome) -> Iterator[str]:  # noqa: F811
-    with served(create_app(services)) as address:
+    with serve_app(create_app(services)) as address:
         yield address
         browser.get("about:blank")
 

@@ -70,6 +70,6 @@ def test_rejected_membership_changes(tmp_path: Path, snapshot: SnapshotAssertion
 def test_missing_leader(caplog: pytest.LogCaptureFixture, snapshot: SnapshotAssertion) -> None:
     for heard in (("c",), ("b", "c")):
         replica = MemoryReplica("c")
-        replica.pretend(role="voter", leader_id=None, voters_heard=heard)
+        replica.override_status(role="voter", leader_id=None, voters_heard=heard)
         QuorumOutageLogger(0.0).log_lasting_changes(replica.status(), OUTAGE_LOG_DELAY_S + 1)
     assert "\n".join(caplog.messages) == snapshot

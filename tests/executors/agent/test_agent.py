@@ -135,9 +135,9 @@ async def test_node_reports_not_ready_until_it_can_read_again(tmp_path: Path) ->
         await wait_until_async(lambda: facts().not_ready == reconcile.STALE_VIEW)
         one.cluster.read = now
         await wait_until_async(lambda: facts().not_ready == "")
-        one.cluster.pretend(read_only="unfit-marker")
+        one.cluster.override_status(read_only="unfit-marker")
         await wait_until_async(lambda: facts().not_ready == "unfit-marker")
-        one.cluster.pretend(read_only=None)
+        one.cluster.override_status(read_only=None)
         await wait_until_async(lambda: facts().not_ready == "")
 
 

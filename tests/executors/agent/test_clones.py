@@ -53,7 +53,7 @@ class Failover(MemoryCluster):
             self.reads += 1
             if self.reads == 1:
                 raise NoLeader("an election is running")
-            self.tick(1_000)
+            self.advance_time(1_000)
         return await super().read(query)
 
 

@@ -47,7 +47,7 @@ class DirectHeartbeats:
         self._replica = replica
 
     async def record(self, beat: Beat) -> int:
-        (refused,) = self._replica.run(RecordHeartbeats(beats=(beat,)))
+        (refused,) = self._replica.commit_commands(RecordHeartbeats(beats=(beat,)))
         assert isinstance(refused, dict)
         if beat.peer in refused:
             raise Refused(Code(refused[beat.peer]), f"peer {beat.peer!r} was not taken")
@@ -60,17 +60,17 @@ def stage() -> Stage:
 
 def train(replica: MemoryReplica, number: int, digest: str) -> None:
     """Let a worker train a model."""
-    replica.run(AddWork(work=f"t-{number}", work_type="training", config=CONFIG))
-    (granted,) = replica.run(ClaimWork(claim=f"ct-{number}", peer="worker", work_types=("training",)))
+    replica.commit_commands(AddWork(work=f"t-{number}", work_type="training", config=CONFIG))
+    (granted,) = replica.commit_commands(ClaimWork(claim=f"ct-{number}", peer="worker", work_types=("training",)))
     assert isinstance(granted, list)
     output = Output(path="model.pt", digest=digest, size_bytes=10, kind="model")
-    replica.run(CompleteJob(job=granted[0]["job"], fence=granted[0]["fence"], outputs=(output,)))
+    replica.commit_commands(CompleteJob(job=granted[0]["job"], fence=granted[0]["fence"], outputs=(output,)))
 
 
 def populate(replica: MemoryReplica) -> None:
     """Add a peer, a champion, a candidate, a gauntlet, a match, one finished item and two open items."""
     game = GameConfig(initial=stage(), selfplay=Selfplay(stage()), training=Training(stage()), gate=Gate(stage()))
-    replica.run(
+    replica.commit_commands(
         ChangeSetting("template/selfplay", settings_codec.encode(Template(argv=("python", "-V")))),
         ChangeSetting(f"config/{CONFIG}", settings_codec.encode(game)),
         JoinPeer(
@@ -83,9 +83,9 @@ def populate(replica: MemoryReplica) -> None:
         ),
     )
     train(replica, 0, CHAMPION)
-    replica.run(PromoteModel(config=CONFIG, model=CHAMPION, previous="", evidence=Evidence(kind="initial")))
+    replica.commit_commands(PromoteModel(config=CONFIG, model=CHAMPION, previous="", evidence=Evidence(kind="initial")))
     train(replica, 1, DIGEST)
-    replica.run(
+    replica.commit_commands(
         StartGauntlet(gauntlet="g-0", config=CONFIG, candidate=DIGEST, opponent=f"{CHAMPION}@policy-only"),
         RecordMatch(match="m-0", config=CONFIG, result=RESULT),
         AddWork(work="sp-0", work_type="selfplay", config=CONFIG),
@@ -106,14 +106,14 @@ def newest(replica: MemoryReplica) -> None:
     """Upgrade every node to this release and raise the feature level."""
     facts = msgspec.structs.replace(PEER.facts, feature_level=SUPPORTED_FEATURE_LEVEL)
     joined = JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", facts)
-    replica.run(joined, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    replica.commit_commands(joined, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
 
 
 @pytest.fixture
 def works_here(replica: MemoryReplica) -> None:
     """Make this node the only schedulable node."""
     idle = msgspec.structs.replace(PEER.facts, cpu_slots=0)
-    replica.run(
+    replica.commit_commands(
         JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", idle),
         JoinPeer("a", PEER.incarnation, "b0", "voter", "http://10.0.0.1:8770", PEER.facts),
     )
@@ -165,13 +165,13 @@ def beat() -> Beat:
 @pytest.fixture
 def guarded(services: Services, replica: MemoryReplica) -> Services:
     """The populated cluster with a token of each kind."""
-    replica.run(
+    replica.commit_commands(
         *(CreateToken(scope, scope, sha(f"{scope}-secret"), "gpu-1" if scope is Scope.NODE else "") for scope in Scope),
         CreateToken("revoked", Scope.ADMIN, sha("revoked-secret")),
         CreateToken("expired", Scope.ADMIN, sha("expired-secret"), expires_in_ms=1_000),
         RevokeToken("revoked", "leaked"),
     )
-    replica.tick(2_000)
+    replica.advance_time(2_000)
     return dataclasses.replace(services, token=ROOT)
 
 

@@ -73,7 +73,7 @@ async def test_every_act_of_an_operator_leaves_an_event_with_the_name_of_the_tok
 async def test_no_endpoint_for_operators_does_anything_without_an_event(
     endpoint: Endpoint, door: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     path = endpoint.template.format(**KNOWN)
     body = msgspec.json.encode(endpoint.example)
     answer = await door.request(endpoint.method, path, content=body, headers=bearer("admin"))
@@ -96,7 +96,7 @@ async def test_a_trial_leaves_an_event_of_who_ran_it(guarded: Services, replica:
 async def test_a_cluster_without_a_leader_does_not_keep_an_operator_from_stopping_a_node(
     door: httpx.AsyncClient, replica: MemoryReplica, orders: list[object], caplog: pytest.LogCaptureFixture
 ) -> None:
-    replica.refusing = NoLeader("nobody leads")
+    replica.proposal_error = NoLeader("nobody leads")
     assert (await door.post("/admin/shutdown", headers=bearer("admin"))).status_code == 202
     assert len(orders) == 1
     assert "event=act_not_recorded by=admin" in caplog.text

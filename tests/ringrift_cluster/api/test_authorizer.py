@@ -71,7 +71,7 @@ async def test_every_endpoint_accepts_exactly_the_authorized_tokens(
 
 async def test_a_nodes_proof_opens_the_one_path_it_is_for(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
     secret = sha("the secret of node gpu-1")
-    replica.run(CreateToken("node:gpu-1", Scope.NODE, secret, "gpu-1"))
+    replica.commit_commands(CreateToken("node:gpu-1", Scope.NODE, secret, "gpu-1"))
 
     async def ask(path: str, given: str, method: str = "GET") -> tuple[int, str]:
         answer = await door.request(method, path, headers={"authorization": given})
@@ -93,17 +93,17 @@ async def test_a_nodes_proof_opens_the_one_path_it_is_for(door: httpx.AsyncClien
     assert await ask("/probes/nobody", node_authorization_header("gpu-1", secret, "/probes/nobody")) == (404, "")
     for closed in ("/status", "/state/dump", f"{file}/info"):
         assert await ask(closed, node_authorization_header("gpu-1", secret, closed)) == (401, "unauthorized"), closed
-    replica.run(RevokeToken("node:gpu-1", "gone"))
+    replica.commit_commands(RevokeToken("node:gpu-1", "gone"))
     assert await ask(file, good) == (401, "token_over")
 
 
 async def test_leaderless_node_trusts_known_tokens_for_an_hour(replica: MemoryReplica) -> None:
-    replica.run(
+    replica.commit_commands(
         CreateToken("short", Scope.READ, sha("short-secret"), expires_in_ms=60_000),
         CreateToken("long", Scope.READ, sha("long-secret")),
     )
     silent_s = 0.0
-    replica.pretend(contact_age_ms=10**9)
+    replica.override_status(contact_age_ms=10**9)
     follower = Authorizer(None, replica, lambda: silent_s)
     voter = Authorizer(ROOT, replica, lambda: silent_s)
 
@@ -126,8 +126,8 @@ async def test_leaderless_node_trusts_known_tokens_for_an_hour(replica: MemoryRe
 async def test_a_token_that_a_node_does_not_know_before_it_has_caught_up_may_be_newer_than_its_state(
     guarded: Services, replica: MemoryReplica
 ) -> None:
-    replica.run(CreateToken("reader", Scope.READ, sha("reader-secret")))
-    replica.pretend(ready=False)
+    replica.commit_commands(CreateToken("reader", Scope.READ, sha("reader-secret")))
+    replica.override_status(ready=False)
     async with httpx.AsyncClient(
         transport=httpx.ASGITransport(app=create_app(guarded)), base_url="http://node"
     ) as door:
@@ -139,7 +139,7 @@ async def test_a_token_that_a_node_does_not_know_before_it_has_caught_up_may_be_
         assert await said(**bearer("reader")) == (200, "")
         assert await said(**bearer("writer")) == (503, "not_ready")
         assert await said() == (401, "unauthorized")
-        replica.pretend(ready=True)
+        replica.override_status(ready=True)
         assert await said(**bearer("writer")) == (401, "unauthorized")
 
 
@@ -147,7 +147,7 @@ async def test_a_stream_ends_when_its_token_does(
     guarded: Services, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringrift_cluster.api.routing.TOKEN_CHECK_INTERVAL_S", 0.0)
-    replica.run(CreateToken("reader", Scope.READ, sha("reader-secret")))
+    replica.commit_commands(CreateToken("reader", Scope.READ, sha("reader-secret")))
     before = replica.machine.state.cluster.event_seq
     async with httpx.AsyncClient(
         transport=httpx.ASGITransport(app=create_app(guarded)), base_url="http://node"
@@ -155,12 +155,12 @@ async def test_a_stream_ends_when_its_token_does(
         following = asyncio.create_task(
             door.get("/events", params={"since": before, "follow": True, "wait": 600}, headers=bearer("reader"))
         )
-        replica.run(AddWork(work="seen", work_type="export"))
+        replica.commit_commands(AddWork(work="seen", work_type="export"))
         async with asyncio.timeout(10):
             while not guarded.load.streams:
                 await asyncio.sleep(0.01)
-        replica.run(RevokeToken("reader", "leaked"))
-        replica.run(AddWork(work="unseen", work_type="export"))
+        replica.commit_commands(RevokeToken("reader", "leaked"))
+        replica.commit_commands(AddWork(work="unseen", work_type="export"))
         answer = await asyncio.wait_for(following, 10)
     assert answer.status_code == 200
     assert "unseen" not in answer.text
@@ -190,7 +190,7 @@ async def test_the_document_says_which_scope_an_operation_needs(client: httpx.As
 
 async def test_a_follower_without_the_configured_token_knows_those_of_the_log(services: Services) -> None:
     joined = dataclasses.replace(services, guarded=True)
-    services.replica.run(CreateToken("r", Scope.READ, sha("r-secret")))  # type: ignore[attr-defined]
+    services.replica.commit_commands(CreateToken("r", Scope.READ, sha("r-secret")))  # type: ignore[attr-defined]
     transport = httpx.ASGITransport(app=create_app(joined))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
         assert (await door.get("/status")).status_code == 401
@@ -205,23 +205,23 @@ async def test_a_follower_without_the_configured_token_knows_those_of_the_log(se
 async def test_node_configured_with_a_user_token_keeps_the_token_scope(
     services: Services, replica: MemoryReplica
 ) -> None:
-    replica.run(CreateToken("me", Scope.SUBMIT, sha("me-secret")))
+    replica.commit_commands(CreateToken("me", Scope.SUBMIT, sha("me-secret")))
     transport = httpx.ASGITransport(app=create_app(dataclasses.replace(services, token="me-secret")))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
         assert (await door.get("/tokens/own", headers=bearer("me"))).json()["name"] == "me"
         assert (await door.post("/admin/pause", json={"paused": False}, headers=bearer("me"))).status_code == 403
-        replica.run(RevokeToken("me"))
+        replica.commit_commands(RevokeToken("me"))
         assert (await door.get("/status", headers=bearer("me"))).json()["code"] == "token_over"
 
 
 async def test_expired_token_is_rejected_before_the_cluster_clock_advances(
     guarded: Services, replica: MemoryReplica, door: httpx.AsyncClient
 ) -> None:
-    replica.run(CreateToken("brief", Scope.READ, sha("brief-secret"), expires_in_ms=500))
+    replica.commit_commands(CreateToken("brief", Scope.READ, sha("brief-secret"), expires_in_ms=500))
     row = replica.machine.state.tokens["brief"]
-    replica.tick(400)
+    replica.advance_time(400)
     assert (await door.get("/status", headers=bearer("brief"))).status_code == 200
-    replica.tick(200)
+    replica.advance_time(200)
     replica.machine.state.index.tokens[row.sha256] = row
     answer = await door.get("/status", headers=bearer("brief"))
     assert (answer.status_code, answer.json()["code"]) == (401, "token_over")
@@ -250,10 +250,10 @@ async def test_refusals_are_counted_each_and_logged_once_a_second(
 
 @pytest.mark.usefixtures("newest", "guarded")
 def test_a_registration_deadline_never_passes_without_a_leader(replica: MemoryReplica) -> None:
-    replica.run(RedeemToken("join", "gpu-1", sha("own-secret")))
+    replica.commit_commands(RedeemToken("join", "gpu-1", sha("own-secret")))
     silent_s = 0.0
     follower = Authorizer(None, replica, lambda: silent_s)
-    replica.pretend(contact_age_ms=10**9)
+    replica.override_status(contact_age_ms=10**9)
     silent_s = 2 * REGISTRATION_MS / 1000
     request = SimpleNamespace(headers={b"authorization": b"Bearer own-secret"}, scope={})
     assert follower.authenticate(request, Scope.NODE, "POST /heartbeat").peer == "gpu-1"

@@ -133,7 +133,7 @@ async def test_a_node_speaks_for_the_hosts_whose_gateway_it_is(door: httpx.Async
     join = JoinPeer("h1", 1, "boot", "ssh", "http://gpu-1:1", PeerFacts())
     for gateway, status in (("gpu-2", 403), ("gpu-1", 200)):
         host = settings.Host(gateway=gateway, address="10.0.0.9", user="u")
-        replica.run(ChangeSetting("host/h1", settings_codec.encode(host)))
+        replica.commit_commands(ChangeSetting("host/h1", settings_codec.encode(host)))
         assert (await proposed(door, "node", join)).status_code == status
 
 
@@ -141,12 +141,12 @@ async def test_only_nodes_with_access_can_report_object_store_contents(
     door: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     digest, peer = "ab" * 32, replica.machine.state.peers["gpu-1"]
-    replica.run(RegisterArtifact(digest, 3, "file", "", "gpu-1"))
+    replica.commit_commands(RegisterArtifact(digest, 3, "file", "", "gpu-1"))
     says = (AddHolder(digest, "store:bucket"), DropHolder(digest, "store:bucket"))
     for command in says:
         assert (await proposed(door, "node", command)).status_code == 403
     facts = PeerFacts(labels=("store:bucket",))
-    replica.run(JoinPeer("gpu-1", peer.incarnation + 1, "boot", "follower", "http://10.0.0.4:8770", facts))
+    replica.commit_commands(JoinPeer("gpu-1", peer.incarnation + 1, "boot", "follower", "http://10.0.0.4:8770", facts))
     for command in says:
         assert (await proposed(door, "node", command)).status_code == 200
 

@@ -13,7 +13,7 @@ from tests.support.memory_replica import MemoryReplica
 @pytest.fixture(autouse=True)
 def _many_items(replica: MemoryReplica) -> None:
     for number in range(80):
-        replica.run(AddWork(f"item-{number}", "export"))
+        replica.commit_commands(AddWork(f"item-{number}", "export"))
 
 
 @pytest.mark.parametrize("thread_bytes", [0, 10**9])

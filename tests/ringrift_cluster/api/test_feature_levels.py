@@ -48,7 +48,7 @@ async def test_a_request_that_is_too_early_names_the_level_and_what_was_asked_fo
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
     assert named in answer.json()["detail"]
     assert RAISE_LEVEL in answer.json()["detail"]
-    replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     assert RAISE_LEVEL not in (await client.post(path, json=body)).text
 
 

@@ -12,7 +12,7 @@ import pytest
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from tests.support.endpoints import ENDPOINTS
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 TOOLS = Path(__file__).parents[3] / ".venv-openapi" / "bin"
 #: The generator knows no other media types than JSON, text and binary data.
@@ -58,7 +58,7 @@ def test_the_generated_client_has_every_operation_and_works(services: Services, 
         return process.stdout
 
     (tmp_path / "config.yaml").write_text(CONFIG)
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         options = ("--meta", "none", "--output-path", "generated", "--config", "config.yaml", "--fail-on-warning")
         # The generator's own download times out after 5 s, which is too short on a busy machine.
         (tmp_path / "openapi.json").write_bytes(httpx.get(f"{url}/openapi.json", timeout=120, trust_env=False).content)

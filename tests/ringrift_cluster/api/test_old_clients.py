@@ -111,8 +111,8 @@ async def test_selfplay_that_is_started_the_old_way_is_played_by_the_program_of_
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     program = Template(argv=("play", "{games}", "{engine}"), needs=Needs(gpus=1))
-    replica.run(ChangeSetting("template/selfplay", settings_codec.encode(program)))
-    replica.tick(WORKER_ACTIVE_MS + 1)
+    replica.commit_commands(ChangeSetting("template/selfplay", settings_codec.encode(program)))
+    replica.advance_time(WORKER_ACTIVE_MS + 1)
     asked = {"board_type": "hex8", "num_players": 2, "num_games": 7, "engine_mode": "mcts", "engine_extra_args": None}
     work = (await client.post("/selfplay/start", json=asked)).json()["work_id"]
     row = replica.machine.state.work[work]

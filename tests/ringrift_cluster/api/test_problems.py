@@ -70,7 +70,7 @@ def test_a_code_of_a_newer_release_is_told_as_a_conflict() -> None:
 async def test_replica_error_is_returned_with_its_status_and_message(
     kind: type[rp.ReplicaError], client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.refusing = kind("the reason, in a sentence")
+    replica.proposal_error = kind("the reason, in a sentence")
     answer = await client.post("/work/add", json=ITEM)
     found = problem_of(answer)
     assert answer.status_code == REPLICA_STATUS[kind]
@@ -82,7 +82,7 @@ async def test_replica_error_is_returned_with_its_status_and_message(
 async def test_transient_errors_specify_when_to_retry(
     kind: type[rp.ReplicaError], client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.refusing = kind("later")
+    replica.proposal_error = kind("later")
     answer = await client.post("/work/add", json=ITEM)
     assert int(answer.headers["retry-after"]) >= 1
 
@@ -90,8 +90,8 @@ async def test_transient_errors_specify_when_to_retry(
 async def test_a_node_that_does_not_lead_names_the_leader_and_its_address(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.pretend(role="voter", leader_id="b")
-    replica.refusing = rp.Busy("too much at once")
+    replica.override_status(role="voter", leader_id="b")
+    replica.proposal_error = rp.Busy("too much at once")
     answer = await client.post("/work/add", json=ITEM)
     assert answer.headers["ringrift-leader"] == "b"
     leader = problem_of(answer).leader
@@ -100,7 +100,7 @@ async def test_a_node_that_does_not_lead_names_the_leader_and_its_address(
 
 
 async def test_state_machine_rejection_keeps_its_error_code(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.run(PauseCluster(paused=True, reason="power work"))
+    replica.commit_commands(PauseCluster(paused=True, reason="power work"))
     answer = await client.post("/work/claim", json={"node_id": "w-1"})
     assert answer.status_code == 423
     assert problem_of(answer).code == Code.PAUSED

@@ -39,7 +39,7 @@ async def test_a_blocking_read_waits_for_its_index(client: httpx.AsyncClient, re
     for _ in range(20):
         await asyncio.sleep(0)
     assert not waiting.done()
-    replica.run(AddWork(work="late", work_type="export"))
+    replica.commit_commands(AddWork(work="late", work_type="export"))
     answer = await waiting
     assert answer.status_code == 200
     assert int(answer.headers["ringrift-index"]) == wanted
@@ -69,7 +69,7 @@ async def test_a_linearizable_read_takes_a_barrier_through_the_log(
 async def test_without_a_leader_local_reads_go_on_and_linearizable_ones_do_not(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.pretend(leader_id=None, role="candidate")
+    replica.override_status(leader_id=None, role="candidate")
     local = await client.get("/peers")
     assert local.status_code == 200
     assert "ringrift-leader" not in local.headers
@@ -81,7 +81,7 @@ async def test_a_fresh_read_is_refused_by_a_replica_that_lost_contact(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     assert (await client.get("/peers?consistency=fresh")).status_code == 200
-    replica.pretend(contact_age_ms=9_000)
+    replica.override_status(contact_age_ms=9_000)
     assert (await client.get("/peers?consistency=fresh")).json()["code"] == "stale"
     assert (await client.get("/peers?consistency=local")).status_code == 200
 
@@ -97,7 +97,7 @@ async def test_blocking_reads_are_bounded(
     refused = await client.get("/peers", params=wanted)
     assert (refused.status_code, refused.json()["code"]) == (429, "too_many_waits")
     assert (await client.get("/peers")).status_code == 200
-    replica.tick(1)
+    replica.advance_time(1)
     assert (await waiting).status_code == 200
     assert services.load.waits == 0
 
@@ -108,7 +108,7 @@ async def test_a_long_read_of_many_things_leaves_the_log_free_in_between(
     """Simulate a slow machine: each config exceeds a query's time budget, and a match is recorded during the read."""
     result = MatchResult("heuristic", "random", (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=1, draws=0),))
     keys = [f"board{n}_2p" for n in range(5)]
-    replica.run(*(RecordMatch(match=f"m-{key}", config=key, result=result) for key in keys))
+    replica.commit_commands(*(RecordMatch(match=f"m-{key}", config=key, result=result) for key in keys))
     index = replica.machine.index
     seconds = itertools.count()
     monkeypatch.setattr(services, "monotonic_s", lambda: float(next(seconds)))
@@ -118,7 +118,7 @@ async def test_a_long_read_of_many_things_leaves_the_log_free_in_between(
         nonlocal reads
         reads += 1
         found = await read(*arguments, **options)
-        replica.run(RecordMatch(match=f"late-{reads}", config="late_2p", result=result))
+        replica.commit_commands(RecordMatch(match=f"late-{reads}", config="late_2p", result=result))
         return found
 
     monkeypatch.setattr(replica, "read", noted)

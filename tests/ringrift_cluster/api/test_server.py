@@ -43,7 +43,7 @@ async def test_events_arrive_while_the_stream_is_open(served: httpx.AsyncClient,
     async with served.stream("GET", "/events?since=-1&follow=true") as stream:
         seen = stream.aiter_lines()
         for number in range(3):
-            replica.run(AddWork(work=f"live-{number}", work_type="export"))
+            replica.commit_commands(AddWork(work=f"live-{number}", work_type="export"))
             assert json.loads(await anext(seen))["key"] == f"live-{number}"
 
 

@@ -22,7 +22,7 @@ S3 = "store:bucket/ours"
 def files(replica: MemoryReplica) -> None:
     """Add two files on node `w`, a bucket, and a storage node with a quota and a suspect copy of one file."""
     storage = PeerFacts(labels=("storage", S3), store_bytes=10_000)
-    replica.run(
+    replica.commit_commands(
         JoinPeer("w", 1, "boot-w", "follower", "http://w:8770", PeerFacts()),
         JoinPeer("s", 1, "boot-s", "follower", "http://s:8770", storage),
         RegisterArtifact(X, 500, "games", "hex8_2p", "w", {"games": 50}),
@@ -77,7 +77,7 @@ async def test_the_files_of_one_node_are_listed_with_the_names_that_operators_kn
 
 async def test_a_node_lists_its_own_files(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     assert (await client.get("/data_manifest")).json()["files"] == []
-    replica.run(AddHolder(X, "a"))
+    replica.commit_commands(AddHolder(X, "a"))
     assert [row["hash"] for row in (await client.get("/data_manifest")).json()["files"]] == [X]
 
 
@@ -99,10 +99,10 @@ async def test_the_status_says_what_is_missing_where_and_what_this_node_does(
     assert page["node"]["fetching"] == [{"digest": X, "size_bytes": 500, "received_bytes": 100}]
     manager = (await client.get("/status")).json()["managers"]["sync_planner"]
     assert (manager["healthy"], manager["last_error"]) == (False, "no room")
-    replica.run(RegisterArtifact("0c" * 32, 1, "games", "hex8_2p", "a-worker"))
+    replica.commit_commands(RegisterArtifact("0c" * 32, 1, "games", "hex8_2p", "a-worker"))
     page = (await client.get("/sync/status")).json()
     assert (page["state"], page["lost"]) == ("LOST", ["0c" * 32])
-    replica.run(ChangeSetting("artifacts", '{"copies": {"default": 0}}'))
+    replica.commit_commands(ChangeSetting("artifacts", '{"copies": {"default": 0}}'))
     assert (await client.get("/sync/status")).json()["state"] == "SYNCED"
 
 
@@ -124,7 +124,7 @@ async def test_a_champion_that_no_node_can_deliver_is_an_alarm(
     (alarm,) = await alarms()
     assert CHAMPION[:12] in alarm
     assert "hex8_2p" in alarm
-    replica.run(AddHolder(CHAMPION, "w"))
+    replica.commit_commands(AddHolder(CHAMPION, "w"))
     assert await alarms() == []
 
 
@@ -141,7 +141,7 @@ async def test_a_node_with_access_to_the_bucket_gets_a_file_for_whoever_asks(
     elsewhere = await client.get(f"/artifacts/{Y}")
     assert (elsewhere.status_code, asked) == (404, [])
     facts = PeerFacts(labels=(S3,))
-    replica.run(JoinPeer("a", 1, "boot-a", "voter", "http://a:8770", facts))
+    replica.commit_commands(JoinPeer("a", 1, "boot-a", "voter", "http://a:8770", facts))
     answer = await client.get(f"/artifacts/{Y}")
     assert (answer.status_code, answer.json()["code"], asked) == (503, "saturated", [Y])
     assert answer.headers["retry-after"]

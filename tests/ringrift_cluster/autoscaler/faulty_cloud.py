@@ -196,12 +196,12 @@ class Site:
     def __init__(self, seed: int, *, faults: bool = True, **policy: Any) -> None:
         self.world, self.log = World(seed), MemoryReplica()
         self.faults = faults
-        self.log.pretend(cluster_id="0123456789abcdef")
+        self.log.override_status(cluster_id="0123456789abcdef")
         self.policy = replace_policy(POLICY, **policy)
         self.cloud = Cloud(self.world, faults, strangers=("rented-89abcdef-00000001", "rented-01234567-0badcafe"))
         self.cloud.on_create = self._check_need
         self.leader = "a"
-        self.log.run(
+        self.log.commit_commands(
             RaiseFeatureLevel(3),
             change_setting("timing", TIMING),
             change_setting("autoscaling", self.policy),
@@ -249,31 +249,31 @@ class Site:
             self._kill_leader()
         if not self.leader:
             return
-        self.log.tick(int(STEP_S * 1000), int(STEP_S * 1000))
+        self.log.advance_time(int(STEP_S * 1000), int(STEP_S * 1000))
         running = self.cloud.running()
         state = self.log.machine.state
         for one in running:
             if one.joins <= world.now and one.name not in state.peers:
-                self.log.run(join_node(one.name))
+                self.log.commit_commands(join_node(one.name))
                 self._run_first_job(one.name)
                 one.joined = True
         alive = {"n", *(one.name for one in running if one.joins <= world.now)}
-        self.log.run(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(alive & state.peers.keys()))))
+        self.log.commit_commands(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(alive & state.peers.keys()))))
         self._waited = len(self._waiting)
         if self.busy and len(self._waiting) < 25 and world.chance(STEP_S / HOUR_S):
             names = [f"w{self._work + n}" for n in range(world.rng.randrange(1, 25))]
-            self.log.run(*(add_work(name, template="run") for name in names))
+            self.log.commit_commands(*(add_work(name, template="run") for name in names))
             self._waiting += names
             self._work += len(names)
         elif self._waiting and world.chance(STEP_S * len(alive) / (10 * MINUTE_S)):
-            self.log.run(CancelWork(self._waiting.popleft()))
+            self.log.commit_commands(CancelWork(self._waiting.popleft()))
 
     def _run_first_job(self, name: str) -> None:
         """Complete one job on a new node. The autoscaler would otherwise suspend its type, because it runs nothing."""
         work = f"first-{self.log.machine.index}"
-        self.log.run(add_work(work, "report", template="run"), PlaceWork(work, name, 1))
+        self.log.commit_commands(add_work(work, "report", template="run"), PlaceWork(work, name, 1))
         job = self.log.machine.state.jobs[f"{work}.1"]
-        self.log.run(ReportJob(job.job, job.fence, "running"), CompleteJob(job.job, job.fence))
+        self.log.commit_commands(ReportJob(job.job, job.fence, "running"), CompleteJob(job.job, job.fence))
 
     def _kill_leader(self) -> None:
         """Kill the leader at an arbitrary point. Another voter takes over, possibly after a delay, and the old leader
@@ -286,7 +286,7 @@ class Site:
 
         def lead() -> None:
             self.leader = self.world.rng.choice(others)
-            self.log.pretend(term=self.log.says.term + 1)
+            self.log.override_status(term=self.log.reported_status.term + 1)
 
         self.world.after(self.world.between(1.0, 60.0), lead)
         self.world.after(self.world.between(61.0, 300.0), killed.start)
@@ -345,7 +345,7 @@ class Site:
     def rest(self) -> None:
         """Remove all work and check that every machine is terminated."""
         self.busy = False
-        self.log.run(*map(CancelWork, self._waiting))
+        self.log.commit_commands(*map(CancelWork, self._waiting))
         self._waiting.clear()
         self.run(8)
         left = [one.name for one in self.cloud.running()]

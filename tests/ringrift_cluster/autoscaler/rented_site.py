@@ -71,14 +71,14 @@ class RentedSite(Site):
         #: The minute in which each kind of alert was first seen, and the minutes for which each machine has existed.
         self.first_alerts: dict[str, int] = {}
         self.lifetimes: dict[str, int] = {}
-        self.replica.run(change_setting("timing", TIMING), *(CancelWork(f"w{n}") for n in range(20)))
+        self.replica.commit_commands(change_setting("timing", TIMING), *(CancelWork(f"w{n}") for n in range(20)))
 
     @property
     def state(self) -> State:
         return self.replica.machine.state
 
     def add_items(self, count: int = 1, needs: Needs | None = None, stem: str = "item", **more: Any) -> None:
-        self.replica.run(
+        self.replica.commit_commands(
             *(add_work(f"{stem}{n}", "report", needs=needs or Needs(gpus=1), **more) for n in range(count))
         )
 
@@ -88,7 +88,7 @@ class RentedSite(Site):
     async def wait(self, minutes: int, *, change_leader: bool = False) -> None:
         for _ in range(minutes):
             await self.poll(self.another() if change_leader else None)
-            self.replica.tick(MINUTE_MS)
+            self.replica.advance_time(MINUTE_MS)
             self._run_nodes()
             for kind in self.alerts():
                 self.first_alerts.setdefault(kind, self.state.now_ms // MINUTE_MS)
@@ -97,20 +97,20 @@ class RentedSite(Site):
         for number, request in enumerate(self.cloud.created):
             if request.name not in self.behaviors:
                 behavior = self.behaviors[request.name] = self.behavior_of(number)
-                self.replica.run(JoinPeer(request.name, 1, "boot", "follower", "", behavior.facts))
+                self.replica.commit_commands(JoinPeer(request.name, 1, "boot", "follower", "", behavior.facts))
         beats = [Beat("n", 1)]
         for name in self.cloud.machines:
             self.lifetimes[name] = self.lifetimes.get(name, 0) + 1
             if (behavior := self.behaviors.get(name)) and not behavior.is_silent:
                 beats.append(Beat(name, 1, behavior.facts, programs=behavior.programs))
-        self.replica.run(RecordHeartbeats(tuple(beats)))
+        self.replica.commit_commands(RecordHeartbeats(tuple(beats)))
         if self.state.controller("scheduler").enabled:
             self.replica.commit([encode_command(command) for command in place_work(self.state)])
         for beat in beats[1:]:
             for name in self.state.index.live_jobs_of(beat.peer):
                 job = self.state.jobs[name]
                 if job.actual in LIVE_JOB and (command := self._next_report(job, self.behaviors[beat.peer])):
-                    self.replica.run(command)
+                    self.replica.commit_commands(command)
 
     def _next_report(self, job: Job, behavior: Behavior) -> Command | None:
         if job.actual is Actual.RUNNING:

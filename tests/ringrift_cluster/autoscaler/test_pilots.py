@@ -57,8 +57,8 @@ class PilotSite(Site):
         super().__init__(level, **{"budget_cents": 9_999, **policy})
         self.cloud = self.scheduler = Scheduler(*offers or (PILOT,))
         self.scaler = self.another(guarded=True)
-        self.replica.run(change_setting("timing", Timing(lease_ms={"default": 60 * MINUTE_MS})))
-        self.replica.tick(POLL_MS)
+        self.replica.commit_commands(change_setting("timing", Timing(lease_ms={"default": 60 * MINUTE_MS})))
+        self.replica.advance_time(POLL_MS)
 
     @property
     def state(self) -> State:
@@ -76,22 +76,22 @@ class PilotSite(Site):
         """Give a pilot its allocation, and join its node with the pilot's token."""
         self.scheduler.set_queued(name, False)
         join = JoinEphemeralPeer(**asdict(join_node(name))) if ephemeral else join_node(name)
-        self.replica.run(RedeemToken(f"pilot-{name}", name, digest_of(str(self.state.now_ms))), join)
+        self.replica.commit_commands(RedeemToken(f"pilot-{name}", name, digest_of(str(self.state.now_ms))), join)
         self.up.add(name)
 
     async def run_job(self, *, ephemeral: bool = True) -> str:
         """Run the item w0 on a pilot, and return the pilot's name."""
         name = await self.submit()
         self.start(name, ephemeral=ephemeral)
-        self.replica.run(PlaceWork("w0", name, 1))
+        self.replica.commit_commands(PlaceWork("w0", name, 1))
         await self.poll(each_ms=POLL_MS)
         return name
 
     def cancel_work(self, first: int = 0) -> None:
-        self.replica.run(*(CancelWork(f"w{n}") for n in range(first, 20)))
+        self.replica.commit_commands(*(CancelWork(f"w{n}") for n in range(first, 20)))
 
     def prove_types(self) -> None:
-        self.replica.run(
+        self.replica.commit_commands(
             change_setting("rentals", Rentals(failures={offer.type: 0 for offer in self.scheduler.offers}))
         )
 
@@ -152,7 +152,7 @@ async def test_a_full_queue_is_passed_over_but_cpu_work_never_takes_gpu_pilots()
     site = PilotSite(gpu, replace(PILOT, max_queued=1), replace(PILOT, type="second", max_queued=1), pending_per_node=1)
     await site.poll(times=8, each_ms=POLL_MS)
     assert [request.type for request in site.cloud.created] == ["pilot", "second"]
-    site.replica.run(add_work("train", "training", template="run", needs=Needs(gpus=1)))
+    site.replica.commit_commands(add_work("train", "training", template="run", needs=Needs(gpus=1)))
     await site.poll()
     assert site.cloud.created[-1].type == "a100"
 
@@ -172,7 +172,7 @@ async def test_only_the_newest_unneeded_pilots_are_cancelled():
 async def test_a_paused_cluster_cancels_its_queued_pilots():
     site = PilotSite()
     await site.submit()
-    site.replica.run(PauseCluster(True))
+    site.replica.commit_commands(PauseCluster(True))
     await site.poll(times=7, each_ms=MINUTE_MS)
     assert site.cloud.machines == {}
 
@@ -181,9 +181,9 @@ async def test_a_pilot_keeps_its_place_through_short_gaps_in_demand():
     site = PilotSite()
     name = await site.submit()
     for _ in range(2):
-        site.replica.run(PauseCluster(True))
+        site.replica.commit_commands(PauseCluster(True))
         await site.poll(times=4, each_ms=MINUTE_MS)
-        site.replica.run(PauseCluster(False))
+        site.replica.commit_commands(PauseCluster(False))
         await site.poll()
     assert not site.machines[name].rented.ending
 
@@ -191,7 +191,7 @@ async def test_a_pilot_keeps_its_place_through_short_gaps_in_demand():
 async def test_a_pilot_is_kept_for_an_item_that_only_it_can_run():
     site = PilotSite(replace(PILOT, facts=build_peer_facts(8, 64, 1, 80)))
     site.cancel_work()
-    site.replica.run(add_work("train", "training", template="run", needs=Needs(gpus=1)))
+    site.replica.commit_commands(add_work("train", "training", template="run", needs=Needs(gpus=1)))
     name = await site.submit()
     await site.wait(30)
     assert not site.machines[name].rented.ending
@@ -212,7 +212,7 @@ async def test_a_machine_is_cancelled_only_while_it_is_known_to_be_a_queued_pilo
         site.scaler = site.another(dry_run=True)
     site.scheduler.is_down = case == "no listing"
     for _ in range(2):
-        site.replica.tick(6 * MINUTE_MS if site.scheduler.is_down else 0)
+        site.replica.advance_time(6 * MINUTE_MS if site.scheduler.is_down else 0)
         try:
             await site.wait(6)
         except ProviderFailed:
@@ -228,7 +228,7 @@ async def test_a_cancelled_pilot_that_has_just_started_finishes_its_job():
         assert site.state.now_ms < 10 * MINUTE_MS
         await site.wait(1)
     site.start(name)
-    site.replica.run(PlaceWork("w0", name, 1))
+    site.replica.commit_commands(PlaceWork("w0", name, 1))
     await site.poll(times=3, each_ms=POLL_MS)
     assert (site.cloud.destroyed, site.state.peers[name].draining) == (0, True)
 
@@ -237,7 +237,7 @@ async def test_the_jobs_of_a_killed_pilot_are_requeued_and_its_token_is_revoked(
     site = PilotSite()
     name = await site.run_job()
     others = ("pilot-rented-other-1", "pilot-project")
-    site.replica.run(*(CreateToken(token, Scope.JOIN, digest_of(token)) for token in others))
+    site.replica.commit_commands(*(CreateToken(token, Scope.JOIN, digest_of(token)) for token in others))
     site.up.remove(name)
     del site.cloud.machines[name]
     await site.poll(times=12, each_ms=POLL_MS)
@@ -267,7 +267,7 @@ async def test_a_requeued_pilot_waits_again_and_rejoins_with_its_token(has_notic
     site.up.remove(name)
     site.scheduler.set_queued(name, True)
     if has_notice:
-        site.replica.run(LeavePeer(name, 1))
+        site.replica.commit_commands(LeavePeer(name, 1))
     await site.poll(times=8, each_ms=POLL_MS)
     assert site.state.work["w0"].status is WorkStatus.PENDING
     spent = site.scaler.decision.spent.day
@@ -284,7 +284,7 @@ async def test_a_shrinking_budget_cancels_queued_pilots_before_running_ones():
     running, queued = sorted(site.machines)
     site.start(running)
     await site.poll()
-    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=100)))
+    site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=100)))
     await site.poll(times=2)
     assert (list(site.cloud.machines), site.machines[running].rented.ending) == ([running], "")
     assert site.machines[queued].rented.ending

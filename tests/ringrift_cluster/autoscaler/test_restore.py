@@ -23,7 +23,7 @@ LATER, FOREIGN = "rented-5c0e1f7a-0badcafe", "rented-89abcdef-1"
 
 
 def set_cluster_id(site: Site, cluster_id: str) -> None:
-    site.replica.says = dataclasses.replace(site.replica.says, cluster_id=cluster_id)
+    site.replica.reported_status = dataclasses.replace(site.replica.reported_status, cluster_id=cluster_id)
 
 
 def restore(site: Site) -> None:
@@ -43,14 +43,14 @@ async def test_machines_of_an_earlier_id_are_reported_billed_and_kept(level, in_
     site.cloud.machines |= {name: ProviderInstance(name) for name in (LATER, FOREIGN)}
     site.behaviors = dict.fromkeys(site.behaviors, Behavior(is_silent=is_silent))
     # No budget is left, so the autoscaler would terminate its own machines at once.
-    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=1)))
+    site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, day_budget_cents=1)))
     restore(site)
     await site.wait(70)
     assert (site.cloud.destroyed, inventory.build_fleet_view(site.state).unknown_machines) == (0, earlier)
     assert site.first_alerts["unknown_machines"] == 4
     assert 60 * len(earlier) in numbers_in(site.alerts()["unknown_machines"].headline)
     assert site.scaler.decision.spent.hour == 60 * len(earlier)
-    site.replica.run(
+    site.replica.commit_commands(
         *(change_setting(f"machine/{name}", Machine(rented=Rented("", ending="over"))) for name in earlier)
     )
     await site.wait(12)
@@ -63,7 +63,7 @@ async def test_at_level_4_the_price_history_of_a_terminated_machine_reveals_the_
     site.add_items()
     await site.wait(20)
     assert site.machines == {}
-    site.replica.run(change_setting("rentals", Rentals()))
+    site.replica.commit_commands(change_setting("rentals", Rentals()))
     site.cloud.machines[LATER] = ProviderInstance(LATER)
     restore(site)
     await site.wait(1)

@@ -82,7 +82,7 @@ class Site:
         self.replica, self.cloud, self.report = MemoryReplica(), Cloud(), TaskReport("scaling")
         wanted = Autoscaling(**{"enabled": True, "provider": ("x",), "budget_cents": 99, "min_nodes": 1, **policy})
         work = (add_work(f"w{n}", template="run") for n in range(20))
-        self.replica.run(
+        self.replica.commit_commands(
             RaiseFeatureLevel(level), change_setting("autoscaling", wanted), define_template(), join_node("n"), *work
         )
         #: Nodes that send heartbeats.
@@ -101,12 +101,12 @@ class Site:
             for _ in range(20):
                 await asyncio.sleep(0)
             if each_ms:
-                self.replica.tick(each_ms)
-                self.replica.run(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(self.up))))
+                self.replica.advance_time(each_ms)
+                self.replica.commit_commands(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(self.up))))
 
     def join(self, *names: str) -> None:
         """Join the nodes of these machines and start their heartbeats."""
-        self.replica.run(*map(join_node, names))
+        self.replica.commit_commands(*map(join_node, names))
         self.up.update(names)
 
     @property
@@ -160,7 +160,7 @@ async def test_an_idle_silent_machine_is_given_back_and_no_other():
     site.cloud.machines["theirs"] = ProviderInstance("theirs")
     await site.poll()
     (name,) = site.machines
-    site.replica.run(join_node(name), *(CancelWork(f"w{n}") for n in range(20)))
+    site.replica.commit_commands(join_node(name), *(CancelWork(f"w{n}") for n in range(20)))
     await site.poll(times=70, each_ms=MINUTE_MS)
     assert (list(site.cloud.machines), site.machines) == (["theirs"], {})
     assert name not in site.replica.machine.state.peers
@@ -170,7 +170,7 @@ async def test_preempted_machine_is_removed_from_the_state():
     site = Site()
     await site.poll()
     site.cloud.machines.clear()
-    site.replica.run(*(CancelWork(f"w{n}") for n in range(20)))
+    site.replica.commit_commands(*(CancelWork(f"w{n}") for n in range(20)))
     await site.poll(times=5, each_ms=MINUTE_MS)
     assert len(site.machines) == 1, "a list may be out of date"
     await site.poll(times=3, each_ms=MINUTE_MS)
@@ -198,7 +198,7 @@ async def test_a_changed_setting_is_looked_at_without_delay(monkeypatch):
     for _ in range(20):
         await asyncio.sleep(0)
     assert (site.report.rounds, site.report.enabled) == (1, False)
-    site.replica.run(change_setting("autoscaling", Autoscaling(enabled=True)))
+    site.replica.commit_commands(change_setting("autoscaling", Autoscaling(enabled=True)))
     while site.report.rounds < 2:
         await asyncio.sleep(0)
     running.cancel()
@@ -320,7 +320,9 @@ async def test_a_machine_that_the_log_never_had_is_reported_and_ends_only_when_a
     assert inventory.build_fleet_view(state).unknown_machines == [name]
     assert "unknown_machines" in {alarm.kind for alarm in active_alarms(state)}
     assert f"ringrift-node fleet terminate {name}" in site.report.does
-    site.replica.run(change_setting(f"machine/{name}", Machine(rented=Rented("", ending="an operator gave it back"))))
+    site.replica.commit_commands(
+        change_setting(f"machine/{name}", Machine(rented=Rented("", ending="an operator gave it back")))
+    )
     await site.poll()
     assert site.replica.machine.state.rentals.machines[name].cents == 9, "as much as the dearest type"
     await site.poll(times=10, each_ms=MINUTE_MS)
@@ -333,7 +335,7 @@ async def test_ineffective_destroy_is_retried_and_raises_an_alert():
     await site.poll()
     (name,) = site.machines
     site.join(name)
-    site.replica.run(
+    site.replica.commit_commands(
         change_setting(f"machine/{name}", replace(site.machines[name], rented=Rented("small", 5, ending="over"))),
         *(CancelWork(f"w{n}") for n in range(20)),
     )
@@ -356,7 +358,7 @@ async def test_machines_with_duplicate_names_are_all_charged_and_terminated():
     assert all(value in site.report.does for value in (name, "i-0", "i-twin"))
     assert site.scaler.decision is not None
     assert site.scaler.decision.spent.hour == 10
-    site.replica.run(
+    site.replica.commit_commands(
         change_setting(f"machine/{name}", replace(site.machines[name], rented=Rented("small", 5, ending="over"))),
         *(CancelWork(f"w{n}") for n in range(20)),
     )
@@ -368,7 +370,7 @@ async def test_an_old_machine_without_a_clusters_id_in_its_name_goes_on():
     site = Site()
     site.cloud.machines["rented-1f"] = ProviderInstance("rented-1f", "i-old")
     old = Machine(provider_id="i-old", rented=Rented("small", 5, 1))
-    site.replica.run(change_setting("machine/rented-1f", old))
+    site.replica.commit_commands(change_setting("machine/rented-1f", old))
     site.join("rented-1f")
     await site.poll(times=20, each_ms=MINUTE_MS)
     assert (list(site.machines), list(site.cloud.machines)) == (["rented-1f"], ["rented-1f"])

@@ -95,7 +95,7 @@ async def test_failures_that_have_ceased_do_not_count_against_a_machine():
     site = RentedSite(Behavior(jobs="fail"))
     site.add_items()
     await site.wait(15)
-    site.replica.run(CancelWork("item0"))
+    site.replica.commit_commands(CancelWork("item0"))
     await site.wait(60)
     site.behaviors = dict.fromkeys(site.behaviors, Behavior())
     site.add_items(stem="later")
@@ -108,7 +108,9 @@ async def test_a_gang_member_that_waits_for_a_stuck_node_is_not_blamed():
     site = RentedSite(lambda number: replace(member, jobs="hang" if number else "complete"), max_nodes=3)
     site.add_items(30)
     await site.wait(3)
-    site.replica.run(*(CancelWork(work.work) for work in list(site.state.work.values()) if work.status in OPEN_WORK))
+    site.replica.commit_commands(
+        *(CancelWork(work.work) for work in list(site.state.work.values()) if work.status in OPEN_WORK)
+    )
     site.add_items(needs=Needs(gpus=1, nodes=2), stem="gang")
     await site.wait(80)
     assert any(job.gang and job.gang.ready for job in site.state.jobs.values())
@@ -126,7 +128,7 @@ async def test_failing_jobs_are_not_overlooked_because_larger_work_waits():
 @pytest.mark.parametrize("failed_checks", [0, 5])
 async def test_machines_that_the_scheduler_never_uses_are_bounded_and_reported(failed_checks):
     site = RentedSite(Behavior(), failed_checks=failed_checks)
-    site.replica.run(change_setting("controller/scheduler", Controller(enabled=False)))
+    site.replica.commit_commands(change_setting("controller/scheduler", Controller(enabled=False)))
     site.add_items(60)
     await site.wait(90)
     assert len(site.cloud.created) == 2
@@ -137,10 +139,10 @@ async def test_machines_that_the_scheduler_never_uses_are_bounded_and_reported(f
 async def test_fill_budget_is_not_spent_on_nodes_that_cannot_play(behavior):
     site = RentedSite(behavior, fill_budget=True, day_budget_cents=50_000)
     model = digest_of("first")
-    site.replica.run(
+    site.replica.commit_commands(
         define_template(needs=Needs(gpus=1)), define_game_config(), RegisterArtifact(model, 1, "model", CONFIG, "n")
     )
-    site.replica.run(PromoteModel(CONFIG, model, "", Evidence("initial")))
+    site.replica.commit_commands(PromoteModel(CONFIG, model, "", Evidence("initial")))
     await site.wait(30)
     assert (len(site.cloud.created), site.cloud.machines) == (2, {})
     assert "unsuitable_machines" in site.alerts()
@@ -161,7 +163,9 @@ async def test_sizes_are_learned_from_working_machines_and_a_larger_type_is_chos
     site.add_items(40)
     await site.wait(5)
     assert "unsuitable_machines" not in site.alerts()
-    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, max_nodes=9, pending_per_node=99)))
+    site.replica.commit_commands(
+        change_setting("autoscaling", replace(site.state.autoscaling, max_nodes=9, pending_per_node=99))
+    )
     site.add_items(needs=LARGE, stem="large")
     await site.wait(5)
     assert [request.type for request in site.cloud.created] == ["l4", "l4", "a100"]
@@ -203,7 +207,7 @@ async def test_a_suspended_type_is_launched_again(broken, remedy, monkeypatch):
     assert len(site.cloud.created) == 2
     rentals = site.state.rentals
     if remedy == "retry":
-        site.replica.run(
+        site.replica.commit_commands(
             change_setting("rentals", replace(rentals, types={"l4": reset_machine_type_record(rentals.types["l4"])}))
         )
     elif remedy == "offer":
@@ -211,7 +215,7 @@ async def test_a_suspended_type_is_launched_again(broken, remedy, monkeypatch):
     elif remedy == "expiry":
         monkeypatch.setattr(machine_types, "FAILURE_EXPIRY_MS", 5 * MINUTE_MS)
     else:
-        site.replica.run(define_template("other"))
+        site.replica.commit_commands(define_template("other"))
         site.add_items(stem="other", template="other")
     await site.wait(10, change_leader=True)
     assert len(site.cloud.created) == 3
@@ -225,7 +229,7 @@ async def test_below_level_5_the_leader_remembers_the_judgement_until_the_settin
     await site.wait(40)
     assert (len(site.cloud.created), site.cloud.machines, site.state.rentals.types) == (2, {}, {})
     assert {24_576, 23_034} <= numbers_in(site.report.does)
-    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, budget_cents=1_999)))
+    site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, budget_cents=1_999)))
     await site.wait(1)
     assert len(site.cloud.created) == 3
 
@@ -255,14 +259,14 @@ async def test_an_unfit_machine_is_not_terminated_against_a_guard(guard):
         "paused": PauseCluster(True),
         "dry run": change_setting("autoscaling", replace(site.state.autoscaling, dry_run=True)),
     }.get(guard, RegisterArtifact(model, 1, "model", CONFIG, name))
-    site.replica.run(command)
+    site.replica.commit_commands(command)
     if guard == "unreachable last copy":
         site.behaviors[name] = replace(NOT_READY, is_silent=True)
     await site.wait(62)
     assert name in site.cloud.machines
     assert "idle_machines" in site.alerts()
     if guard == "last copy":
-        site.replica.run(AddHolder(model, "n"))
+        site.replica.commit_commands(AddHolder(model, "n"))
         await site.wait(2)
         assert name not in site.cloud.machines
 
@@ -293,7 +297,7 @@ async def test_idle_machines_are_reported_with_their_cost_while_autoscaling_is_d
     site = RentedSite(Behavior())
     site.add_items()
     await site.wait(2)
-    site.replica.run(change_setting("autoscaling", replace(site.state.autoscaling, enabled=False)))
+    site.replica.commit_commands(change_setting("autoscaling", replace(site.state.autoscaling, enabled=False)))
     await site.wait(75)
     assert site.first_alerts == {"idle_machines": 62}
     assert {75, 60} <= numbers_in(site.alerts()["idle_machines"].sentence)
@@ -303,10 +307,10 @@ async def test_idle_machines_are_reported_with_their_cost_while_autoscaling_is_d
 async def test_nothing_is_launched_for_work_that_no_machine_could_start(obstacle):
     site = RentedSite(Behavior())
     games = digest_of("games")
-    site.replica.run(RegisterArtifact(games, 1, "games", CONFIG, "n"))
+    site.replica.commit_commands(RegisterArtifact(games, 1, "games", CONFIG, "n"))
     site.add_items(30, Needs(gpus=1, nodes=2 if obstacle == "gang" else 1), inputs=(Input("games", games),))
     if obstacle != "gang":
-        site.replica.run(PauseCluster(True) if obstacle == "paused" else DropHolder(games, "n"))
+        site.replica.commit_commands(PauseCluster(True) if obstacle == "paused" else DropHolder(games, "n"))
     await site.wait(3)
     assert site.cloud.created == []
 

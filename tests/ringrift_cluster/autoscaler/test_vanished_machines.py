@@ -22,7 +22,7 @@ VANISHED_AFTER_MIN = VANISHED_AFTER_MS // MINUTE_MS
 def site_with_silent_node(name: str = NAME, level: int = 5) -> RentedSite:
     site = RentedSite(Behavior(), level)
     join_token = CreateToken("join", Scope.JOIN, digest_of("join"))
-    site.replica.run(join_token, RedeemToken("join", name, digest_of("node")), join_node(name))
+    site.replica.commit_commands(join_token, RedeemToken("join", name, digest_of("node")), join_node(name))
     return site
 
 
@@ -44,7 +44,7 @@ async def test_a_reclaimed_machine_loses_its_node_and_token_after_a_silence():
 
 async def test_the_token_ends_even_if_the_node_is_no_longer_listed():
     site = site_with_silent_node()
-    site.replica.run(change_setting("retention", Retention(dead_peer_ms=20 * MINUTE_MS)))
+    site.replica.commit_commands(change_setting("retention", Retention(dead_peer_ms=20 * MINUTE_MS)))
     await site.wait(22)
     assert is_member(site) == (False, False)
 
@@ -60,9 +60,9 @@ async def test_a_node_is_kept_unless_its_machine_is_known_to_be_gone(guard):
     if guard == "listed":
         site.cloud.machines[name] = ProviderInstance(name)
     elif guard == "in the inventory":
-        site.replica.run(change_setting(f"machine/{name}", Machine()))
+        site.replica.commit_commands(change_setting(f"machine/{name}", Machine()))
     elif guard == "voter":
-        site.replica.run(ConfigureVoters((VoterInfo(name, "host:1"),)))
+        site.replica.commit_commands(ConfigureVoters((VoterInfo(name, "host:1"),)))
     elif guard == "alive":
         site.up.add(name)
     await site.poll(times=VANISHED_AFTER_MIN + 5, each_ms=MINUTE_MS)
@@ -79,7 +79,7 @@ async def test_a_name_that_an_operator_chose_is_not_mistaken_for_an_earlier_clus
 
 async def test_a_node_is_kept_while_the_provider_does_not_respond(monkeypatch):
     site = site_with_silent_node()
-    site.replica.tick(2 * VANISHED_AFTER_MS)
+    site.replica.advance_time(2 * VANISHED_AFTER_MS)
     monkeypatch.setattr(site.cloud, "list", fail_to_list)
     with pytest.raises(ProviderFailed):
         await site.poll()

@@ -18,21 +18,21 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.types import Gpu, PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Services, str]]:
     """Start one server for all tests. Each test installs its own voter."""
     services = build_services(FakeVoter("a", tmp_path_factory.mktemp("server")), {"a": "http://127.0.0.1:1"})
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         yield services, url
 
 
 @pytest.fixture
 def voter(tmp_path: Path, server: tuple[Services, str]) -> FakeVoter:
     voter = FakeVoter("a", tmp_path)
-    voter.run(
+    voter.commit_commands(
         RaiseFeatureLevel(2),
         JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-0"),))),
     )

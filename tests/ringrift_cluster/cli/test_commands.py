@@ -146,7 +146,7 @@ def test_each_command_prints_text_for_people_and_json_for_programs(
         cli("work", "cancel", "w1")
     if path == ("matches", "void"):
         tally = (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=0, draws=0),)
-        voter.run(RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally)))
+        voter.commit_commands(RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally)))
     if path[0] == "ssh-tournament":
         cli("settings", "set", "template/tournament", '{"argv": ["play"]}')
         cli("settings", "set", "host/h1", '{"gateway": "a", "address": "10.0.0.9", "user": "u"}')
@@ -154,7 +154,7 @@ def test_each_command_prints_text_for_people_and_json_for_programs(
     if path[0] == "search":
         cli("settings", "set", "template/probe", '{"argv": ["probe"]}')
         cli("search", "start", "--space", "x=1e-3..1,log,start=0.1", "--id", "s0")
-        voter.run(BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""))
+        voter.commit_commands(BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""))
         cli("search", "report", "s0", "1", "0", "0.5")
     if path == ("token", "revoke"):
         cli("token", "create", "t1")
@@ -174,7 +174,7 @@ def test_each_command_prints_text_for_people_and_json_for_programs(
 
 def test_the_matches_of_a_node_are_voided_from_the_command_line(cli: Any, voter: FakeVoter) -> None:
     tally = (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=0, draws=0),)
-    voter.run(RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally), "gpu-9"))
+    voter.commit_commands(RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally), "gpu-9"))
     assert mentions(cli("matches", "void", "--node", "gpu-9", "--since", "2d", "--reason", "broken"), "1 gpu-9")
 
 
@@ -251,7 +251,7 @@ def test_unknown_config_error_lists_existing_configs(
     path: tuple[str, ...], option: Any, cli: Any, url: str, voter: FakeVoter
 ) -> None:
     asked = ["--config"] if option.param_type_name == "option" else []
-    voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli("settings", "seed", "demo")
     cli("work", "add", "selfplay", "--config", "hex8_3p", "--force")
     assert cli(*path, *asked, "hex8_3p")

@@ -17,7 +17,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import default_to_https
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 
 
@@ -137,7 +137,7 @@ def test_addresses_are_https_where_the_authority_is_known(tmp_path: Path) -> Non
 def test_a_token_comes_from_its_file_or_the_environment(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("right\n")
-    with served(create_app(build_services(FakeVoter("a", tmp_path), {}, token="right"))) as url:
+    with serve_app(create_app(build_services(FakeVoter("a", tmp_path), {}, token="right"))) as url:
         add = ["work", "add", "x", "--api", url]
         assert runner.invoke(app, add).exit_code == 1
         assert runner.invoke(app, [*add, "--token-file", str(token)]).exit_code == 0

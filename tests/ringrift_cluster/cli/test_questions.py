@@ -28,7 +28,7 @@ from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Evidence
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 PAGE = Path(__file__).parents[3] / "docs" / "training" / "command-line.md"
 #: The config used in docs/training/command-line.md, and a config of the small cluster below.
@@ -73,9 +73,9 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     while fleet.state.totals.get(HERE) is None or fleet.state.totals[HERE].promotions < 3:
         fleet.turn()
     voter.adopt(fleet.machine)
-    voter.run(AddWork("sp-1", "export", max_attempts=1), ClaimWork("c-1", "gpu-7", work_types=("export",)))
+    voter.commit_commands(AddWork("sp-1", "export", max_attempts=1), ClaimWork("c-1", "gpu-7", work_types=("export",)))
     fence = voter.machine.state.jobs["sp-1.1"].fence
-    voter.run(FailJob("sp-1.1", fence, "user", "KeyError: 'board'", 1))
+    voter.commit_commands(FailJob("sp-1.1", fence, "user", "KeyError: 'board'", 1))
     folder = tmp_path / "jobs" / f"{id_to_file_name('sp-1.1')}-{fence}"
     folder.mkdir(parents=True)
     (folder / "stdout.log").write_text("playing\n")
@@ -88,9 +88,9 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     best = services.files.blobs.add(b"the best net")
     champion = voter.machine.state.index.champions[HERE]
     # This node has the model file and accepts jobs, so it plays the game.
-    voter.run(JoinPeer("a", 1, "boot", "voter", "http://127.0.0.1:1", fleet.state.peers["node-0"].facts))
+    voter.commit_commands(JoinPeer("a", 1, "boot", "voter", "http://127.0.0.1:1", fleet.state.peers["node-0"].facts))
     told = Evidence(kind="operator", note="a test")
-    voter.run(RegisterArtifact(best, 12, "model", HERE, "a"), PromoteModel(HERE, best, champion, told))
+    voter.commit_commands(RegisterArtifact(best, 12, "model", HERE, "a"), PromoteModel(HERE, best, champion, told))
 
     async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         return (Position(board=("12",), value=(0.0, 1.0)),)
@@ -99,7 +99,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         return (Turn(board=("12",), value=(0.0, 1.0)),)
 
     services.files.read_game, services.files.play = read_game, play
-    with served(create_app(services)) as found:
+    with serve_app(create_app(services)) as found:
         peers = voter.machine.state.peers
         peers.update({name: replace(peer, address=found) for name, peer in peers.items()})
         yield found

@@ -31,7 +31,7 @@ from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.replica import NoLeader
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 
 #: A log that spans several response chunks, with characters of one to four bytes and an invalid UTF-8 byte.
@@ -50,12 +50,14 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     (folder / "shim.log").write_bytes(b"")
     (folder / "exit.json").write_text("{}")
     error = "Traceback:\n  File \u7881\x1b[2J\nKeyError: 'board'"
-    voter.run(AddWork("w1", "export", max_attempts=1), ClaimWork("c-1", "gpu-1"), FailJob("w1.1", 1, "user", error, 1))
-    voter.run(AddWork("w2", "export", params={"note": "a\nb"}))
-    voter.run(RegisterArtifact("a" * 64, 12, "other", "", "a"))
+    voter.commit_commands(
+        AddWork("w1", "export", max_attempts=1), ClaimWork("c-1", "gpu-1"), FailJob("w1.1", 1, "user", error, 1)
+    )
+    voter.commit_commands(AddWork("w2", "export", params={"note": "a\nb"}))
+    voter.commit_commands(RegisterArtifact("a" * 64, 12, "other", "", "a"))
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     services.files.logs = JobLogReader(home)
-    with served(create_app(services)) as found:
+    with serve_app(create_app(services)) as found:
         yield found
 
 
@@ -206,16 +208,16 @@ def test_cursor_control_characters_are_escaped() -> None:
 
 def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     voter, notices = FakeVoter("a", tmp_path), []
-    voter.refusing = NoLeader("an election is running")
+    voter.proposal_error = NoLeader("an election is running")
 
     def notice(text: str, err: bool = False) -> None:
         notices.append((text, err))
-        voter.refusing = None  # the command waits until it has reported why
+        voter.proposal_error = None  # the command waits until it has reported why
 
     monkeypatch.setattr(context, "print_text", notice)
     monkeypatch.setattr(context, "WAIT_NOTICE_DELAY_S", 0.0)
     monkeypatch.setattr(context, "POLL_INTERVAL_S", 0.01)
-    with served(create_app(build_services(voter, {}))) as lonely:
+    with serve_app(create_app(build_services(voter, {}))) as lonely:
         assert ringrift(lonely, "work", "add", "x").returncode == 0
         ((text, on_stderr),) = notices
         assert on_stderr
@@ -224,7 +226,7 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
 
         monkeypatch.undo()
         monkeypatch.setattr(context, "RETRY_S", 0.0)
-        voter.refusing = NoLeader("an election is running")
+        voter.proposal_error = NoLeader("an election is running")
         refused = ringrift(lonely, "work", "add", "x")
     assert refused.returncode == 3
     assert b"an election is running" in refused.stderr

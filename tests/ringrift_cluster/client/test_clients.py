@@ -17,7 +17,7 @@ from ringrift_cluster.raft.options import RaftLimits
 from statemachine.replica import CommittedProposal
 from statemachine.types import JobProgress
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def voter(tmp_path: Path) -> FakeVoter:
 
 @pytest.fixture
 def url(voter: FakeVoter) -> Iterator[str]:
-    with served(create_app(build_services(voter, {}))) as url:
+    with serve_app(create_app(build_services(voter, {}))) as url:
         yield url
 
 
@@ -151,7 +151,7 @@ async def test_events_are_followed_as_they_happen(url: str) -> None:
 
 
 def test_a_token_is_sent_and_a_wrong_one_is_refused(tmp_path: Path) -> None:
-    with served(create_app(build_services(FakeVoter("a", tmp_path), {}, token="right"))) as url:
+    with serve_app(create_app(build_services(FakeVoter("a", tmp_path), {}, token="right"))) as url:
         with Client(url, token="right") as cluster:
             cluster.work_add(NewWork(work_type="x", work_id="w1"))
         with Client(url, token="wrong") as cluster, pytest.raises(Unauthorized) as caught:
@@ -160,7 +160,7 @@ def test_a_token_is_sent_and_a_wrong_one_is_refused(tmp_path: Path) -> None:
 
 
 def test_token_is_stripped_of_invisible_characters_and_never_shown(tmp_path: Path) -> None:
-    with served(create_app(build_services(FakeVoter("a", tmp_path), {}, token="der schlüssel"))) as url:
+    with serve_app(create_app(build_services(FakeVoter("a", tmp_path), {}, token="der schlüssel"))) as url:
         with Client(url, token="\ufeffder schlüssel\r\n") as cluster:
             assert cluster.raft_state().role == "leader"
         with pytest.raises(ValueError, match="token") as caught:
@@ -171,12 +171,12 @@ def test_token_is_stripped_of_invisible_characters_and_never_shown(tmp_path: Pat
 async def test_a_write_to_a_voter_that_knows_no_leader_is_repeated_until_there_is_one(
     url: str, voter: FakeVoter
 ) -> None:
-    voter.pretend(leader_id=None, role="candidate")
+    voter.override_status(leader_id=None, role="candidate")
     async with AsyncClient(url) as cluster, asyncio.timeout(20):
         task = asyncio.create_task(cluster.work_add(NewWork(work_type="x", work_id="w1")))
         await cluster.status()
         assert not task.done()
-        voter.pretend(leader_id="a", role="leader")
+        voter.override_status(leader_id="a", role="leader")
         assert (await task).work_id == "w1"
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from ringrift_cluster.api.app import create_app
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.pki import Authority
 
 SERVERS = ("starlette", "fastapi", "uvicorn", "pysyncobj", "cryptography", "asyncssh", "pydantic")
@@ -93,7 +93,7 @@ def test_printing_the_version_loads_no_command() -> None:
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with served(create_app(build_services(FakeVoter("a", tmp_path_factory.mktemp("node")), {}))) as found:
+    with serve_app(create_app(build_services(FakeVoter("a", tmp_path_factory.mktemp("node")), {}))) as found:
         yield found
 
 

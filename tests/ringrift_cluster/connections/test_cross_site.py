@@ -184,7 +184,7 @@ async def test_the_address_under_which_a_voter_was_added_stays_its_name(
 ) -> None:
     async with port_of(services) as client:
         assert (await client.get("/status", headers={"host": "old.lan:8770"})).status_code == 403
-        replica.run(ConfigureVoters(voters=(VoterInfo("a", "old.lan:8771", "http://old.lan:8770"),)))
+        replica.commit_commands(ConfigureVoters(voters=(VoterInfo("a", "old.lan:8771", "http://old.lan:8770"),)))
         assert (await client.get("/status", headers={"host": "old.lan:8770"})).status_code == 200
         assert (await client.get("/status", headers={"host": "new.lan:8770"})).status_code == 403
 

@@ -331,7 +331,9 @@ class TestSlowAndSilent:
     async def test_an_answer_that_nobody_reads_is_not_kept(
         self, port: Port, replica: MemoryReplica, connection: str
     ) -> None:
-        replica.run(*(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500)))
+        replica.commit_commands(
+            *(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500))
+        )
         raw = await port.open()
         raw.writer.transport.pause_reading()
         raw.send_bytes(f"GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\nconnection: {connection}\r\n\r\n")
@@ -345,7 +347,9 @@ class TestSlowAndSilent:
 
 class TestTogether:
     async def test_unread_answers_of_all_together_are_bounded(self, services: Services, replica: MemoryReplica) -> None:
-        replica.run(*(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500)))
+        replica.commit_commands(
+            *(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500))
+        )
         async with serving(services, replace(LIMITS, unread_bytes=3_000_000)) as port:
             for _ in range(4):
                 raw = await port.open()

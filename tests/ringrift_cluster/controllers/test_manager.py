@@ -79,7 +79,7 @@ async def test_a_rejected_command_is_not_proposed_again_after_every_entry() -> N
         while not controllers.reports["test"].rounds:
             await asyncio.sleep(0)
         for _ in range(20):
-            replica.tick(100)
+            replica.advance_time(100)
             await asyncio.sleep(0.01)
         task.cancel()
     assert controllers.refusals == {"invalid": 1}
@@ -87,7 +87,7 @@ async def test_a_rejected_command_is_not_proposed_again_after_every_entry() -> N
 
 async def test_a_paused_cluster_is_left_as_it_is_until_it_goes_on() -> None:
     replica = MemoryReplica()
-    replica.run(PauseCluster(paused=True, reason="power work"))
+    replica.commit_commands(PauseCluster(paused=True, reason="power work"))
 
     def adding(name: str) -> manager.Policy:
         return lambda state: [] if name in state.work else [AddWork(name, "selfplay")]
@@ -100,7 +100,7 @@ async def test_a_paused_cluster_is_left_as_it_is_until_it_goes_on() -> None:
             while min(controllers.reports[name].rounds for name in policies) < 3:
                 await asyncio.sleep(0.001)
             assert list(replica.machine.state.work) == ["holds"]
-            replica.run(PauseCluster(paused=False))
+            replica.commit_commands(PauseCluster(paused=False))
             while "test" not in replica.machine.state.work:
                 await asyncio.sleep(0.001)
         task.cancel()

@@ -86,8 +86,8 @@ async def test_an_alarm_is_told_once_when_it_lasts_and_once_when_it_is_over(told
 
 
 async def test_work_that_waits_is_told_like_every_alarm_of_the_status(told: Told, replica: MemoryReplica) -> None:
-    replica.run(AddWork(work="w", work_type="export"))
-    replica.tick(3_600_000)
+    replica.commit_commands(AddWork(work="w", work_type="export"))
+    replica.advance_time(3_600_000)
     await told.wait(2 * DEBOUNCE_S)
     assert told.webhook.told == [("stalled/export", "firing")]
 
@@ -123,9 +123,9 @@ async def test_a_voter_without_a_leader_says_so_and_one_that_follows_says_nothin
     replica: MemoryReplica,
 ) -> None:
     told.alarms = (DISK,)
-    replica.pretend(role="voter", leader_id="b")
+    replica.override_status(role="voter", leader_id="b")
     await told.wait(3 * DEBOUNCE_S)
     assert told.webhook.told == []
-    replica.pretend(leader_id=None)
+    replica.override_status(leader_id=None)
     await told.wait(3 * DEBOUNCE_S)
     assert told.webhook.told == [("no_leader", "firing")]

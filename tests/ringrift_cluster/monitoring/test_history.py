@@ -120,7 +120,7 @@ async def test_the_figures_of_each_minute_are_noted_and_served(
     recorder = HistoryRecorder(replica, services.ratings, store, lambda: wall_ms)
     for n in range(3):
         await recorder.record_current_metrics()
-        replica.run(AddWork(work=f"more-{n}", work_type="selfplay"))
+        replica.commit_commands(AddWork(work=f"more-{n}", work_type="selfplay"))
         wall_ms += 60_000
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
@@ -146,12 +146,16 @@ async def test_the_games_of_a_young_cluster_are_those_that_were_counted(
     recorder = HistoryRecorder(replica, services.ratings, store, lambda: wall_ms)
     await recorder.record_current_metrics()
     for n, config in enumerate(("hex8_2p", "hex8_2p", "hex8_3p")):
-        replica.run(AddWork(f"w{n}", "selfplay", config), ClaimWork(f"c{n}", "gpu-1", work_types=("selfplay",)))
-        replica.run(CompleteJob(f"w{n}.1", replica.machine.state.jobs[f"w{n}.1"].fence, counts={"games": 112}))
+        replica.commit_commands(
+            AddWork(f"w{n}", "selfplay", config), ClaimWork(f"c{n}", "gpu-1", work_types=("selfplay",))
+        )
+        replica.commit_commands(
+            CompleteJob(f"w{n}.1", replica.machine.state.jobs[f"w{n}.1"].fence, counts={"games": 112})
+        )
         wall_ms += 60_000
         await recorder.record_current_metrics()
-    replica.run(AddWork("w3", "selfplay", "hex8_3p"), ClaimWork("c3", "gpu-1", work_types=("selfplay",)))
-    replica.run(CompleteJob("w3.1", replica.machine.state.jobs["w3.1"].fence, counts={"games": 8}))
+    replica.commit_commands(AddWork("w3", "selfplay", "hex8_3p"), ClaimWork("c3", "gpu-1", work_types=("selfplay",)))
+    replica.commit_commands(CompleteJob("w3.1", replica.machine.state.jobs["w3.1"].fence, counts={"games": 8}))
     transport = httpx.ASGITransport(app=create_app(services))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as client:
         for hours in (1, 24, 168):

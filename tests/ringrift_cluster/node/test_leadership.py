@@ -28,23 +28,23 @@ async def test_each_term_that_a_voter_leads_is_noted_once(monkeypatch, caplog) -
     task = asyncio.create_task(record_elections(replica))
     await turns()
     assert elections(replica) == [("a", "1")]
-    replica.pretend(term=2, role="voter", leader_id="b")
+    replica.override_status(term=2, role="voter", leader_id="b")
     await turns()
-    replica.pretend(term=3, role="leader", leader_id="a", ready=False)
+    replica.override_status(term=3, role="leader", leader_id="a", ready=False)
     await turns()
     assert elections(replica) == [("a", "1")]
-    replica.refusing = Busy("the queue is full")
-    replica.pretend(ready=True)
+    replica.proposal_error = Busy("the queue is full")
+    replica.override_status(ready=True)
     await turns()
     assert [record.getMessage().split()[0] for record in caplog.records] == ["event=election_not_noted"]
-    replica.refusing = None
+    replica.proposal_error = None
     await turns()
     assert elections(replica) == [("a", "1"), ("a", "3")]
     # The event may already be in the Raft log, and an election must not be recorded twice.
-    replica.refusing = OutcomeUnknown("leadership moved")
-    replica.pretend(term=4)
+    replica.proposal_error = OutcomeUnknown("leadership moved")
+    replica.override_status(term=4)
     await turns()
-    replica.refusing = None
+    replica.proposal_error = None
     await turns()
     assert elections(replica) == [("a", "1"), ("a", "3")]
     task.cancel()

@@ -174,7 +174,7 @@ def test_a_follower_that_halts_ends_its_node(one: Node, capsys: pytest.CaptureFi
     replica = MemoryReplica()
     check(one, replica)
     assert not one.shutdown.has_begun()
-    replica.says = replace(replica.says, halted="f1 stopped at entry 7: the digests differ")
+    replica.reported_status = replace(replica.reported_status, halted="f1 stopped at entry 7: the digests differ")
     check(one, replica)
     assert one.shutdown.has_begun()
     assert one.shutdown.exit_code == EXIT_HALTED
@@ -185,7 +185,7 @@ def test_a_cluster_that_changes_under_a_follower_ends_its_node(one: Node, capsys
     replica = MemoryReplica()
     check(one, replica, "memory")
     assert not one.shutdown.has_begun()
-    replica.says = replace(replica.says, cluster_id="cluster-2")
+    replica.reported_status = replace(replica.reported_status, cluster_id="cluster-2")
     check(one, replica, "memory")
     assert one.shutdown.has_begun()
     assert one.shutdown.exit_code == EXIT_RESTART
@@ -202,7 +202,7 @@ def test_a_follower_whose_voter_is_itself_ends_with_a_sentence(one: Node, capsys
 
     async def go() -> None:
         replica = MemoryReplica()
-        replica.says = replace(replica.says, ready=False)
+        replica.reported_status = replace(replica.reported_status, ready=False)
         async with httpx.AsyncClient(transport=httpx.MockTransport(voter)) as http, asyncio.timeout(20):
             await shut_down_if_following_itself(one.config, one.shutdown, replica, http)  # type: ignore[arg-type]
 
@@ -360,7 +360,7 @@ def test_jobs_of_an_earlier_process_are_stopped_although_the_node_never_learnt_i
                 return Agent(resources, before.cluster.heartbeat)
 
             replica = MemoryReplica()
-            replica.says = replace(replica.says, cluster_id="")
+            replica.reported_status = replace(replica.reported_status, cluster_id="")
             executor = LocalAgent(replica, hire)
             life = asyncio.create_task(executor.run())
             await asyncio.sleep(0)

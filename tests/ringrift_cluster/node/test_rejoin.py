@@ -29,7 +29,7 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
     monkeypatch.setattr(rejoin, "CHECK_INTERVAL_S", 0.001)
     cluster = FakeVoterGroup(tmp_path, token="root-token-of-this-cluster")
     urls = {"a": cluster.urls["a"]}
-    cluster.leader.run(RaiseFeatureLevel(2))
+    cluster.leader.commit_commands(RaiseFeatureLevel(2))
     (tmp_path / "node-token").write_text(NEWER_TOKEN)
     config = load_node_config({"node_id": "n", "cluster": "a=a:8770", "data_dir": tmp_path, "join_token": JOIN_TOKEN})
     auth = credentials.NodeAuth("n", None, NEWER_TOKEN, urls.values())
@@ -39,7 +39,7 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
         assert "fleet install n" in caplog.text
         assert credentials.read_own_token(tmp_path) == NEWER_TOKEN
 
-        cluster.leader.run(CreateToken("workers", Scope.JOIN, hash_secret(JOIN_TOKEN)))
+        cluster.leader.commit_commands(CreateToken("workers", Scope.JOIN, hash_secret(JOIN_TOKEN)))
         options = FollowerConfig(node_id="n", voters=urls, data_dir=tmp_path, backoff_s=0.001, backoff_cap_s=0.01)
         replica = await FollowerReplica.start(options, http)
         watcher = asyncio.create_task(rejoin.rejoin_when_token_is_unknown(config, auth, replica, http))
@@ -51,7 +51,7 @@ async def test_a_follower_with_an_unknown_token_joins_again_or_logs_the_remedy(
         assert credentials.read_own_token(tmp_path) != NEWER_TOKEN
 
         # Neither a revoked token nor an unreachable voter makes a node join again.
-        cluster.leader.run(RevokeToken("node:n"))
+        cluster.leader.commit_commands(RevokeToken("node:n"))
         assert not await rejoin.find_voters_rejecting_token(http, urls)
         cluster.net.take_down("a")
         assert not await rejoin.find_voters_rejecting_token(http, urls)

@@ -27,7 +27,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import sticks
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions, raises_with
 
 PROGRAMS = {
@@ -298,8 +298,8 @@ def test_every_shipped_template_can_be_placed() -> None:
 @pytest.fixture
 def voter(tmp_path: Path) -> Iterator[tuple[FakeVoter, str]]:
     made = FakeVoter("a", tmp_path / "voter")
-    made.run(RaiseFeatureLevel(2))
-    with served(create_app(build_services(made, {"a": "http://127.0.0.1:1"}))) as url:
+    made.commit_commands(RaiseFeatureLevel(2))
+    with serve_app(create_app(build_services(made, {"a": "http://127.0.0.1:1"}))) as url:
         yield made, url
 
 
@@ -401,7 +401,7 @@ def test_stages_that_are_new_in_the_file_reach_a_config_that_somebody_has_change
     checkout: Path, voter: tuple[FakeVoter, str]
 ) -> None:
     replica, url = voter
-    replica.run(RaiseFeatureLevel(3))
+    replica.commit_commands(RaiseFeatureLevel(3))
     words = (str(checkout), "--python", sys.executable, "--no-try")
     export = FILE[FILE.index("[export]") : FILE.index("[training]")]
     (checkout / manifest.FILE).write_text(FILE.replace(export, "").replace("{data:.npz}", "{each:games}"))

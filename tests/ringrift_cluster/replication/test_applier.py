@@ -242,7 +242,7 @@ async def test_fresh_read_is_refused_when_the_last_contact_is_too_old(tmp_path: 
 async def test_the_voters_own_contact_counts_into_the_age(tmp_path: Path) -> None:
     cluster = FakeVoterGroup(tmp_path)
     for voter in cluster.voters.values():
-        voter.pretend(contact_age_ms=2_500)
+        voter.override_status(contact_age_ms=2_500)
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
         assert 2_500 <= replica.status().contact_age_ms < 4_500

@@ -97,7 +97,7 @@ async def test_idle_voter_sends_its_position_in_each_heartbeat(tmp_path: Path) -
     desk.commit("w1")
     async with desk.listening() as words:
         await words.next()
-        desk.voter.pretend(contact_age_ms=2_500)
+        desk.voter.override_status(contact_age_ms=2_500)
         told = await words.until(lambda batch: batch.source.contact_age_ms == 2_500)
         assert (told.frames, told.source.index, told.source.commit) == ([], 1, 1)
         assert told.source.chain == desk.voter.machine.chain
@@ -192,9 +192,9 @@ async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, wh
             case "token":
                 desk.good = False
             case "halted":
-                desk.voter.pretend(halted="the disk is full")
+                desk.voter.override_status(halted="the disk is full")
             case "cluster":
-                desk.voter.pretend(cluster_id="newer")
+                desk.voter.override_status(cluster_id="newer")
             case "history":
                 # Simulate a snapshot that replaces the log.
                 desk.voter.window.reset_to_snapshot(500)
@@ -204,7 +204,7 @@ async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, wh
 
 
 def _named(desk: FeedServer, chain: str, seconds: float) -> Any:
-    desk.voter.pretend(cluster_id="memory")
+    desk.voter.override_status(cluster_id="memory")
     return desk.listening(1, chain, seconds, cluster="memory")
 
 

@@ -64,12 +64,12 @@ async def test_no_leader_is_waited_for_within_the_timeout(tmp_path: Path) -> Non
     cluster = FakeVoterGroup(tmp_path)
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
-        cluster.leader.refusing = NoLeader("an election is on")
+        cluster.leader.proposal_error = NoLeader("an election is on")
         task = asyncio.create_task(replica.propose([encode_add_work("w1")]))
         await wait_within_deadline(lambda: sum(r.url.path == "/propose" for r in cluster.net.requests) >= 3)
-        cluster.leader.refusing = None
+        cluster.leader.proposal_error = None
         assert (await task).index > 0
-        cluster.leader.refusing = NoLeader("an election is on")
+        cluster.leader.proposal_error = NoLeader("an election is on")
         with pytest.raises(NoLeader, match="an election is on"):
             await replica.propose([encode_add_work("w2")], timeout_s=0.2)
 

@@ -103,7 +103,7 @@ async def test_a_snapshot_comes_whole_or_in_ranges_of_the_same_file(tmp_path: Pa
 
 async def test_a_cluster_without_an_id_gives_no_snapshot_yet(tmp_path: Path) -> None:
     desk = FeedServer(tmp_path)
-    desk.voter.pretend(cluster_id="")
+    desk.voter.override_status(cluster_id="")
     answer = await desk.http.get("/feed/snapshot")
     assert (answer.status_code, answer.json()["code"]) == (503, "not_ready")
     assert desk.voter.snapshots == 0
@@ -111,7 +111,7 @@ async def test_a_cluster_without_an_id_gives_no_snapshot_yet(tmp_path: Path) -> 
 
 async def test_a_halted_voter_feeds_nobody(tmp_path: Path) -> None:
     desk = FeedServer(tmp_path)
-    desk.voter.pretend(halted="the disk is full")
+    desk.voter.override_status(halted="the disk is full")
     answer = await desk.ask()
     assert (answer.status_code, answer.json()["detail"]) == (503, "the disk is full")
 

@@ -81,7 +81,7 @@ async def test_a_follower_of_another_cluster_drops_its_state(tmp_path: Path) -> 
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
     for voter in cluster.voters.values():
-        voter.pretend(cluster_id="newer")
+        voter.override_status(cluster_id="newer")
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_within_deadline(lambda: replica.status().cluster_id == "newer" and replica.status().ready)
         assert replica.snapshots_taken == 1
@@ -147,7 +147,7 @@ async def test_a_voter_that_lost_its_leader_is_left_for_another_one(tmp_path: Pa
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
         alone = replica.voters.current_voter
-        cluster.voters[alone].pretend(contact_age_ms=60_000)
+        cluster.voters[alone].override_status(contact_age_ms=60_000)
         await wait_within_deadline(
             lambda: replica.voters.current_voter != alone and replica.status().contact_age_ms < 1_000
         )
@@ -165,14 +165,14 @@ async def test_follower_logs_quorum_loss_and_recovery_once_each(
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
         for voter in cluster.voters.values():
-            voter.pretend(contact_age_ms=60_000, leader_id=None)
+            voter.override_status(contact_age_ms=60_000, leader_id=None)
         await wait_within_deadline(lambda: replica.failures > 2 * WARN_AFTER_FAILURES)
         (warning,) = warnings()
         assert warning.startswith(f"event=feed_waits failures={WARN_AFTER_FAILURES} reason=")
         assert mentions(warning, 60)
         assert replica.status().voters_heard != ()
         for voter in cluster.voters.values():
-            voter.pretend(contact_age_ms=0, leader_id="a")
+            voter.override_status(contact_age_ms=0, leader_id="a")
         await wait_within_deadline(lambda: len(warnings()) == 2)
         assert warnings()[1].startswith("event=feed_resumed voter=")
     left = [record.getMessage() for record in caplog.records if "event=source_left" in record.getMessage()]
@@ -187,7 +187,7 @@ async def test_a_voter_that_votes_no_longer_has_left(tmp_path: Path, caplog: pyt
     async with run_follower(cluster, tmp_path / "f") as replica:
         await wait_until_caught_up(replica, cluster)
         for voter in cluster.voters.values():
-            voter.pretend(voters=("a", "b"))
+            voter.override_status(voters=("a", "b"))
         cluster.leader.commit([encode_add_work("w1")])
         await wait_within_deadline(lambda: replica.status().voters == ("a", "b"))
     left = [record.getMessage() for record in caplog.records if "event=voter_left" in record.getMessage()]
@@ -226,7 +226,7 @@ async def test_out_of_order_entries_switch_voters_without_halting(tmp_path: Path
         old = AppliedEntry(bad.machine.index, 1, b"", bytes(32))
         bad.applied_entries_after = lambda index, limit=1000: [old]  # type: ignore[method-assign]
         bad.window.notify_subscribers()
-        await wait_within_deadline(lambda: replica.voters.current_voter != bad.says.node_id)
+        await wait_within_deadline(lambda: replica.voters.current_voter != bad.reported_status.node_id)
         cluster.leader.commit([encode_add_work("w9")])
         await wait_until_caught_up(replica, cluster)
 

@@ -16,7 +16,7 @@ from ringrift_cluster.api.context import Services
 from statemachine.schema.branches import BranchStatus
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.system.dashboard.page import Page
 
 GAME = "connect4_2p"
@@ -37,7 +37,7 @@ def fleet() -> Fleet:
 def url(fleet: Fleet, browser: webdriver.Chrome, tmp_path: Path) -> Iterator[str]:
     voter = FakeVoter("a", tmp_path)
     voter.adopt(fleet.machine)
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield url
         browser.get("about:blank")
 
@@ -45,7 +45,7 @@ def url(fleet: Fleet, browser: webdriver.Chrome, tmp_path: Path) -> Iterator[str
 @pytest.fixture
 def empty_page(services: Services) -> Iterator[str]:
     """Provide a page from which scripts can import individual modules without starting the dashboard."""
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         yield f"{url}/health"
 
 

@@ -18,7 +18,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.system.dashboard.conftest import REBOUND
 from tests.system.dashboard.page import Page
@@ -103,7 +103,7 @@ def is_unchanged(node: NodeProcess) -> bool:
 @pytest.mark.parametrize("host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("test-fuzz"))])
 def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page: Page, node: NodeProcess) -> None:
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse("<title>free games</title>"))])
-    with served(site) as url:
+    with serve_app(site) as url:
         page.open(url.replace("127.0.0.1", host))
         assert page.browser.title == "free games"
         assert attack(page, node.url) == []
@@ -114,7 +114,7 @@ def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page:
 def test_dashboard_works_when_opened_from_a_link_on_another_site(host: str, page: Page, node: NodeProcess) -> None:
     address = node.url.replace("127.0.0.1", host)
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse(f"{NO_ICON}<a href='{address}'>the cluster</a>"))])
-    with served(site) as url:
+    with serve_app(site) as url:
         page.open(url)
         page.click("a")
         page.wait("v1", "#foot")
@@ -138,7 +138,7 @@ def test_proxy_that_rewrites_the_host_header_works_or_shows_the_fix(page: Page, 
             {name: response.headers[name] for name in forwarded_headers if name in response.headers},
         )
 
-    with served(Starlette(routes=[Route("/{path:path}", forward)])) as url:
+    with serve_app(Starlette(routes=[Route("/{path:path}", forward)])) as url:
         page.open(url)
         page.wait("v1", "#foot")
         address = url.replace("127.0.0.1", REBOUND)

@@ -15,7 +15,7 @@ from statemachine.commands.peers import DrainPeer, JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.system.dashboard.page import DIALOG, Page
 
@@ -52,7 +52,7 @@ def url(
     services: Services, replica: MemoryReplica, unprefixed_paths: list[str], browser: webdriver.Chrome
 ) -> Iterator[str]:
     """Provide the URL of a proxy that serves the node under a path prefix and merges repeated slashes."""
-    replica.run(
+    replica.commit_commands(
         JoinPeer(LONG, 1, "b", "follower", "http://10.0.0.9:8770", PeerFacts(hostname=LONG, cpu_slots=4)),
         DrainPeer(peer=LONG, drain=True, reason=MARKUP),
         AddWork(work=f"selfplay-{LONG}", work_type="selfplay", config=MARKUP[:64], priority=90),
@@ -66,7 +66,7 @@ def url(
         raw = re.sub(b"/+", b"/", scope["raw_path"]).removeprefix(PREFIX.encode())
         await app({**scope, "path": path, "raw_path": raw}, receive, send)
 
-    with served(proxy) as proxy_url:
+    with serve_app(proxy) as proxy_url:
         yield f"{proxy_url}{PREFIX}/"
         browser.get("about:blank")
 

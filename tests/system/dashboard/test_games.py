@@ -12,7 +12,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact
 from tests.ringrift_cluster.api.conftest import CONFIG
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.system.dashboard.page import Page, numbers
 
@@ -35,8 +35,8 @@ def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
         return GAMES[number]
 
     services.files.read_game = read_game
-    replica.run(RegisterArtifact("ab" * 32, 9, "games", CONFIG, "gpu-1"))
-    with served(create_app(services)) as url:
+    replica.commit_commands(RegisterArtifact("ab" * 32, 9, "games", CONFIG, "gpu-1"))
+    with serve_app(create_app(services)) as url:
         yield url
 
 

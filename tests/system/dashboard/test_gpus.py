@@ -14,7 +14,7 @@ from ringrift_cluster.cli.app import app
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Gpu, Needs, PeerFacts
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.system.dashboard.page import Page
 
@@ -24,7 +24,7 @@ GIB = 1 << 30
 def test_gpu_memory_usage_is_shown_per_job(page: Page, services: Services, replica: MemoryReplica) -> None:
     node_id = replica.status().node_id
     gpu = Gpu("GPU-7", "L4", 24 * GIB)
-    replica.run(
+    replica.commit_commands(
         JoinPeer(node_id, 1, "boot", "voter", "http://here:1", PeerFacts(cpu_slots=4, gpus=(gpu,))),
         AddWork(work="big", work_type="training", config="hex8_2p", template="selfplay", needs=Needs(gpus=1)),
         PlaceWork("big", node_id, 1, gpus=(gpu.uuid,)),
@@ -32,7 +32,7 @@ def test_gpu_memory_usage_is_shown_per_job(page: Page, services: Services, repli
     services.gpus = lambda: [
         GpuTelemetry(gpu, GpuReading(12 * GIB, 24 * GIB, 93, 71), 2 * GIB, False, {"big.1": 10 * GIB})
     ]
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         page.open(f"{url}/#node/{node_id}")
         row = page.wait("10.0 GiB", "#node tbody tr")
         assert re.search(r"12\.0 GiB.*24\.0 GiB.*training.*hex8_2p.*10\.0 GiB", row, re.DOTALL), row

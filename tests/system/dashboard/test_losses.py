@@ -12,7 +12,7 @@ from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CONFIG
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.training_jobs import add_losses, begin_training
 from tests.system.dashboard.page import Page
@@ -25,7 +25,7 @@ def report_losses(services: Services, generation: int, steps: range) -> None:
 
 @pytest.fixture
 def url(services: Services) -> Iterator[str]:
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         yield url
 
 
@@ -33,9 +33,9 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
     page: Page, url: str, services: Services, replica: MemoryReplica
 ) -> None:
     node_id = replica.status().node_id
-    replica.run(JoinPeer(node_id, 1, "boot", "voter", url, PeerFacts()))
-    replica.run(begin_training(replica.run, CONFIG, 6, node_id))
-    finish_command = begin_training(replica.run, CONFIG, 7, node_id)
+    replica.commit_commands(JoinPeer(node_id, 1, "boot", "voter", url, PeerFacts()))
+    replica.commit_commands(begin_training(replica.commit_commands, CONFIG, 6, node_id))
+    finish_command = begin_training(replica.commit_commands, CONFIG, 7, node_id)
     report_losses(services, 6, range(40))
     report_losses(services, 7, range(10))
     page.open(f"{url}/#config/{CONFIG}")
@@ -48,7 +48,7 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
     page.press("ARROW_LEFT")
     assert "g7" not in page.wait("g6 0.0769", "#losses .reading"), "g7 has not reached step 38"
     report_losses(services, 7, range(30, 60))
-    replica.run(finish_command)
+    replica.commit_commands(finish_command)
     page.refresh_until("policy loss 0.05", "#losses")
     page.until(lambda: page.text("#losses h2") != while_running, "the heading of a finished training job")
     assert page.console_messages() == []

@@ -16,7 +16,7 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input, Output
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
 from tests.support.waiting import wait_until
@@ -30,8 +30,8 @@ def url(services: Services, replica: MemoryReplica, browser: webdriver.Chrome) -
     train_model(replica, "a3" * 32, DIGEST, "0.001")
     train_model(replica, "a4" * 32, "a3" * 32, "0.0005")
     result = build_pair_result(f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only", wins=9, losses=21)
-    replica.run(RecordMatch("m-9", CONFIG, result))
-    with served(create_app(services)) as url:
+    replica.commit_commands(RecordMatch("m-9", CONFIG, result))
+    with serve_app(create_app(services)) as url:
         yield url
         browser.get("about:blank")
 
@@ -39,7 +39,7 @@ def url(services: Services, replica: MemoryReplica, browser: webdriver.Chrome) -
 def train_model(replica: MemoryReplica, digest: str, parent: str, rate: str) -> None:
     """Train a model on games that the champion played, for 15 s on gpu-1."""
     work, games = f"learn-{digest[:2]}", digest[::-1]
-    replica.run(
+    replica.commit_commands(
         RegisterArtifact(games, 9, "games", CONFIG, "gpu-1", counts={"games": 1_500}),
         AddWork(
             work=work,
@@ -52,10 +52,10 @@ def train_model(replica: MemoryReplica, digest: str, parent: str, rate: str) -> 
         PlaceWork(work, "gpu-1", replica.live_state().peers["gpu-1"].incarnation),
     )
     job = replica.live_state().jobs[f"{work}.1"]
-    replica.run(ReportJob(job.job, job.fence, "running"))
-    replica.tick(15_000)
+    replica.commit_commands(ReportJob(job.job, job.fence, "running"))
+    replica.advance_time(15_000)
     output = Output(path="model.pt", digest=digest, size_bytes=4_100_000, kind="model")
-    replica.run(CompleteJob(job.job, job.fence, outputs=(output,)))
+    replica.commit_commands(CompleteJob(job.job, job.fence, outputs=(output,)))
 
 
 def event_details(replica: MemoryReplica, kind: str) -> list[str]:

@@ -29,7 +29,7 @@ from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.system.dashboard.page import DIALOG, Page, numbers
 from tests.system.dashboard.test_everywhere import TOO_WIDE
 
@@ -79,7 +79,7 @@ def url(fleet: Fleet, data_dir: Path, browser: webdriver.Chrome) -> Iterator[str
 
     voter = FakeVoter(NODE, data_dir)
     voter.adopt(fleet.machine)
-    voter.says = replace(voter.says, voters=(NODE,), voters_heard=(NODE,))
+    voter.reported_status = replace(voter.reported_status, voters=(NODE,), voters_heard=(NODE,))
     services = build_services(voter, {NODE: "http://127.0.0.1:1"})
     services.files.read_game = read_game
     bodies = {
@@ -93,7 +93,7 @@ def url(fleet: Fleet, data_dir: Path, browser: webdriver.Chrome) -> Iterator[str
         },
         "tournament/start": {"tournament_id": "cup", "config": GAME, "players": "champion,heuristic,random"},
     }
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         for path, body in bodies.items():
             httpx.post(f"{url}/{path}", json=body).raise_for_status()
         for _ in range(60):

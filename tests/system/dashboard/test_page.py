@@ -22,7 +22,7 @@ from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Evidence, Scope
 from tests.ringrift_cluster.api.conftest import CONFIG, train
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
 from tests.support.waiting import wait_until
@@ -33,7 +33,7 @@ MARKUP = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
 
 @pytest.fixture
 def url(services: Services, browser: webdriver.Chrome) -> Iterator[str]:
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         yield url
         # An open dashboard would keep polling while the server shuts down.
         browser.get("about:blank")
@@ -43,10 +43,10 @@ def promote(replica: MemoryReplica, number: int, digest: str) -> None:
     """Train a model that beats the champion, and promote it."""
     champion = replica.live_state().index.champions[CONFIG]
     train(replica, number, digest)
-    replica.tick(10_000)
+    replica.advance_time(10_000)
     result = build_pair_result(f"{digest}@policy-only", f"{champion}@policy-only", wins=9, losses=1)
     evidence = Evidence(kind="operator", note="stronger")
-    replica.run(
+    replica.commit_commands(
         RecordMatch(f"m-{number}", CONFIG, result),
         PromoteModel(config=CONFIG, model=digest, previous=champion, evidence=evidence),
     )
@@ -91,7 +91,7 @@ def test_chart_handles_zero_one_and_ten_thousand_points(page: Page, url: str) ->
 
 
 def test_unreachable_node_raises_an_alert_with_advice(page: Page, url: str, replica: MemoryReplica) -> None:
-    replica.tick(60_000)
+    replica.advance_time(60_000)
     page.open(url)
     assert "ringrift-node fleet update --restart" in page.wait("gpu-1", "#needs")
     assert page.numbers("#at-work > .dim") == [1], "the GPU of the unreachable node"
@@ -100,8 +100,8 @@ def test_unreachable_node_raises_an_alert_with_advice(page: Page, url: str, repl
 def test_a_node_that_is_not_the_leader_warns_of_the_last_tolerated_voter_failure(
     page: Page, url: str, replica: MemoryReplica
 ) -> None:
-    replica.says = replace(replica.says, role="voter", leader_id="b", voters=("a", "b", "gpu-1"))
-    replica.tick(60_000)
+    replica.reported_status = replace(replica.reported_status, role="voter", leader_id="b", voters=("a", "b", "gpu-1"))
+    replica.advance_time(60_000)
     page.open(url)
     assert "gpu-1" in page.wait_for('#needs .bad:has(a[href="#cluster"])')
     assert "fleet update" not in page.text("#needs"), "a voter is not reported like a worker"
@@ -142,7 +142,7 @@ def test_changes_appear_without_a_reload(page: Page, url: str) -> None:
 def test_wait_reason_disappears_when_the_item_starts(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#queue")
     page.wait("sp-9", "#work-items .reason")
-    replica.run(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
+    replica.commit_commands(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
     page.refresh_until("sp-9.1", "#active-jobs")
     assert "sp-9" not in page.text("#work-items .reason")
 
@@ -189,7 +189,7 @@ def test_job_log_updates_while_the_job_runs(page: Page, url: str, tmp_path: Path
 
 
 def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: MemoryReplica) -> None:
-    replica.run(
+    replica.commit_commands(
         DrainPeer(peer="gpu-1", drain=True, reason=MARKUP),
         AddWork(work="sp-m", work_type="selfplay", config=MARKUP[:64], params={MARKUP: MARKUP}, priority=90),
     )
@@ -209,7 +209,7 @@ def test_node_view_shows_idle_reason_and_can_drain_and_undrain(page: Page, url: 
     page.follow("#node/gpu-1")
     page.wait("gpu-1", "#node .lead")
     assert page.numbers("h1") == [0, 1], "allocated GPUs and all GPUs"
-    replica.run(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
+    replica.commit_commands(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
     page.refresh_until("sp-9.1", "#node")
     assert page.count(".timeline .bar")
     page.follow("#drain/gpu-1")
@@ -229,7 +229,7 @@ def test_config_view_lists_generations_and_downloads_the_champion(
 ) -> None:
     weights = b"model weights"
     digest = sha256(weights).hexdigest()
-    replica.tick(10_000)
+    replica.advance_time(10_000)
     promote(replica, 2, "a2" * 32)
     promote(replica, 3, digest)
     services.files.blobs.add(weights)
@@ -246,10 +246,12 @@ def test_config_view_lists_generations_and_downloads_the_champion(
 def test_token_is_requested_and_forbidden_actions_are_hidden(
     page: Page, services: Services, replica: MemoryReplica
 ) -> None:
-    replica.run(CreateToken(name="viewer", scope=Scope.READ, sha256=sha256(b"read-only-secret").hexdigest()))
+    replica.commit_commands(
+        CreateToken(name="viewer", scope=Scope.READ, sha256=sha256(b"read-only-secret").hexdigest())
+    )
     services.token = "root-secret-of-the-cluster"
     services.__post_init__()
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         page.open(url)
         page.wait_for('#standstill a[href="#token"]')
         page.type(f"{DIALOG} input[name=secret]", "wrong")

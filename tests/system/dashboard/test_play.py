@@ -14,7 +14,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401 - a fixture
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.waiting import wait_until
 from tests.system.dashboard.page import Page
 
@@ -54,7 +54,7 @@ def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]: 
         return await asyncio.to_thread(program.play_model_moves, moves, player)
 
     services.files.play = play
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         yield url
     program.close()
     program.wait_for_exit()

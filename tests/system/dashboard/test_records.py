@@ -20,7 +20,7 @@ from statemachine.settings.game_configs import Stage
 from statemachine.settings.templates import Template
 from statemachine.types import Output
 from tests.ringrift_cluster.api.conftest import CONFIG
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting
 from tests.system.dashboard.page import Page
@@ -53,9 +53,11 @@ def url(services: Services, replica: MemoryReplica, tmp_path: Path) -> Iterator[
     for name, content, games in (("match.pgn", PGN.encode(), 2), ("match.jsonl", JSONL.encode(), 1)):
         blobs.add(content)
         outputs.append(Output(name, sha256(content).hexdigest(), len(content), "records", {"games": games}))
-    replica.run(AddWork("match", "evaluation", CONFIG, gauntlet="g-0"), ClaimWork("match", "a", ("evaluation",)))
-    replica.run(CompleteJob("match.1", replica.machine.state.jobs["match.1"].fence, outputs=tuple(outputs)))
-    with served(create_app(services)) as url:
+    replica.commit_commands(
+        AddWork("match", "evaluation", CONFIG, gauntlet="g-0"), ClaimWork("match", "a", ("evaluation",))
+    )
+    replica.commit_commands(CompleteJob("match.1", replica.machine.state.jobs["match.1"].fence, outputs=tuple(outputs)))
+    with serve_app(create_app(services)) as url:
         yield url
 
 
@@ -85,7 +87,7 @@ def test_records_that_the_viewer_of_the_project_cannot_read_are_shown_as_text(
 ) -> None:
     viewer = Template(("{python}", "-B", str(STARTER_VIEWER), "show", "{games}", "{number}"))
     config = replace(replica.machine.state.configs()[CONFIG], show=Stage("view"))
-    replica.run(change_setting("template/view", viewer), change_setting(f"config/{CONFIG}", config))
+    replica.commit_commands(change_setting("template/view", viewer), change_setting(f"config/{CONFIG}", config))
 
     replay(page, url, JSONL)
     page.wait_for(".board")

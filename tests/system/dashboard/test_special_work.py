@@ -13,7 +13,7 @@ from ringrift_cluster.client.operations.outputs import format_suffix
 from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.gangs import gang_item, gang_node, placed, start_gang
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.state_machine import CONFIG, change_setting, define_game_config, given
 from tests.system.dashboard.page import DIALOG, Page
 
@@ -29,7 +29,7 @@ def url(page: Page, tmp_path: Path) -> Iterator[str]:
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
     voter = FakeVoter("a", tmp_path)
     voter.adopt(cluster.machine)
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield url
         page.open("about:blank")
 

@@ -39,7 +39,7 @@ def replica(replica: MemoryReplica) -> MemoryReplica:
     assert config is not None
     gate = Gate(Stage(template="evaluation"))
     changed = GameConfig(config.initial, config.selfplay, config.training, gate)
-    replica.run(
+    replica.commit_commands(
         ChangeSetting("template/evaluation", settings_codec.encode(builtin_job_templates(0)["evaluation"])),
         ChangeSetting(f"config/{CONFIG}", settings_codec.encode(changed)),
     )
@@ -73,12 +73,12 @@ async def test_players_are_resolved_by_display_name(client: httpx.AsyncClient) -
 
 async def test_branch_model_plays_under_the_branch_name(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     branch, learnt = f"{CONFIG}.morning", "e" * 64
-    replica.run(StartBranches((BranchSpec(branch, CONFIG, "morning"),)))
-    replica.run(RegisterArtifact(learnt, 5, "model", branch, "node-a"))
+    replica.commit_commands(StartBranches((BranchSpec(branch, CONFIG, "morning"),)))
+    replica.commit_commands(RegisterArtifact(learnt, 5, "model", branch, "node-a"))
     started = await start(client, "champion, morning/g3")
     assert started["players"] == [FIRST, f"{learnt}@policy-only"]
     assert [*(await bracket(client))["names"].values()] == ["g1", "morning/g3"]
-    replica.run(PromoteModel(branch, learnt, CHAMPION, Evidence(kind="operator", note="it is better")))
+    replica.commit_commands(PromoteModel(branch, learnt, CHAMPION, Evidence(kind="operator", note="it is better")))
     test = await post(client, "/abtest/create", test_id="t", config=CONFIG, model_a="morning", model_b="champion")
     assert (test["a"], test["b"]) == (f"{learnt}@policy-only", FIRST)
 
@@ -206,7 +206,7 @@ async def test_a_test_of_two_players_says_who_is_stronger_and_by_how_much(
     assert "g2@gumbel-mcts:64" in seen["verdict"]
     bad = await client.post("/abtest/result", json={"test_id": "ab", "game_id": "m2", "winner": "side_b"})
     assert_refused(bad, 400, "model_a", "model_b", "draw", "side_b")
-    replica.run(EndPlan("ab", "completed", winner=seen["winner"], games=60))
+    replica.commit_commands(EndPlan("ab", "completed", winner=seen["winner"], games=60))
     (listed,) = (await client.get("/abtest/list")).json()["tests"]
     assert (listed["status"], listed["winner"]) == ("completed", f"{DIGEST}@gumbel-mcts:64")
 
@@ -254,7 +254,7 @@ async def test_rounds_are_refused_where_they_would_be_ignored(client: httpx.Asyn
 
 
 async def test_an_unknown_name_says_what_is_missing(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.run(ChangeSetting("config/own", replica.machine.state.settings[f"config/{CONFIG}"].value))
+    replica.commit_commands(ChangeSetting("config/own", replica.machine.state.settings[f"config/{CONFIG}"].value))
     body = {"config": "own", "players": "champion,random"}
     assert_refused(await client.post("/tournament/start", json=body), 404, "own", "champion")
     await start(client, "g1,random", tournament_id="cup")
@@ -269,7 +269,7 @@ def project(newest: None, replica: MemoryReplica) -> None:
     """Give the config a project program that can play against humans."""
     config = replica.machine.state.config(CONFIG)
     assert config is not None
-    replica.run(
+    replica.commit_commands(
         change_setting("project/othello", ProjectVersions((OLD, NEW), selected=NEW.digest, before=OLD.digest)),
         change_setting("template/answer", Template(("{python}", "{tree}/answer.py", "{model}"), project="othello")),
         change_setting(f"config/{CONFIG}", msgspec.structs.replace(config, play=Stage("answer"))),
@@ -285,7 +285,7 @@ async def test_two_versions_of_the_code_are_compared_with_one_model(
     )
     assert (made["a"], made["b"]) == (f"{DIGEST}@version:{'a' * 12}", f"{DIGEST}@version:{'b' * 12}")
     assert [*made["names"].values()] == ["g2@version:1a2b3c4d5e", "g2@version:9f8e7d6c5b"]
-    replica.run(*advance_match_plans(replica.machine.state))
+    replica.commit_commands(*advance_match_plans(replica.machine.state))
     row = next(row.spec for row in replica.machine.state.work.values() if row.spec.gauntlet == "code")
     assert row.template == version_players.TEMPLATE
     assert replica.machine.state.template(row.template) == version_players.version_match_template()

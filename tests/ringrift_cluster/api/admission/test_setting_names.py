@@ -55,7 +55,7 @@ async def test_every_controller_can_be_read_before_it_is_set_and_switched_off(cl
 
 
 async def test_work_types_of_users_are_accepted(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.run(AddWork("w", "self-play"), ChangeSetting("timing", '{"timeout_ms": {"trainig": 1}}'))
+    replica.commit_commands(AddWork("w", "self-play"), ChangeSetting("timing", '{"timeout_ms": {"trainig": 1}}'))
     types = ("export", "validation", "training2", "training_large", "self-play", "trainig")
     assert (await put(client, "timing", {"timeout_ms": dict.fromkeys(types, 5)})).is_success
 
@@ -67,7 +67,7 @@ async def test_a_misspelled_setting_of_an_earlier_release_can_be_read_and_remove
         return (await client.post("/settings/remove", json={"name": name})).status_code
 
     name = "controller/validaton"
-    replica.run(ChangeSetting(name, '{"enabled": false}'))
+    replica.commit_commands(ChangeSetting(name, '{"enabled": false}'))
     assert (await client.get(f"/settings/{name}")).json()["value"] == OFF
     assert await remove(name) == 400, "the feature level is too low"
     request.getfixturevalue("newest")

@@ -124,7 +124,7 @@ async def test_live_node_is_removed_only_when_drained_and_unreachable(
     assert (await client.post("/admin/peers/remove", json={"node_id": "gpu-1"})).status_code == 409
     await client.post("/admin/drain", json={"node_id": "gpu-1"})
     assert (await client.post("/admin/peers/remove", json={"node_id": "gpu-1"})).status_code == 409
-    replica.tick(replica.machine.state.timing.suspect_after_ms + 2_000)
+    replica.advance_time(replica.machine.state.timing.suspect_after_ms + 2_000)
     assert (await client.post("/admin/peers/remove", json={"node_id": "gpu-1"})).status_code == 200
     assert "gpu-1" not in replica.machine.state.peers
 
@@ -147,7 +147,7 @@ async def test_the_item_of_a_dead_worker_is_shown_with_the_request_that_frees_it
     assert (await client.post("/admin/jobs/reset-stale")).json()["found"] == []
     if runs:
         await client.post("/work/start", json={"job": "ex.1", "fence": replica.machine.state.jobs["ex.1"].fence})
-    replica.tick(100_000)
+    replica.advance_time(100_000)
     answer = (await client.post("/admin/jobs/reset-stale")).json()
     stale = next(job for job in answer["found"] if job["job"] == "ex.1")
     assert (stale["peer"], stale["peer_status"]) == (worker, "suspect" if worker == "gpu-1" else "unknown")
@@ -233,7 +233,7 @@ async def test_setting_needs_feature_level_only_when_new_fields_are_used(
     assert (told.status_code, told.json()["code"]) == (400, "invalid")
     assert_refused(told, 400, "note", "controller/placement", RAISE_LEVEL)
     assert_refused(await put({"part": {"colour": "red"}}), 400, "part.colour", RAISE_LEVEL)
-    replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     assert (await put({"note": "new"})).is_success
     assert (await client.get("/settings/controller/placement")).json()["value"]["note"] == "new"
 
@@ -245,7 +245,7 @@ async def test_settings_that_came_later_are_not_shown_before(client: httpx.Async
     facts = replace(PEER.facts, feature_level=SUPPORTED_FEATURE_LEVEL)
     joined = replace(PEER_OF_THE_NEXT_RELEASE, facts=facts)
     for level in range(1, SUPPORTED_FEATURE_LEVEL + 1):
-        replica.run(joined, RaiseFeatureLevel(level))
+        replica.commit_commands(joined, RaiseFeatureLevel(level))
         known = shapes(level)["settings"]
         for name, value in (await shown()).items():
             fields = {path for path in known[name.partition("/")[0]] if path and not set(path) & set(".[{")}
@@ -258,7 +258,7 @@ async def test_settings_that_came_later_are_not_shown_before(client: httpx.Async
 async def test_a_gauntlet_takes_what_is_left_out_from_the_config(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     for mode, games in (("quick", 20), ("standard", 50), ("thorough", 100)):
         answer = await client.post("/gauntlet/run", json={"config": CONFIG, "gauntlet_id": mode, "mode": mode})
         assert answer.json()["result"] == {"gauntlet": mode, "status": "running"}
@@ -281,7 +281,7 @@ async def test_below_level_2_a_quick_gauntlet_plays_the_games_that_the_config_as
     game = replica.machine.state.config(CONFIG)
     assert game is not None
     lower = msgspec.structs.replace(game, gate=msgspec.structs.replace(game.gate, floor_games=floor))
-    replica.run(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(lower)))
+    replica.commit_commands(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(lower)))
     await client.post("/gauntlet/run", json={"config": CONFIG, "gauntlet_id": "g-1", "mode": mode})
     spec = replica.machine.state.gauntlets["g-1"].spec
     assert (spec.floor_games, spec.cap_games) == (floor, cap)
@@ -312,7 +312,7 @@ async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_releas
     assert (status, "gpu-1" in detail) == (409, True)
     waits = (await client.get("/admin/feature-level")).json()
     assert (waits["level"], [row["node_id"] for row in waits["not_ready"]]) == (1, ["gpu-1"])
-    replica.run(PEER_OF_THE_NEXT_RELEASE)
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE)
     assert (await client.get("/admin/feature-level")).json()["not_ready"] == []
     assert await raised(2) == (200, "")
     assert await raised(2) == (200, "")  # Retry after a lost response.
@@ -353,11 +353,11 @@ async def test_an_operator_promotes_a_candidate_and_says_why(client: httpx.Async
 async def test_an_operator_promotes_a_rejected_model_from_level_2_on(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.run(ConcludeGauntlet("g-0", "abandoned", Evidence("gauntlet")))
+    replica.commit_commands(ConcludeGauntlet("g-0", "abandoned", Evidence("gauntlet")))
     body = {"config": CONFIG, "model": DIGEST, "reason": "its test was broken"}
     refused = await client.post("/models/promote", json=body)
     assert (refused.status_code, "ringrift-node feature-level 2" in refused.json()["detail"]) == (409, True)
-    replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     assert (await client.post("/models/promote", json=body)).json()["result"]["model"] == DIGEST
 
 
@@ -442,7 +442,7 @@ async def test_a_dump_is_one_consistent_view_with_its_digest(client: httpx.Async
 async def test_a_dump_tells_who_may_do_what_and_nothing_of_the_secrets(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.run(CreateToken("ops", Scope.ADMIN, "ab" * 32))
+    replica.commit_commands(CreateToken("ops", Scope.ADMIN, "ab" * 32))
     answer = await client.get("/state/dump?table=tokens")
     row = answer.json()["tables"]["tokens"]["ops"]
     assert (row["scope"], row["sha256"]) == ("admin", "")
@@ -450,7 +450,7 @@ async def test_a_dump_tells_who_may_do_what_and_nothing_of_the_secrets(
 
 
 async def test_a_large_dump_is_written_in_slices_that_join(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.run(*(AddWork(work=f"d-{n}", work_type="export") for n in range(600)))
+    replica.commit_commands(*(AddWork(work=f"d-{n}", work_type="export") for n in range(600)))
     dump = (await client.get("/state/dump?table=work")).json()
     assert len(dump["tables"]["work"]) == 604
 
@@ -485,7 +485,7 @@ async def test_template_that_cannot_be_rendered_is_rejected(client: httpx.AsyncC
 async def test_every_template_that_is_shipped_can_be_set_and_is_shown(
     client: httpx.AsyncClient, replica: MemoryReplica, path: Path
 ) -> None:
-    replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2), RaiseFeatureLevel(3))
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2), RaiseFeatureLevel(3))
     name = f"/settings/template/{path.stem}"
     answer = await client.put(name, json={"value": json.loads(path.read_text())})
     assert answer.status_code == 200, answer.text

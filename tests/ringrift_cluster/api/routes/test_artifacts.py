@@ -197,7 +197,9 @@ async def test_a_file_that_is_elsewhere_names_its_holders(client: httpx.AsyncCli
     assert digest in nobody.json()["detail"]
     assert "http://" not in nobody.json()["detail"]
     facts = PeerFacts()
-    replica.run(JoinPeer(peer="worker", incarnation=1, boot_id="b", role="follower", address="http://w:1", facts=facts))
+    replica.commit_commands(
+        JoinPeer(peer="worker", incarnation=1, boot_id="b", role="follower", address="http://w:1", facts=facts)
+    )
     held = await client.get(f"/artifacts/{digest}")
     assert "http://w:1" in held.json()["detail"]
     assert (await client.get(f"/artifacts/{digest}/info")).json()["holders"] == [["worker", "http://w:1"]]
@@ -228,7 +230,7 @@ async def test_a_log_is_tailed_where_it_is(client: httpx.AsyncClient, tmp_path: 
 async def test_a_log_on_another_node_is_fetched_from_there(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica, tmp_path: Path
 ) -> None:
-    replica.run(
+    replica.commit_commands(
         JoinPeer(peer="w-9", incarnation=1, boot_id="b", role="follower", address="http://w-9", facts=PeerFacts()),
         AddWork(work="far", work_type="export"),
         ClaimWork(claim="c-9", peer="w-9", work_types=("export",)),
@@ -266,7 +268,7 @@ async def test_a_node_that_does_not_answer_for_its_log_is_named(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringrift_cluster.api.forward.RETRY_S", 0.0)
-    replica.run(
+    replica.commit_commands(
         JoinPeer(peer="worker", incarnation=1, boot_id="b", role="follower", address="http://w", facts=PeerFacts())
     )
 

@@ -32,7 +32,7 @@ def spec(replica: MemoryReplica, name: str = "x") -> BranchSpec:
 @pytest.fixture
 def project(replica: MemoryReplica) -> None:
     """The programs of the config come from a project with two versions."""
-    replica.run(
+    replica.commit_commands(
         change_setting("project/othello", ProjectVersions((OLD, NEW), selected=NEW.digest)),
         change_setting("template/selfplay", Template(("play", "{rate}"), project="othello")),
     )
@@ -73,7 +73,9 @@ async def test_a_branch_runs_a_version_that_is_named_by_its_first_digits(
     assert view["runs"][0]["differences"] == [{"field": "version", "value": OLD.title, "parent": NEW.title}]
     missing = await start(client, name="y", version="7777")
     assert_refused(missing, 404, "7777", NEW.title, "ringrift-node workload update")
-    replica.run(change_setting("project/hex", ProjectVersions((ProjectVersion("c" * 64),), selected="c" * 64)))
+    replica.commit_commands(
+        change_setting("project/hex", ProjectVersions((ProjectVersion("c" * 64),), selected="c" * 64))
+    )
     assert_refused(await start(client, name="y", version="cccc"), 404, "cccc")
 
 
@@ -113,7 +115,9 @@ async def test_branches_of_a_config_that_is_not_enabled_learn_when_they_say_so_a
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     state, rate = replica.machine.state, "training.stage.params.rate"
-    replica.run(change_setting(f"config/{CONFIG}", msgspec.structs.replace(state.configs()[CONFIG], enabled=False)))
+    replica.commit_commands(
+        change_setting(f"config/{CONFIG}", msgspec.structs.replace(state.configs()[CONFIG], enabled=False))
+    )
     population = {"parent": CONFIG, "name": "p", "vary": {rate: "0.1..0.9"}, "gpu_hours": 1}
     for refused in (await start(client, changes={rate: 1}), await client.post("/branches/population", json=population)):
         assert f"`ringrift-node settings change config/{CONFIG} enabled=true`" in refused.json()["detail"]

@@ -24,18 +24,18 @@ async def test_jobs_are_summed_by_config_and_node_since_a_moment(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     machine = st.Machine(cents=400)
-    replica.run(ChangeSetting("machine/gpu-1", settings_codec.encode(machine)))
+    replica.commit_commands(ChangeSetting("machine/gpu-1", settings_codec.encode(machine)))
     for number in range(2):
-        replica.run(AddWork(f"x-{number}", "export", "hex8_3p", template="selfplay"))
+        replica.commit_commands(AddWork(f"x-{number}", "export", "hex8_3p", template="selfplay"))
         (peer,) = [row for row in replica.machine.state.peers.values() if row.peer == "gpu-1"]
-        replica.run(PlaceWork(f"x-{number}", "gpu-1", peer.incarnation))
-    replica.tick(4 * MINUTE)
+        replica.commit_commands(PlaceWork(f"x-{number}", "gpu-1", peer.incarnation))
+    replica.advance_time(4 * MINUTE)
     found = (await client.get("/costs?hours=0.05")).json()
     row = next(row for row in found["rows"] if row["node"] == "gpu-1")
     assert (row["config"], row["jobs"], row["cost"]["machine_ms"]) == ("hex8_3p", 2, 2 * 3 * MINUTE)
     assert found["total"]["machine_ms"] == sum(row["cost"]["machine_ms"] for row in found["rows"])
     assert (await client.get("/costs?hours=0")).status_code == 400
-    replica.run(ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=2 * MINUTE))))
+    replica.commit_commands(ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=2 * MINUTE))))
     assert (await client.get("/costs")).json()["hours"] == 2 / 60, "what is older is deleted"
 
 
@@ -44,11 +44,11 @@ async def test_costs_are_reported_with_champion_gains(client: httpx.AsyncClient,
     better = "be" * 32
     train(replica, 2, better)
     for model, wins in ((DIGEST, 1), (better, 9)):
-        replica.tick(4 * MINUTE)
+        replica.advance_time(4 * MINUTE)
         result = MatchResult(f"{model}@policy-only", "random", (Tally(1, 1, wins, 5, 0),))
-        replica.run(RecordMatch(f"m-{wins}", CONFIG, result))
+        replica.commit_commands(RecordMatch(f"m-{wins}", CONFIG, result))
         champion = replica.machine.state.index.champions[CONFIG]
-        replica.run(PromoteModel(CONFIG, model, champion, Evidence("operator", note="better")))
+        replica.commit_commands(PromoteModel(CONFIG, model, champion, Evidence("operator", note="better")))
     assert (await client.get("/costs?hours=0.05")).json()["elo"][CONFIG] > 0
     assert (await client.get("/costs")).json()["elo"][CONFIG] > 0, "the cluster is younger than the period"
 
@@ -59,9 +59,9 @@ async def test_the_bill_is_job_cost_plus_idle_time_at_the_prices_of_the_time(
     state = replica.machine.state
     for number, price in enumerate((100, 38.4)):
         assert (await client.put("/settings/machine/gpu-1", json={"value": {"cents": price}})).is_success
-        replica.run(AddWork(f"x-{number}", "export", "hex8_3p", template="selfplay"))
-        replica.run(PlaceWork(f"x-{number}", "gpu-1", state.peers["gpu-1"].incarnation))
-        replica.tick(9_000)
+        replica.commit_commands(AddWork(f"x-{number}", "export", "hex8_3p", template="selfplay"))
+        replica.commit_commands(PlaceWork(f"x-{number}", "gpu-1", state.peers["gpu-1"].incarnation))
+        replica.advance_time(9_000)
     await client.put("/settings/billing", json={"value": {"currency": "EUR"}})
     report = (await client.get("/costs?hours=0.005")).json()
     assert report["bill"]["cent_ms"] == 900_000 + 345_600 == report["total"]["cent_ms"] + report["idle"]["cent_ms"]

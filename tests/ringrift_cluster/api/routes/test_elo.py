@@ -38,8 +38,8 @@ async def test_matches_are_listed_by_config_and_player(
     client: httpx.AsyncClient, replica: MemoryReplica, query: str, found: list[str]
 ) -> None:
     champion, candidate = f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only"
-    replica.run(RecordMatch("m-1", CONFIG, build_pair_result(champion, "random", wins=9)))
-    replica.run(RecordMatch("m-2", CONFIG, build_pair_result(candidate, champion, wins=9, losses=3)))
+    replica.commit_commands(RecordMatch("m-1", CONFIG, build_pair_result(champion, "random", wins=9)))
+    replica.commit_commands(RecordMatch("m-2", CONFIG, build_pair_result(candidate, champion, wins=9, losses=3)))
     answer = (await client.get(f"/matches{query}")).json()
     assert [row["match"] for row in answer["matches"]] == found
 
@@ -53,8 +53,10 @@ async def test_a_void_match_is_listed_with_the_reason(client: httpx.AsyncClient)
 async def test_the_history_has_each_rated_model_by_generation(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.run(RecordMatch("m-1", CONFIG, build_pair_result(f"{CHAMPION}@policy-only", "random", wins=9, losses=8)))
-    replica.run(RecordMatch("m-2", CONFIG, build_pair_result(f"{CHAMPION}@search", "heuristic", wins=9)))
+    replica.commit_commands(
+        RecordMatch("m-1", CONFIG, build_pair_result(f"{CHAMPION}@policy-only", "random", wins=9, losses=8))
+    )
+    replica.commit_commands(RecordMatch("m-2", CONFIG, build_pair_result(f"{CHAMPION}@search", "heuristic", wins=9)))
     rows = (await client.get(f"/elo/history?config={CONFIG}")).json()["configs"][CONFIG]
     assert [(row["generation"], row["model"], row["status"]) for row in rows] == [
         (1, CHAMPION, "champion"),
@@ -71,11 +73,13 @@ async def test_the_history_of_champions_stays_short_and_keeps_the_first_and_the_
     made = [f"{number:064x}" for number in range(1, 41)]
     evidence = Evidence(kind="operator", note="tried")
     for number, digest in enumerate(made, 2):
-        replica.tick(1_000)
+        replica.advance_time(1_000)
         train(replica, number, digest)
         champion = replica.live_state().index.champions[CONFIG]
-        replica.run(PromoteModel(config=CONFIG, model=digest, previous=champion, evidence=evidence))
-        replica.run(RecordMatch(f"m-{number}", CONFIG, build_pair_result(f"{digest}@search", "random", wins=9)))
+        replica.commit_commands(PromoteModel(config=CONFIG, model=digest, previous=champion, evidence=evidence))
+        replica.commit_commands(
+            RecordMatch(f"m-{number}", CONFIG, build_pair_result(f"{digest}@search", "random", wins=9))
+        )
 
     async def asked(query: str) -> list[str]:
         rows = (await client.get(f"/elo/history?config={CONFIG}&{query}")).json()["configs"][CONFIG]

@@ -32,7 +32,7 @@ def lines(answer: httpx.Response) -> list[dict[str, Any]]:
 
 
 def add(replica: MemoryReplica, *names: str) -> None:
-    replica.run(*(AddWork(work=name, work_type="export") for name in names))
+    replica.commit_commands(*(AddWork(work=name, work_type="export") for name in names))
 
 
 async def test_request_without_wait_returns_buffered_events(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
@@ -81,10 +81,10 @@ async def test_events_are_found_by_a_part_of_their_name_in_any_case(client: http
 async def test_events_are_found_by_the_names_that_the_former_orchestrator_had(
     client: httpx.AsyncClient, replica: MemoryReplica, newest: None
 ) -> None:
-    replica.run(AddWork(work="t-9", work_type="training", config=CONFIG))
-    (granted,) = replica.run(ClaimWork(claim="ct-9", peer="worker", work_types=("training",)))
+    replica.commit_commands(AddWork(work="t-9", work_type="training", config=CONFIG))
+    (granted,) = replica.commit_commands(ClaimWork(claim="ct-9", peer="worker", work_types=("training",)))
     job = granted[0]["job"], granted[0]["fence"]
-    replica.run(ReportJob(*job, actual="running"), FailJob(*job, error_class="user", error="no data"))
+    replica.commit_commands(ReportJob(*job, actual="running"), FailJob(*job, error_class="user", error="no data"))
 
     async def found(kinds: str) -> list[tuple[str, str]]:
         return [(event["kind"], event["key"]) for event in lines(await client.get("/events", params={"kinds": kinds}))]
@@ -102,7 +102,7 @@ async def test_events_are_found_by_the_type_and_the_config_of_work(
     client: httpx.AsyncClient, replica: MemoryReplica, newest: None
 ) -> None:
     seen = replica.machine.state.cluster.event_seq
-    replica.run(
+    replica.commit_commands(
         AddWork(work="a", work_type="training", config=CONFIG),
         AddWork(work="b", work_type="training"),
         AddWork(work="c", work_type="selfplay", config=CONFIG),
@@ -172,7 +172,7 @@ async def test_a_follower_sees_everything_in_order_and_ends_at_its_limit(
     following = asyncio.create_task(client.get("/events?since=-1&follow=true&kinds=WorkQueued&limit=1200"))
     for _ in range(20):
         await asyncio.sleep(0)
-    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=5_000))))
+    replica.commit_commands(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=5_000))))
     for at in range(0, 1200, 300):
         add(replica, *names[at : at + 300])
         await asyncio.sleep(0)
@@ -196,7 +196,7 @@ async def test_a_reader_that_fell_behind_the_ring_is_told_what_it_missed(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     seen = replica.machine.state.cluster.event_seq
-    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(events=5))))
+    replica.commit_commands(ChangeSetting("limits", settings_codec.encode(st.Limits(events=5))))
     add(replica, *(f"e-{n}" for n in range(20)))
     gap, *kept = lines(await client.get("/events", params={"since": seen}))
     assert gap["kind"] == "EventsLost"
@@ -208,7 +208,7 @@ async def test_a_reader_that_fell_behind_the_ring_is_told_what_it_missed(
 async def test_request_beyond_retention_reports_the_gap(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     day = {"max_age_seconds": 86_400}
     assert lines(await client.get("/events", params=day)) == lines(await client.get("/events"))
-    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(events=5))))
+    replica.commit_commands(ChangeSetting("limits", settings_codec.encode(st.Limits(events=5))))
     add(replica, *(f"e-{n}" for n in range(20)))
     gap, *kept = lines(await client.get("/events", params=day))
     assert (gap["kind"], gap["detail"]) == ("EventsLost", {"from": "1", "to": str(kept[0]["seq"] - 1)})

@@ -19,8 +19,8 @@ def digest(number: int) -> str:
 @pytest.fixture
 def files(replica: MemoryReplica) -> None:
     for number in range(5):
-        replica.run(RegisterArtifact(digest(number), 9, "games", "hex8_2p", "gpu-1"))
-        replica.run(RegisterArtifact(digest(number + 100), 9, "games", "square8_2p", "gpu-1"))
+        replica.commit_commands(RegisterArtifact(digest(number), 9, "games", "hex8_2p", "gpu-1"))
+        replica.commit_commands(RegisterArtifact(digest(number + 100), 9, "games", "square8_2p", "gpu-1"))
 
 
 async def test_files_of_a_config_come_newest_first_page_by_page(client: httpx.AsyncClient, files: None) -> None:
@@ -54,6 +54,6 @@ async def test_a_game_that_is_not_shown_says_why(
 
 
 async def test_non_game_file_is_not_read(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.run(RegisterArtifact(digest(7), 9, "model", "hex8_2p", "gpu-1"))
+    replica.commit_commands(RegisterArtifact(digest(7), 9, "model", "hex8_2p", "gpu-1"))
     for name, status in ((digest(7), 404), (digest(8), 404), ("x", 400)):
         assert (await client.get(f"/games/{name}")).status_code == status

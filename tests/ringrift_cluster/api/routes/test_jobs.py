@@ -15,7 +15,9 @@ async def test_pagination_lists_each_job_once_while_new_jobs_start(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     def begin(number: int) -> None:
-        replica.run(AddWork(f"more-{number}", "export"), ClaimWork(f"c-more-{number}", "worker", ("export",)))
+        replica.commit_commands(
+            AddWork(f"more-{number}", "export"), ClaimWork(f"c-more-{number}", "worker", ("export",))
+        )
 
     for number in range(5):
         begin(number)

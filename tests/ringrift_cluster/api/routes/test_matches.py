@@ -15,9 +15,11 @@ from tests.support.state_machine import build_pair_result
 async def test_a_node_that_does_not_fit_is_seen_everywhere_and_its_matches_are_voided(
     client: httpx.AsyncClient, replica: MemoryReplica
 ):
-    replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
+    replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     for node, wins in (("n1", 60), ("n2", 62), ("n3", 15)):
-        replica.run(RecordMatch(f"m-{node}", CONFIG, build_pair_result("heuristic", "random", wins, 100 - wins), node))
+        replica.commit_commands(
+            RecordMatch(f"m-{node}", CONFIG, build_pair_result("heuristic", "random", wins, 100 - wins), node)
+        )
     answer = (await client.get("/matches/nodes")).json()
     first = answer["nodes"][0]
     assert (first["node_id"], first["verdict"]) == ("n3", "deviating")

@@ -21,7 +21,7 @@ OTHER = "0d" * 32
 def learnt(replica: MemoryReplica, newest: None) -> None:
     """Add a model with a recorded training run, and a model of another config."""
     train(replica, 2, OTHER)
-    replica.run(RegisterArtifact("e5" * 32, 5, "model", "hex8_3p", "gpu-1"))
+    replica.commit_commands(RegisterArtifact("e5" * 32, 5, "model", "hex8_3p", "gpu-1"))
 
 
 @pytest.mark.usefixtures("learnt")
@@ -84,7 +84,7 @@ async def test_reproducing_a_model_reports_changes_since_its_training(
     same = (await client.post("/models/reproduce", json={"model": OTHER[:6]})).json()
     (note,) = same["notes"]
     assert "c" * 7 in note
-    replica.tick(5_000)
-    replica.run(ChangeSetting("template/selfplay", settings_codec.encode(Template(("true",)))))
+    replica.advance_time(5_000)
+    replica.commit_commands(ChangeSetting("template/selfplay", settings_codec.encode(Template(("true",)))))
     later = (await client.post("/models/reproduce", json={"model": OTHER[:6]})).json()
     assert ["template/selfplay" in note for note in later["notes"]] == [True, False]

@@ -81,7 +81,7 @@ async def test_a_node_that_may_lack_the_newest_version_chooses_none(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     await added(client, b"first")
-    replica.pretend(leader_id=None, role="candidate")
+    replica.override_status(leader_id=None, role="candidate")
     for name in ("newest", "previous", "3f2a"):
         answer = await client.post("/projects/select", json={"version": name})
         assert (answer.status_code, answer.json()["code"]) == (503, "no_leader")
@@ -91,7 +91,7 @@ async def test_a_node_that_may_lack_the_newest_version_chooses_none(
 async def test_versions_of_running_jobs_stay_in_the_list(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     first = await added(client, b"first")
     program = Template(("play",), project="othello")
-    replica.run(
+    replica.commit_commands(
         ChangeSetting("template/play", settings_codec.encode(program)),
         AddWork("w", "selfplay", template="play", priority=99),
         ClaimWork("c", "worker", work_types=("selfplay",)),
@@ -115,13 +115,13 @@ async def test_versions_that_play_a_match_stay_in_the_list_until_it_is_over(
 ) -> None:
     first, second = await added(client, b"first"), await added(client, b"second")
     players = tuple(version_players.versioned_player_name(DIGEST, version) for version in (first, second))
-    replica.run(StartPlan("code", "hex8_2p", Format.FIXED, players, games=100))
+    replica.commit_commands(StartPlan("code", "hex8_2p", Format.FIXED, players, games=100))
     for number in range(MAX_LISTED_VERSIONS):
         await added(client, b"%d" % number)
     project = replica.machine.state.projects()["othello"]
     assert len(project.versions) == MAX_LISTED_VERSIONS
     assert [project.versions[place].digest for place in (0, 1)] == [first, second]
-    replica.run(EndPlan("code", "cancelled", "enough"))
+    replica.commit_commands(EndPlan("code", "cancelled", "enough"))
     await added(client, b"last")
     assert first not in [one.digest for one in replica.machine.state.projects()["othello"].versions]
 
@@ -131,7 +131,9 @@ async def test_nodes_that_have_a_version_ready_are_named_and_those_that_cannot(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     good, bad = await added(client, b"good"), await added(client, b"bad")
-    replica.run(RecordHeartbeats((Beat("gpu-1", PEER.incarnation, programs={good: "", bad: "no compiler"}),)))
+    replica.commit_commands(
+        RecordHeartbeats((Beat("gpu-1", PEER.incarnation, programs={good: "", bad: "no compiler"}),))
+    )
     newest, oldest = (await client.get("/projects")).json()["projects"][0]["versions"]
     assert (oldest["ready"], oldest["failed"]) == (["gpu-1"], {})
     assert (newest["ready"], newest["failed"]) == ([], {"gpu-1": "no compiler"})
@@ -159,7 +161,7 @@ async def test_only_administrators_choose_what_runs_and_only_nodes_get_it(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     digest = await added(client, b"secret recipe")
-    replica.run(
+    replica.commit_commands(
         *(
             CreateToken(
                 node_token_name("gpu-1") if one == "node" else one,

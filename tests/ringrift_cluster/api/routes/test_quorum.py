@@ -43,8 +43,12 @@ async def test_the_margin_counts_only_voters_that_replicate(
     margin: int,
     lags: list[int | None],
 ) -> None:
-    replica.run(*(RecordAuditEvent(by=name, act=ELECTED, target=term) for name, term in (("b", "4"), ("a", "5"))))
-    replica.says = replace(replica.says, node_id="f", role="follower", voters=VOTERS, voters_heard=VOTERS)
+    replica.commit_commands(
+        *(RecordAuditEvent(by=name, act=ELECTED, target=term) for name, term in (("b", "4"), ("a", "5")))
+    )
+    replica.reported_status = replace(
+        replica.reported_status, node_id="f", role="follower", voters=VOTERS, voters_heard=VOTERS
+    )
     services.voters = {name: f"http://127.0.0.1/{name}" for name in VOTERS}
 
     def respond(request: httpx.Request) -> httpx.Response:

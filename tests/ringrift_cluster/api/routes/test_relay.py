@@ -50,7 +50,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts, Scope
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbeats, populate
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until_async
 
@@ -71,7 +71,7 @@ def bearer(name: str) -> dict[str, str]:
 
 def peopled(replica: MemoryReplica) -> MemoryReplica:
     """Add follower f1 with a job, and a token of each scope. The `node` token belongs to f1."""
-    replica.run(
+    replica.commit_commands(
         JoinPeer(peer="f1", incarnation=1, boot_id="b", role="follower", address="http://f1:1", facts=PeerFacts()),
         AddWork(work="far", work_type="export"),
         ClaimWork(claim="c", peer="f1", work_types=("export",)),
@@ -130,7 +130,7 @@ async def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     follower.__post_init__()
     create_app(follower)
     assert follower.links.own_app is not None
-    with served(create_app(voter)) as url:
+    with serve_app(create_app(voter)) as url:
         async with (
             httpx.AsyncClient(headers=bearer("node")) as out,
             httpx.AsyncClient(base_url=url, timeout=30) as client,
@@ -169,7 +169,7 @@ async def test_a_game_is_read_on_the_node_that_has_its_file(pair: Pair) -> None:
     pair.follower.files.read_game = read_game
     for replica in (pair.voter.replica, pair.follower.replica):
         assert isinstance(replica, MemoryReplica)
-        replica.run(RegisterArtifact("ab" * 32, 9, "games", "hex8_2p", "f1"))
+        replica.commit_commands(RegisterArtifact("ab" * 32, 9, "games", "hex8_2p", "f1"))
     answer = await pair.client.get(f"/games/{'ab' * 32}?number=3", headers=bearer("read"))
     assert answer.status_code == 200, answer.text
     shown = answer.json()
@@ -189,7 +189,7 @@ async def test_a_model_answers_on_a_node_that_takes_work_to_whoever_may_submit(p
     for replica in (pair.voter.replica, pair.follower.replica):
         assert isinstance(replica, MemoryReplica)
         populate(replica)
-        replica.run(
+        replica.commit_commands(
             JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", idle),
             JoinPeer("f1", 1, "b", "follower", "http://f1:1", PEER.facts),
         )
@@ -268,7 +268,7 @@ async def test_a_node_is_restarted_by_its_name_and_the_act_is_recorded_once(pair
 
 async def test_the_target_looks_at_the_callers_token_itself(pair: Pair) -> None:
     assert isinstance(pair.follower.replica, MemoryReplica)
-    pair.follower.replica.run(RevokeToken("admin", "leaked"))
+    pair.follower.replica.commit_commands(RevokeToken("admin", "leaked"))
     answer = await pair.client.post("/admin/shutdown", json={"node_id": "f1"}, headers=bearer("admin"))
     assert (answer.status_code, answer.json()["code"]) == (401, "token_over")
     assert pair.orders == []
@@ -310,7 +310,7 @@ async def test_a_channel_is_a_nodes_own(pair: Pair) -> None:
 async def test_a_channel_ends_with_the_token_of_its_node(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringrift_cluster.api.routing.TOKEN_CHECK_INTERVAL_S", 0.0)
     assert isinstance(pair.voter.replica, MemoryReplica)
-    pair.voter.replica.run(RevokeToken("node", "leaked"))
+    pair.voter.replica.commit_commands(RevokeToken("node", "leaked"))
     await wait_for_tunnel(lambda: not pair.channel.voter)
     await wait_for_tunnel(lambda: "leaked" in pair.channel.last_error)
     assert pair.voter.links.tunnel_server is not None
@@ -480,7 +480,7 @@ async def test_a_voter_that_is_not_ready_does_not_end_the_search_for_a_channel(
 
 def test_caller_identity_asserted_by_a_voter_is_verified() -> None:
     replica = peopled(MemoryReplica("f1"))
-    replica.run(RevokeToken("submit", "leaked"))
+    replica.commit_commands(RevokeToken("submit", "leaked"))
     authorizer = Authorizer(None, replica, lambda: 0.0)
 
     def said(name: str, scope: Scope, needed: Scope) -> str:

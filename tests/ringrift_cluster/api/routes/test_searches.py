@@ -33,7 +33,7 @@ RAISED = (replace(OLDER, facts=replace(OLDER.facts, feature_level=3)), RaiseFeat
 
 @pytest.fixture(autouse=True)
 def level(replica: MemoryReplica) -> None:
-    replica.run(OLDER, RaiseFeatureLevel(2))
+    replica.commit_commands(OLDER, RaiseFeatureLevel(2))
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def evaluated(replica: MemoryReplica) -> None:
     config = replica.machine.state.config("hex8_2p")
     gate = replace(config.gate, stage=replace(config.gate.stage, template="evaluation"), groups_per_job=30)
     built_in = settings_profiles.builtin_job_templates(nice=0)["evaluation"]
-    replica.run(
+    replica.commit_commands(
         change_setting("template/evaluation", built_in), change_setting("config/hex8_2p", replace(config, gate=gate))
     )
 
@@ -54,7 +54,7 @@ async def test_the_weights_of_a_heuristic_are_searched_by_the_name_of_a_board(
     body = {"search_id": "h", "board_type": "hex8", "num_players": 2, "generations": 3, "population_size": 4}
     early = await client.post("/cmaes/start", json=body)
     assert_refused(early, 400, "ringrift-node feature-level 3")
-    replica.run(*RAISED)
+    replica.commit_commands(*RAISED)
     for _ in range(2):
         answer = await client.post("/cmaes/start", json=body)
         assert answer.status_code == 200, answer.text
@@ -83,7 +83,7 @@ async def test_the_weights_of_a_heuristic_are_searched_by_the_name_of_a_board(
 async def test_a_search_for_a_heuristic_says_what_it_cannot_take(
     client: httpx.AsyncClient, replica: MemoryReplica, change: dict[str, object], words: str
 ):
-    replica.run(*RAISED)
+    replica.commit_commands(*RAISED)
     answer = await client.post("/cmaes/start", json={"config": "hex8_2p", **change})
     assert answer.status_code >= 400
     assert words in answer.json()["detail"]
@@ -96,7 +96,7 @@ async def test_a_search_is_started_told_shown_applied_and_cancelled(client: http
     assert (spec.space[0].low, spec.space[2].choices, spec.target) == ("1e-05", ("mcts", "2", "true"), "0.5")
     assert spec.evaluation.params == {"x": "1", "games": "20"}
 
-    replica.run(BeginGeneration("lr", 1, (("0.002", "300", "mcts"), ("0.003", "400", "2")), "state"))
+    replica.commit_commands(BeginGeneration("lr", 1, (("0.002", "300", "mcts"), ("0.003", "400", "2")), "state"))
     told = {"search_id": "lr", "generation": 1, "individual_idx": 1, "fitness": 0.75, "worker_id": "desk"}
     assert (await client.post("/cmaes/report", json=told)).json()["result"] == {"search": "lr", "best": "0.75"}
     assert (await client.post("/cmaes/report", json={**told, "fitness": 1})).status_code == 409
@@ -153,7 +153,7 @@ async def test_parameters_are_written_only_where_a_setting_has_a_place_for_them(
     assert_refused(await apply(), 409)
     assert_refused(await apply(search_id="other"), 404, "other")
     assert_refused(await apply(setting="template/x"), 404, "template/x")
-    replica.run(BeginGeneration("s", 1, (("0.5",),), ""))
+    replica.commit_commands(BeginGeneration("s", 1, (("0.5",),), ""))
     await client.post("/cmaes/report", json={"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1})
     for path in ("argv", "argv.x", "nonsense"):
         assert_refused(await apply(path=path), 400, path)

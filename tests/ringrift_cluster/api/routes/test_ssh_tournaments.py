@@ -31,10 +31,10 @@ FACTS = PeerFacts(cpu_slots=4, labels=("ssh",))
 @pytest.fixture(autouse=True)
 def _hosts(replica: MemoryReplica) -> None:
     template = Template(("play", "{participant_a}", "{participant_b}"))
-    replica.run(ChangeSetting("template/tournament", settings_codec.encode(template)))
+    replica.commit_commands(ChangeSetting("template/tournament", settings_codec.encode(template)))
     for name in ("h1", "h2"):
         host = st.Host(gateway="a", address="10.0.0.9", user="u")
-        replica.run(
+        replica.commit_commands(
             ChangeSetting(f"host/{name}", settings_codec.encode(host)),
             JoinPeer(name, 1, name, "ssh", "http://a", FACTS),
         )
@@ -49,7 +49,7 @@ async def status(client: httpx.AsyncClient, run_id: str = "r1") -> Any:
 
 
 def fence(replica: MemoryReplica, work: str, peer: str) -> tuple[str, int]:
-    replica.run(PlaceWork(work, peer, 1))
+    replica.commit_commands(PlaceWork(work, peer, 1))
     job = replica.machine.state.jobs[replica.machine.state.work[work].job]
     return job.job, job.fence
 
@@ -144,9 +144,9 @@ async def test_results_are_added_up_once_and_items_say_why_they_are_where_they_a
     first, second, third = (f"ssh-tournament/r1/{n}" for n in range(3))
     job = fence(replica, first, "h1")
     done = CompleteJob(*job, counts={"wins_a": 6, "draws": 1, "wins_b": 3})
-    replica.run(done, done)
+    replica.commit_commands(done, done)
     job = fence(replica, second, "h1")
-    replica.run(FailJob(*job, "user", "the engine crashed"))
+    replica.commit_commands(FailJob(*job, "user", "the engine crashed"))
     job = fence(replica, third, "h2")
     now = await status(client)
     assert (now["status"], now["by_status"]) == ("running", {"completed": 1, "pending": 1, "claimed": 1})
@@ -159,17 +159,17 @@ async def test_results_are_added_up_once_and_items_say_why_they_are_where_they_a
     assert "the engine crashed" in now["items"][1]["reason"]
     # A recorded match replaces the counts, and is reported from the perspective of the pair's first player.
     match = MatchResult("D3", "D2", (Tally(1, 1, 7, 3, 0),))
-    replica.run(CompleteJob(*job, match=match))
+    replica.commit_commands(CompleteJob(*job, match=match))
     assert (await status(client))["pairs"][2] == {
         "a": "D2", "b": "D3", "games": 10, "wins_a": 3, "draws": 0, "wins_b": 7
     }  # fmt: skip
-    replica.run(VoidMatch(f"{job[0]}@{job[1]}", "a broken engine"))
+    replica.commit_commands(VoidMatch(f"{job[0]}@{job[1]}", "a broken engine"))
     assert (await status(client))["pairs"][2]["games"] == 0
 
 
 async def test_run_with_a_missing_result_has_failed(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     await start(client, tiers="D1,D2", retries=0)
-    replica.run(FailJob(*fence(replica, "ssh-tournament/r1/0", "h1"), "user", "no such board"))
+    replica.commit_commands(FailJob(*fence(replica, "ssh-tournament/r1/0", "h1"), "user", "no such board"))
     now = await status(client)
     assert (now["status"], now["items"][0]["status"]) == ("failed", "failed")
     assert "no such board" in now["items"][0]["reason"]
@@ -186,7 +186,7 @@ async def test_a_cancelled_run_keeps_what_was_counted_and_its_jobs_are_told_to_s
     await start(client, run_id="r10")
     state = replica.machine.state
     counted, running, waiting = (f"ssh-tournament/r1/{n}" for n in range(3))
-    replica.run(CompleteJob(*fence(replica, counted, "h1"), counts={"wins_a": 6, "draws": 1, "wins_b": 3}))
+    replica.commit_commands(CompleteJob(*fence(replica, counted, "h1"), counts={"wins_a": 6, "draws": 1, "wins_b": 3}))
     job, number = fence(replica, running, "h1")
     body = (await cancel(client, reason="the wrong model")).json()
     assert {name: body[name] for name in body if name != "index"} == {
@@ -194,7 +194,7 @@ async def test_a_cancelled_run_keeps_what_was_counted_and_its_jobs_are_told_to_s
     }  # fmt: skip
     assert state.jobs[job].desired is Desired.STOP
     assert state.work[waiting].reason == "the wrong model"
-    assert list(replica.run(CompleteJob(job, number, counts={"wins_a": 9}))) == [{"published": False}]
+    assert list(replica.commit_commands(CompleteJob(job, number, counts={"wins_a": 9}))) == [{"published": False}]
     now = await status(client)
     assert (now["status"], now["by_status"], now["games_done"]) == ("cancelled", {"completed": 1, "cancelled": 2}, 10)
     assert (await status(client, "r10"))["by_status"] == {"pending": 3}
@@ -211,7 +211,7 @@ async def test_a_run_that_is_cancelled_again_or_is_over_is_left_as_it_is(
     assert (await start(client, tiers="D1,D2")).json()["status"] == "repeated"
     assert (await status(client))["by_status"] == {"cancelled": 1}
     await start(client, tiers="D1,D2", run_id="r2")
-    replica.run(CompleteJob(*fence(replica, "ssh-tournament/r2/0", "h1"), counts={"wins_a": 10}))
+    replica.commit_commands(CompleteJob(*fence(replica, "ssh-tournament/r2/0", "h1"), counts={"wins_a": 10}))
     over = (await cancel(client, run_id="r2")).json()
     assert (over["status"], over["cancelled"], (await status(client, "r2"))["games_done"]) == ("completed", 0, 10)
     assert (await cancel(client, run_id="r3")).status_code == 404
@@ -221,7 +221,7 @@ async def test_whoever_cancels_a_run_is_named_in_the_event_of_each_item(
     services: Services, replica: MemoryReplica, client: httpx.AsyncClient
 ) -> None:
     await start(client)
-    replica.run(CreateToken("alice", Scope.SUBMIT, hashlib.sha256(b"secret").hexdigest()))
+    replica.commit_commands(CreateToken("alice", Scope.SUBMIT, hashlib.sha256(b"secret").hexdigest()))
     transport = httpx.ASGITransport(app=create_app(dataclasses.replace(services, token="root")))
     bearer = {"authorization": "Bearer secret"}
     async with httpx.AsyncClient(transport=transport, base_url="http://node", headers=bearer) as door:
@@ -235,6 +235,6 @@ async def test_an_item_that_only_looks_like_one_of_a_run_costs_nothing(
 ) -> None:
     for name, shards in (("x", "2000000000"), ("y", "abc"), ("z", "٣")):
         params = {"shards": shards, "games": "many", "participant_a": "a", "participant_b": "b"}
-        replica.run(AddWork(f"ssh-tournament/{name}/0", "tournament", params=params))
+        replica.commit_commands(AddWork(f"ssh-tournament/{name}/0", "tournament", params=params))
         body = await status(client, name)
         assert (len(body["items"]), body["games_total"]) == (1, 0)

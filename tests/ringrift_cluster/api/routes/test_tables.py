@@ -18,20 +18,24 @@ from tests.support.memory_replica import MemoryReplica
 @pytest.fixture(autouse=True)
 def machines(replica: MemoryReplica) -> None:
     """Add node-2 with a running and a starting job, the idle node-10, and a failed job."""
-    replica.tick(1_000)
+    replica.advance_time(1_000)
     for name, busy_percent in (("node-10", 0), ("node-2", 90)):
         gpus = tuple(Gpu(f"{name}-{n}", "NVIDIA L4", 1 << 34, busy_percent=busy_percent * (n == 0)) for n in range(3))
-        replica.run(JoinPeer(name, 1, "boot", "follower", "", PeerFacts(cpu_slots=8, gpus=gpus, labels=("rack-b",))))
+        replica.commit_commands(
+            JoinPeer(name, 1, "boot", "follower", "", PeerFacts(cpu_slots=8, gpus=gpus, labels=("rack-b",)))
+        )
     for work, node, gpu in (("x-10", "node-10", 0), ("x-2", "node-2", 0), ("x-3", "node-2", 1)):
-        replica.run(
+        replica.commit_commands(
             AddWork(work=work, work_type="export", template="selfplay", needs=Needs(gpus=1), max_attempts=1),
             PlaceWork(work, node, 1, gpus=(f"{node}-{gpu}",)),
         )
     failing, running = (replica.live_state().jobs[name] for name in ("x-10.1", "x-2.1"))
-    replica.run(*(ReportJob(job.job, job.fence, "running") for job in (failing, running)))
-    replica.tick(1_000)
-    replica.run(FailJob(failing.job, failing.fence, error_class="crash", error="CUDA Größe exceeded\nsecond line"))
-    replica.tick(1_000)
+    replica.commit_commands(*(ReportJob(job.job, job.fence, "running") for job in (failing, running)))
+    replica.advance_time(1_000)
+    replica.commit_commands(
+        FailJob(failing.job, failing.fence, error_class="crash", error="CUDA Größe exceeded\nsecond line")
+    )
+    replica.advance_time(1_000)
 
 
 async def search(client: httpx.AsyncClient, table: str, **params: Any) -> Any:
@@ -81,7 +85,9 @@ async def test_unknown_values_are_rejected(client: httpx.AsyncClient, query: str
 
 
 async def test_allocation_is_separate_from_utilization(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.run(DrainGpu(peer="node-2", gpu="node-2-2", drain=True), DrainPeer(peer="gpu-1", drain=True, reason="fan"))
+    replica.commit_commands(
+        DrainGpu(peer="node-2", gpu="node-2-2", drain=True), DrainPeer(peer="gpu-1", drain=True, reason="fan")
+    )
     table = await search(client, "nodes", explain=1)
     capacity = table["summary"]["capacity"]
     assert [capacity[field] for field in ("total", "allocated", "starting", "unreachable")] == [7, 2, 1, 0]
@@ -94,8 +100,8 @@ async def test_allocation_is_separate_from_utilization(client: httpx.AsyncClient
 
 
 async def test_an_unreachable_node_has_no_allocation(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.tick(60_000)
-    replica.run(RecordHeartbeats((Beat("node-10", 1),)))
+    replica.advance_time(60_000)
+    replica.commit_commands(RecordHeartbeats((Beat("node-10", 1),)))
     table = await search(client, "nodes", state="unreachable")
     assert [(row["allocated"], row["utilization"]) for row in table["rows"]] == [(0, None), (0, None)]
     assert set(table["summary"]["unreachable"]) == {"gpu-1", "node-2"}
@@ -105,13 +111,13 @@ async def test_an_unreachable_node_has_no_allocation(client: httpx.AsyncClient, 
 async def test_a_node_that_has_left_is_not_capacity(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     facts = PeerFacts(cpu_slots=8, gpus=(Gpu("gpu", "NVIDIA L4", 1 << 34),), feature_level=4)
     for peer in list(replica.live_state().peers.values()):
-        replica.run(JoinPeer(peer.peer, peer.incarnation, peer.boot_id, "follower", "", facts))
-    replica.run(RaiseFeatureLevel(4), JoinEphemeralPeer("spot", 1, "boot", "follower", "", facts))
+        replica.commit_commands(JoinPeer(peer.peer, peer.incarnation, peer.boot_id, "follower", "", facts))
+    replica.commit_commands(RaiseFeatureLevel(4), JoinEphemeralPeer("spot", 1, "boot", "follower", "", facts))
     assert await names(client, "nodes", text="ephemeral") == ["spot"]
-    replica.run(LeavePeer("node-10", 1, "maintenance"))
+    replica.commit_commands(LeavePeer("node-10", 1, "maintenance"))
     for _ in range(40):
-        replica.tick(5_000)
-        replica.run(RecordHeartbeats((Beat("node-2", 1),)))
+        replica.advance_time(5_000)
+        replica.commit_commands(RecordHeartbeats((Beat("node-2", 1),)))
     table = await search(client, "nodes", state="left")
     assert [row["node_id"] for row in table["rows"]] == ["node-10", "spot"]
     assert [table["summary"]["capacity"][field] for field in ("total", "unreachable")] == [2, 1], "gpu-1 is unreachable"

@@ -48,7 +48,7 @@ async def test_without_a_leader_voters_report_which_peers_are_reachable(
         replica.status(), node_id="c", role="voter", leader_id=None, voters_heard=("c",), contact_age_ms=12_000
     )
     role = "voter" if asked == "c" else "follower"
-    replica.pretend(node_id=asked, role=role, leader_id=None, voters_heard=("c",), contact_age_ms=12_000)
+    replica.override_status(node_id=asked, role=role, leader_id=None, voters_heard=("c",), contact_age_ms=12_000)
     ask(services, {"c": alone} if asked != "c" else {})
     found = await listed(client)
     assert [(row.node_id, row.state) for row in found.voters] == [("a", "silent"), ("b", "silent"), ("c", "answers")]
@@ -61,7 +61,7 @@ async def test_without_a_leader_voters_report_which_peers_are_reachable(
 async def test_voter_reachable_only_on_its_raft_port_counts_as_reachable(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
-    replica.pretend(role="voter", leader_id=None, voters_heard=("a", "b"), contact_age_ms=NEVER_MS)
+    replica.override_status(role="voter", leader_id=None, voters_heard=("a", "b"), contact_age_ms=NEVER_MS)
     ask(services, {})
     found = await listed(client)
     assert [row.state for row in found.voters] == ["answers", "heard", "silent"]
@@ -74,7 +74,7 @@ async def test_a_node_that_is_cut_off_from_the_leader_finds_it_by_asking(
     client: httpx.AsyncClient, services: Services, replica: MemoryReplica
 ) -> None:
     leader = replace(replica.status(), node_id="b", role="leader", leader_id="b")
-    replica.pretend(node_id="f1", role="follower", leader_id=None)
+    replica.override_status(node_id="f1", role="follower", leader_id=None)
     rows = [VoterRow("b", "10.0.0.2:8771", URLS["b"], "5f1c", "leader", "voter", 9, 0, 0)]
     ask(services, {"b": leader}, VoterList(rows, 3, "b"))
     assert await listed(client) == VoterList(rows, 3, "b")

@@ -67,9 +67,9 @@ async def test_a_call_that_lost_its_leader_between_two_entries_does_not_say_that
     error: type[ReplicaError], client: httpx.AsyncClient, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def only_once(commands: Sequence[bytes], *, timeout_s: float = 10.0) -> CommittedProposal:
-        if replica.refusing is not None:
-            raise replica.refusing
-        replica.refusing = error("not now")
+        if replica.proposal_error is not None:
+            raise replica.proposal_error
+        replica.proposal_error = error("not now")
         return replica.commit(commands)
 
     items = [{"work_type": "export", "work_id": f"two-entries-{n}"} for n in range(501)]
@@ -81,7 +81,7 @@ async def test_a_call_that_lost_its_leader_between_two_entries_does_not_say_that
     # If nothing was committed, the response reports that nothing changed.
     answer = await client.post("/work/add", json=items)
     assert answer.json()["code"] == problems.REPLICA_CODES[error]
-    replica.refusing = None
+    replica.proposal_error = None
     again = (await client.post("/work/add", json=items)).json()
     assert [again["results"][n].get("repeat", False) for n in (0, 499, 500)] == [True, True, False]
 
@@ -302,7 +302,7 @@ async def test_a_request_id_is_forgotten_after_ten_minutes_of_the_cluster_clock(
     await client.post("/work/retry", json={"work_id": "sp-9"}, headers={"Request-Id": "r-1"})
     (row,) = replica.machine.state.requests.values()
     assert row.expires_at_ms == 600_000
-    replica.tick(600_001)
+    replica.advance_time(600_001)
     assert not replica.machine.state.requests
 
 
@@ -363,7 +363,7 @@ async def test_an_item_shows_its_attempts_newest_first(client: httpx.AsyncClient
         claimed = (await client.post("/work/claim", json=claim)).json()
         grant = next(item for item in claimed["items"] if item["work"] == "sp-9")
         await client.post("/work/release", json={"job": grant["job"], "fence": grant["fence"], "reason": "x"})
-        replica.tick(700_000)
+        replica.advance_time(700_000)
     shown = (await client.get("/work/sp-9")).json()
     assert [job["job"] for job in shown["jobs"]] == ["sp-9.3", "sp-9.2", "sp-9.1"]
 
@@ -373,7 +373,7 @@ async def test_a_job_shows_how_often_its_program_was_started_again(
 ) -> None:
     job = replica.machine.state.jobs["sp-0.1"]
     assert "restarts" not in (await client.get("/jobs/sp-0.1")).json()["job"]
-    replica.run(RestartJob(job.job, job.fence, 2, "cuda", "CUDA error: lost"))
+    replica.commit_commands(RestartJob(job.job, job.fence, 2, "cuda", "CUDA error: lost"))
     shown = (await client.get("/jobs/sp-0.1")).json()["job"]["restarts"]
     assert (shown["count"], shown["error_class"], shown["error"]) == (2, "cuda", "CUDA error: lost")
     why = (await client.get("/work/sp-0")).json()["why"]["sentence"]
@@ -456,12 +456,14 @@ async def test_an_input_is_a_digest_or_what_another_item_makes(
 async def test_a_program_that_asks_for_a_model_gets_the_champion_unless_one_is_named(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
-    replica.run(change_setting("template/play", Template(argv=("p", "--model={each:model}"))))
-    _, (grant,) = replica.run(add_work("t", "training", template=""), claim_work("c", work_types=("training",)))
-    replica.run(CompleteJob("t.1", grant["fence"], outputs=(model_file("m"),)))
+    replica.commit_commands(change_setting("template/play", Template(argv=("p", "--model={each:model}"))))
+    _, (grant,) = replica.commit_commands(
+        add_work("t", "training", template=""), claim_work("c", work_types=("training",))
+    )
+    replica.commit_commands(CompleteJob("t.1", grant["fence"], outputs=(model_file("m"),)))
     wanted = {"work_type": "selfplay", "config": CONFIG, "template": "play"}
     await client.post("/work/add", json={**wanted, "work_id": "early"})
-    replica.run(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    replica.commit_commands(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     assert (await client.post("/work/add", json={**wanted, "work_id": "early"})).json()["repeat"]
     await client.post("/work/add", json={**wanted, "work_id": "late"})
     await client.post("/work/add", json={**wanted, "work_id": "own", "params": {"model": "random"}})
@@ -484,7 +486,7 @@ PLAY = Template(argv=("p", "--games={games}", "--engine={engine}", "{seed}"), de
     ],
 )
 async def test_an_item_that_does_not_fit_its_template_is_refused_with_the_names_that_do(client, replica, params, words):
-    replica.run(change_setting("template/play", PLAY))
+    replica.commit_commands(change_setting("template/play", PLAY))
     wanted = {"work_type": "selfplay", "work_id": "w", "template": "play", "params": params}
     answer = await client.post("/work/add", json=wanted)
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
@@ -501,7 +503,7 @@ async def test_an_item_that_does_not_fit_its_template_is_refused_with_the_names_
 
 
 async def test_parameters_that_a_program_reads_from_its_item_are_taken_and_told(client, replica):
-    replica.run(
+    replica.commit_commands(
         change_setting("template/play", PLAY),
         change_setting("config/hex8_2p", HEX8),
     )
@@ -513,7 +515,7 @@ async def test_parameters_that_a_program_reads_from_its_item_are_taken_and_told(
 
 
 async def test_misspelled_work_type_gets_suggestions_but_custom_type_does_not(client, replica):
-    replica.run(change_setting("config/hex8_2p", HEX8))
+    replica.commit_commands(change_setting("config/hex8_2p", HEX8))
     for work_type, misspelled in (("selfpaly", True), ("colour-survey", False)):
         wanted = {"work_type": work_type, "config": "hex8_2p"}
         said = (await client.post("/work/add", json=wanted)).json()["note"]
@@ -521,7 +523,7 @@ async def test_misspelled_work_type_gets_suggestions_but_custom_type_does_not(cl
 
 
 async def test_misspelled_parameter_gets_a_suggestion(client, replica):
-    replica.run(change_setting("template/play", PLAY))
+    replica.commit_commands(change_setting("template/play", PLAY))
     wanted = {"work_type": "x", "template": "play", "params": {"games": 5, "Engin": "policy"}}
     for body in (wanted, [wanted, wanted]):
         answer = (await client.post("/work/add", json=body)).json()
@@ -530,8 +532,8 @@ async def test_misspelled_parameter_gets_a_suggestion(client, replica):
 
 
 async def test_resubmitting_an_item_is_idempotent_after_a_template_change(client, replica):
-    replica.run(change_setting("template/play", Template(argv=("p",))))
+    replica.commit_commands(change_setting("template/play", Template(argv=("p",))))
     wanted = {"work_type": "x", "work_id": "w", "template": "play"}
     await client.post("/work/add", json=wanted)
-    replica.run(change_setting("template/play", PLAY))
+    replica.commit_commands(change_setting("template/play", PLAY))
     assert (await client.post("/work/add", json=wanted)).json()["repeat"]

@@ -66,18 +66,20 @@ def store(server: tuple[Services, str]) -> BlobStore:
 @pytest.fixture
 def digests(voter: FakeVoter, store: BlobStore) -> dict[str, str]:
     """Give the cluster models, code and games; return their digests by name, which is also their content."""
-    voter.run(RaiseFeatureLevel(3), define_template(), define_game_config())
+    voter.commit_commands(RaiseFeatureLevel(3), define_template(), define_game_config())
     kinds = dict.fromkeys(("kept", "old", "previous", "champion", "candidate"), "model")
     kinds |= dict.fromkeys(("old code", "previous code", "code"), "project") | {"games": "games"}
     digests = {name: store.add(name.encode()) for name in kinds}
-    voter.run(*(RegisterArtifact(digests[name], len(name), kind, CONFIG, "a") for name, kind in kinds.items()))
+    voter.commit_commands(
+        *(RegisterArtifact(digests[name], len(name), kind, CONFIG, "a") for name, kind in kinds.items())
+    )
     champion = ""
     for name in ("kept", "old", "previous", "champion"):
-        voter.run(PromoteModel(CONFIG, digests[name], champion, Evidence(kind="operator", note="by hand")))
+        voter.commit_commands(PromoteModel(CONFIG, digests[name], champion, Evidence(kind="operator", note="by hand")))
         champion = digests[name]
     versions = tuple(ProjectVersion(digests[name]) for name, kind in kinds.items() if kind == "project")
     project = ProjectVersions(versions, digests["code"], before=digests["previous code"])
-    voter.run(KeepModel(digests["kept"], keep=True), change_setting("project/othello", project))
+    voter.commit_commands(KeepModel(digests["kept"], keep=True), change_setting("project/othello", project))
     return digests
 
 
@@ -110,18 +112,18 @@ def test_restore_brings_back_the_files_that_training_needs(
 def test_restore_brings_back_the_training_state_to_continue_and_that_of_the_champion(
     cli: Any, voter: FakeVoter, store: BlobStore, file: Path, tmp_path: Path, is_newest_removed: bool
 ) -> None:
-    voter.run(RaiseFeatureLevel(4), define_template(), define_game_config())
+    voter.commit_commands(RaiseFeatureLevel(4), define_template(), define_game_config())
     digests = {}
     for run in ("champion", "old", "previous", "newest"):
         kinds = {run: "model", f"{run} state": TRAINING_STATE}
         digests |= {name: store.add(name.encode()) for name in kinds}
-        voter.run(add_claimable_work(run, "training"), claim_work(run, "a"))
+        voter.commit_commands(add_claimable_work(run, "training"), claim_work(run, "a"))
         job = voter.machine.state.jobs[f"{run}.1"]
         outputs = tuple(Output(kind, digests[name], len(name), kind) for name, kind in kinds.items())
-        voter.run(CompleteJob(job.job, job.fence, outputs=outputs))
-    voter.run(PromoteModel(CONFIG, digests["champion"], "", Evidence(kind="operator", note="by hand")))
+        voter.commit_commands(CompleteJob(job.job, job.fence, outputs=outputs))
+    voter.commit_commands(PromoteModel(CONFIG, digests["champion"], "", Evidence(kind="operator", note="by hand")))
     if is_newest_removed:
-        voter.run(RemoveArtifacts(reason="diverged", digests=(digests["newest state"],)))
+        voter.commit_commands(RemoveArtifacts(reason="diverged", digests=(digests["newest state"],)))
     continued = "previous" if is_newest_removed else "newest"
 
     cli("backup", str(file), "--with-files")
@@ -231,7 +233,7 @@ def test_a_restore_that_fills_the_disk_leaves_no_voter_and_can_be_repeated(
 def test_files_are_streamed(cli: Any, voter: FakeVoter, store: BlobStore, file: Path) -> None:
     size_bytes = 64 << 20
     digest = store.add(bytes(size_bytes))
-    voter.run(RegisterArtifact(digest, size_bytes, "model", CONFIG, "a"))
+    voter.commit_commands(RegisterArtifact(digest, size_bytes, "model", CONFIG, "a"))
     cli("backup", str(file))  # loads the modules
     tracemalloc.start()
     try:

@@ -15,7 +15,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.protocol.problems import Problem
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions, raises_with
 
 GAME = "connect4_2p"
@@ -36,7 +36,7 @@ def fleet() -> Fleet:
 def url(fleet: Fleet, tmp_path: Path) -> Iterator[str]:
     voter = FakeVoter("a", tmp_path)
     voter.adopt(fleet.machine)
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield url
 
 

@@ -16,7 +16,7 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 HEX = ("--openspiel", "hex( board_size = 3 )")
 
@@ -24,8 +24,8 @@ HEX = ("--openspiel", "hex( board_size = 3 )")
 @pytest.mark.parametrize("options", [(), ("--gpu", "--blocks", "0")])
 def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, options: tuple[str, ...]) -> None:
     voter = FakeVoter("a", tmp_path)
-    voter.run(RaiseFeatureLevel(3))
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url, Client(url) as client:
+    voter.commit_commands(RaiseFeatureLevel(3))
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url, Client(url) as client:
 
         def create(*words: str, code: int = 0) -> str:
             result = CliRunner().invoke(app, ["games", "create", *words, *options], env={"RINGRIFT_API": url})
@@ -38,7 +38,7 @@ def test_a_game_is_created_once_and_bad_input_changes_nothing(tmp_path: Path, op
         at_level_3 = settings()
         create("hex3", *HEX, code=EXIT_REFUSED)
         assert settings() == at_level_3
-        voter.run(RaiseFeatureLevel(4))
+        voter.commit_commands(RaiseFeatureLevel(4))
         before = settings()
         assert "chance" in create("dice", "--openspiel", "backgammon", code=EXIT_USAGE)
         for name in ("hex.3", "hex 3", "h" * 33):

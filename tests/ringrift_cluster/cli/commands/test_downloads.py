@@ -36,14 +36,16 @@ class Worker:
             (self.folder / "upload").write_bytes(content)
             self.client.upload(self.folder / "upload", kind=kind, config=CONFIG)
             outputs.append(Output(name, hashlib.sha256(content).hexdigest(), len(content), kind, {"games": 1}))
-        self.voter.run(AddWork(work, "other", CONFIG, gauntlet=test), ClaimWork(work, "gpu-1", work_types=("other",)))
+        self.voter.commit_commands(
+            AddWork(work, "other", CONFIG, gauntlet=test), ClaimWork(work, "gpu-1", work_types=("other",))
+        )
         fence = self.voter.machine.state.jobs[f"{work}.1"].fence
-        self.voter.run(CompleteJob(f"{work}.1", fence, {}, {}, tuple(outputs)))
+        self.voter.commit_commands(CompleteJob(f"{work}.1", fence, {}, {}, tuple(outputs)))
 
 
 @pytest.fixture
 def worker(voter: FakeVoter, url: str, tmp_path: Path) -> Iterator[Worker]:
-    voter.run(UPGRADED, RaiseFeatureLevel(4))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(4))
     with Client(url) as client:
         yield Worker(voter, client, tmp_path)
 
@@ -76,7 +78,9 @@ def test_outputs_of_an_item_are_downloaded_together_or_by_name(cli: Any, worker:
         cli("work", "get", "item", *words, code=2)
     assert contents(here) == expected
 
-    worker.voter.run(RemoveArtifacts("a test", (hashlib.sha256(b"a").hexdigest(),)), AddWork("waits", "other"))
+    worker.voter.commit_commands(
+        RemoveArtifacts("a test", (hashlib.sha256(b"a").hexdigest(),)), AddWork("waits", "other")
+    )
     assert "plots/a.txt" in cli("work", "get", "item", "--out", "rest", code=5)
     assert set(contents(here / "rest")) == {"b.txt", "net/w.bin"}
     cli("work", "get", "waits", code=5)

@@ -14,7 +14,7 @@ from ringrift_cluster.cli.app import app
 from statemachine.commands.artifacts import AddGames, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 
 GAME = tuple(Position((text,), "text") for text in ("...", "x..", "xo."))
@@ -22,7 +22,7 @@ GAME = tuple(Position((text,), "text") for text in ("...", "x..", "xo."))
 
 def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
     voter = FakeVoter("a", tmp_path)
-    voter.run(*(RegisterArtifact(digit * 64, 9, "games", "hex8_2p", "a", {"games": 2}) for digit in "12"))
+    voter.commit_commands(*(RegisterArtifact(digit * 64, 9, "games", "hex8_2p", "a", {"games": 2}) for digit in "12"))
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     asked = []
 
@@ -31,7 +31,7 @@ def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
         return (replace(GAME[0], ply=10), *GAME[1:]) if (digest[0], number) == ("2", 1) else GAME
 
     services.files.read_game = read_game
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
 
         def show(*words: str, code: int = 0) -> str:
             done = CliRunner().invoke(app, ["games", "show", *words], env={"RINGRIFT_API": url})
@@ -53,9 +53,11 @@ def test_files_are_listed_and_removed_by_name_or_digest_and_a_wrong_name_changes
     voter = FakeVoter("a", tmp_path)
     first, second, third, other, upload = "a" * 64, "a" * 63 + "b", "c" * 64, "d" * 64, "e" * 64
     names = {first: "old.db", second: "twice.db", third: "twice.db"}
-    voter.run(RaiseFeatureLevel(4), *(AddGames(digest, 9, "hex8_2p", "a", 2, name) for digest, name in names.items()))
-    voter.run(AddGames(other, 9, "hex8_3p", "a", 2), RegisterArtifact(upload, 9, "input", "hex8_2p", "a"))
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    voter.commit_commands(
+        RaiseFeatureLevel(4), *(AddGames(digest, 9, "hex8_2p", "a", 2, name) for digest, name in names.items())
+    )
+    voter.commit_commands(AddGames(other, 9, "hex8_3p", "a", 2), RegisterArtifact(upload, 9, "input", "hex8_2p", "a"))
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
 
         def run(*words: str, code: int = 0) -> str:
             done = CliRunner().invoke(app, words, env={"RINGRIFT_API": url})

@@ -12,7 +12,7 @@ from executors.tracking.tensorboard import ScalarPoint
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 from tests.support.training_jobs import add_losses, begin_training, work_of
 
@@ -21,15 +21,15 @@ CONFIG = "hex8_2p"
 
 def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
     voter = FakeVoter("a", tmp_path)
-    voter.run(begin_training(voter.run, CONFIG, 1, "a"))
-    begin_training(voter.run, CONFIG, 2, "a")
+    voter.commit_commands(begin_training(voter.commit_commands, CONFIG, 1, "a"))
+    begin_training(voter.commit_commands, CONFIG, 2, "a")
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     told = [
         ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0}),
         ScalarPoint(9, 1e9 + 60, {"policy_loss": float("nan")}),
     ]
     add_losses(services.files.logs.data_dir, CONFIG, 2, told)
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
 
         def losses(*words: str, code: int = 0) -> str:
             done = CliRunner().invoke(app, ["losses", *words], env={"RINGRIFT_API": url, "COLUMNS": "200"})

@@ -39,14 +39,16 @@ def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, vote
     model = Output("m.pt", "ab" * 32, 5, "model")
     games = Output("g.txt", "cd" * 32, 5, "games", {"games": 1_200})
     first, then = "c" * 40, f"{'d' * 40}-dirty"
-    voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     for work, kind, inputs, made, commit in (
         ("s", "selfplay", (), games, first),
         ("t", "training", (Input("games-0", games.digest),), model, then),
     ):
-        voter.run(AddWork(work, kind, "hex8_2p", inputs=inputs), ClaimWork(f"c-{work}", "gpu-1", work_types=(kind,)))
+        voter.commit_commands(
+            AddWork(work, kind, "hex8_2p", inputs=inputs), ClaimWork(f"c-{work}", "gpu-1", work_types=(kind,))
+        )
         fence = voter.machine.state.jobs[f"{work}.1"].fence
-        voter.run(CompleteJob(f"{work}.1", fence, {"games": 1_200}, {"commit": commit}, (made,)))
+        voter.commit_commands(CompleteJob(f"{work}.1", fence, {"games": 1_200}, {"commit": commit}, (made,)))
     said = cli("models", "show", "g1")
     assert mentions(said, "hex8_2p g1 candidate 1,200 cccccccccccc dddddddddddd")
     assert json.loads(cli("models", "show", "hex8_2p", "g1", "--json"))["derivation"]["window"]["games"] == 1_200
@@ -60,7 +62,7 @@ def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, vote
     cli("models", "reproduce", "g1")
     (name,) = set(voter.machine.state.work) - before
     assert mentions(cli("work", "show", name), "g1")
-    voter.run(CancelWork(name), ForgetArtifact(games.digest))
+    voter.commit_commands(CancelWork(name), ForgetArtifact(games.digest))
     assert "games-0" in cli("models", "reproduce", "g1", code=1)
 
 
@@ -83,7 +85,7 @@ def test_games_that_a_team_has_count_for_the_training_of_their_config(
     assert "hex8_2p" in cli(*words, code=5)
     cli("settings", "seed", "fleet")
     assert mentions(cli(*words, code=1), "3 2")
-    voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     said = cli(*words)
     assert re.search(r"old.jsonl +2 .*\b1\b", said)
     assert re.search(r"odd +0 .*--games", said)

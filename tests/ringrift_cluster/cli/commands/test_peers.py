@@ -102,7 +102,7 @@ def test_a_drain_that_is_watched_returns_when_the_node_is_empty_and_it_can_be_re
     assert json.loads(cli("drain", "gpu-1", "--monitor", "--json"))["running"] == 0
     refused = cli("retire", "gpu-1", code=1)
     assert mentions(refused, "gpu-1 drain suspect")
-    voter.run(LeavePeer("gpu-1", 1, "its machine was given back"))
+    voter.commit_commands(LeavePeer("gpu-1", 1, "its machine was given back"))
     cli("retire", "gpu-1", "--reason", "given back")
     assert "gpu-1" not in cli("peers")
 
@@ -135,7 +135,7 @@ def test_monitoring_fails_when_copying_stalls() -> None:
 @pytest.fixture
 def stopped(cli: Any, voter: FakeVoter) -> FakeVoter:
     """Return a cluster whose drained node gpu-1 has the only copy of a model and has just become unreachable."""
-    voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
+    voter.commit_commands(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
     for words in (("drain", "gpu-1", "--monitor"), ("retire", "gpu-1")):
         assert MODEL[:12] in cli(*words, code=1)
     cli("retire", "gpu-1", "--force", code=1)
@@ -151,13 +151,13 @@ def test_force_retires_a_node_with_a_last_copy(cli: Any, stopped: FakeVoter) -> 
 
 
 def test_a_dead_node_is_retired_without_force(cli: Any, stopped: FakeVoter) -> None:
-    stopped.run(LeavePeer("gpu-1", 1))
+    stopped.commit_commands(LeavePeer("gpu-1", 1))
     cli("retire", "gpu-1")
     assert "gpu-1" not in stopped.machine.state.peers
 
 
 def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: FakeVoter) -> None:
-    stopped.run(JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts()), AddHolder(MODEL, "b"))
+    stopped.commit_commands(JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts()), AddHolder(MODEL, "b"))
     cli("retire", "gpu-1")
     assert stopped.machine.state.artifacts[MODEL].holders == ("b",)
 

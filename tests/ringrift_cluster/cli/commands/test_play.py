@@ -18,7 +18,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from tests.executors import sticks
 from tests.ringrift_cluster.api.conftest import CONFIG, orders, replica, services, works_here  # noqa: F401 - fixtures
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 
 
@@ -32,7 +32,7 @@ def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]: 
         return await asyncio.to_thread(program.play_model_moves, moves, player)
 
     services.files.play = play
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
         yield url
     program.close()
     program.wait_for_exit()

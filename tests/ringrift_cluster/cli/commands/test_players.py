@@ -55,7 +55,7 @@ summary = 'wins (?P<wins>\\d+) draws (?P<draws>\\d+) losses (?P<losses>\\d+)'
 def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voter: FakeVoter) -> Path:
     """A checkout with the branches `base` and `patch`, and a cluster at feature level 4."""
     facts = PeerFacts(cpu_slots=4, feature_level=4)
-    voter.run(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
+    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
     root = tmp_path / "engine"
     write(root, manifest.FILE, text=MANIFEST)
     git(root, "init", "-q")

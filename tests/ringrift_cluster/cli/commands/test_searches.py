@@ -21,7 +21,7 @@ def test_the_value_of_a_candidate_is_read_as_people_write_it(
     written: str, told: str, cli: Any, voter: FakeVoter
 ) -> None:
     cli("search", "start", "--space", "x=\u22121..1_000", "--id", "s0")
-    voter.run(BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""))
+    voter.commit_commands(BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""))
     cli("search", "report", "s0", "1", "0", written)
     assert voter.live_state().searches["s0"].values[0] == told
 

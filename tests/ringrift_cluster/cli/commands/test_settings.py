@@ -43,7 +43,7 @@ def test_true_and_false_are_read_in_any_letter_case(cli: Any) -> None:
 
 def test_scaling_that_is_off_names_a_command_that_turns_it_on(cli: Any, voter: FakeVoter) -> None:
     (command,) = re.findall("`ringrift-node (.*?)`", DISABLED_MESSAGE)
-    voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli(*command.split())
     assert '"enabled": true' in cli("settings", "get", "autoscaling")
 
@@ -92,7 +92,7 @@ def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, 
     assert mentions(shown, "2 3 gpu-1")
     assert "ringrift-node feature-level 3" not in shown
     assert "gpu-1" in cli("feature-level", "3", code=1)
-    voter.run(UPGRADED)
+    voter.commit_commands(UPGRADED)
     for level in range(3, SUPPORTED_FEATURE_LEVEL + 1):
         assert f"ringrift-node feature-level {level}" in cli("feature-level")
         cli("feature-level", str(level))
@@ -100,7 +100,7 @@ def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, 
 
 
 def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: FakeVoter) -> None:
-    voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli("settings", "set", "controller/population", '{"enabled": false}')
     cli("settings", "set", "template/probe", '{"argv": ["probe"]}')
     cli("settings", "remove", "controller/population")
@@ -124,7 +124,7 @@ def test_a_price_can_be_set_for_a_node_that_is_not_in_the_inventory(cli: Any, vo
         machine = json.loads(cli("settings", "show", "machine/gpu-1", "--json"))["value"]
         return float(machine["price_per_hour"]) * 100 if "price_per_hour" in machine else machine["cents"]
 
-    voter.run(UPGRADED, RaiseFeatureLevel(3))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(3))
     assert price_after("cents=200") == 200
     assert "4" in cli("settings", "change", "machine/gpu-1", "cents=38.5", code=1)
     cli("feature-level", "4")
@@ -142,7 +142,7 @@ def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
         sent.append(value)
         return change_setting(client, name, value, **options)
 
-    voter.run(UPGRADED, RaiseFeatureLevel(3))
+    voter.commit_commands(UPGRADED, RaiseFeatureLevel(3))
     monkeypatch.setattr(Client, "change_setting", record)
     cli("settings", "change", "machine/gpu-1", "price_per_hour=0.38")
     cli("settings", "change", "machine/gpu-1", "cents=cheap", code=2)
@@ -151,10 +151,12 @@ def test_whole_cents_are_sent_in_the_form_of_feature_level_3(
 
 def test_the_cost_of_a_work_item_has_the_currency_of_the_bill(cli: Any, voter: FakeVoter) -> None:
     facts = replace(UPGRADED.facts, cpu_slots=1, gpus=(Gpu("GPU-0", memory_bytes=1 << 34),))
-    voter.run(replace(UPGRADED, facts=facts), RaiseFeatureLevel(4))
+    voter.commit_commands(replace(UPGRADED, facts=facts), RaiseFeatureLevel(4))
     cli("settings", "change", "billing", "currency=EUR")
     cli("settings", "change", "machine/gpu-1", "price_per_hour=3600")
-    voter.run(ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1)))
-    voter.run(PlaceWork("w", "gpu-1", 2, gpus=("GPU-0",)))
+    voter.commit_commands(
+        ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1))
+    )
+    voter.commit_commands(PlaceWork("w", "gpu-1", 2, gpus=("GPU-0",)))
     voter.pass_time(2)
     assert "2.00 EUR" in cli("work", "show", "w")

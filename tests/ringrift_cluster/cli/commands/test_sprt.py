@@ -30,14 +30,14 @@ START = ("abtest", "start", CONFIG, "heuristic", "random", "--id", "t")
 @pytest.fixture(autouse=True)
 def _seeded(cli: Any, voter: FakeVoter) -> None:
     facts = PeerFacts(cpu_slots=4, feature_level=4)
-    voter.run(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
+    voter.commit_commands(JoinPeer("gpu-1", 2, "boot", "follower", "http://127.0.0.1:1", facts), RaiseFeatureLevel(4))
     cli("settings", "seed", "demo")
 
 
 def complete(voter: FakeVoter, item: AddWork, **result: Any) -> None:
-    voter.run(item, ClaimWork(f"claim-{item.work}", "worker", (item.work_type,)))
+    voter.commit_commands(item, ClaimWork(f"claim-{item.work}", "worker", (item.work_type,)))
     job = voter.machine.state.jobs[f"{item.work}.1"]
-    voter.run(CompleteJob(job.job, job.fence, **result))
+    voter.commit_commands(CompleteJob(job.job, job.fence, **result))
 
 
 def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter: FakeVoter, url: str) -> None:
@@ -46,7 +46,7 @@ def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter
         build_pair_result("heuristic", "random", wins=2, draws=1),
         build_pair_result("random", "heuristic", wins=1),
     ] * 125
-    voter.run(
+    voter.commit_commands(
         *(RecordPlanGames(f"m{n}", "t", "test", result) for n, result in enumerate(results)), VoidMatch("m0", "bad")
     )
     test = json.loads(cli("abtest", "show", "t", "--json"))
@@ -67,8 +67,8 @@ def test_a_one_sided_test_shows_its_llr_history_bounds_and_pairs(cli: Any, voter
 )
 def test_a_perfect_score_decides_a_test_without_an_elo_figure(cli, voter, wins, losses, winner, decision) -> None:
     cli(*START, "--sprt", "[0, 20]")
-    voter.run(RecordPlanGames("m", "t", "test", build_pair_result("heuristic", "random", wins, losses)))
-    voter.run(*advance_match_plans(voter.machine.state))
+    voter.commit_commands(RecordPlanGames("m", "t", "test", build_pair_result("heuristic", "random", wins, losses)))
+    voter.commit_commands(*advance_match_plans(voter.machine.state))
     test = json.loads(cli("abtest", "show", "--json"))
     assert (test["status"], test["winner"], test["verdict"][:2]) == ("completed", winner, decision)
     assert "2000" not in cli("abtest", "show") + cli("abtest", "list")
@@ -92,7 +92,7 @@ def test_invalid_sprt_options_start_nothing(cli: Any, voter: FakeVoter) -> None:
 def test_a_gauntlet_shows_its_history_and_can_be_cancelled(cli: Any, voter: FakeVoter, url: str) -> None:
     model = digest_of("new")
     complete(voter, AddWork("train", "training", CONFIG), outputs=(model_file("new"),))
-    voter.run(StartGauntlet("gate", CONFIG, model, "random"))
+    voter.commit_commands(StartGauntlet("gate", CONFIG, model, "random"))
     for name, opponent, wins, losses in (("e0", "random", 100, 0), ("e1", "heuristic", 3, 3), ("e2", "random", 99, 1)):
         result = MatchResult(f"{model}@policy-only", opponent, (Tally(1, 1, wins, losses, 0),), (losses, 0, wins))
         complete(voter, AddWork(name, "evaluation", CONFIG, gauntlet="gate"), match=result)
@@ -117,7 +117,7 @@ def test_clamped_elo_values_are_printed_as_open_intervals() -> None:
 def test_a_search_takes_names_with_spaces_and_shows_its_estimate(cli: Any, voter: FakeVoter) -> None:
     cli("settings", "set", "template/probe", '{"argv": ["probe", "{Skill Level}"]}')
     cli("search", "start", "--space", "Skill Level=0..20,integer", "--template", "probe", "--measure", "x", "--id", "s")
-    voter.run(
+    voter.commit_commands(
         BeginGeneration("s", 1, (("7",),), ""), TellCandidate("s", 1, 0, "1"), ConfirmSearch("s", ("2", "3", "4"))
     )
     search = json.loads(cli("search", "show", "--json"))

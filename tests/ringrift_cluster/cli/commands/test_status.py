@@ -125,24 +125,26 @@ def test_leader_and_voters_exit_with_3_without_a_leader(cli: Any, url: str, monk
 
 def test_a_gpu_whose_job_has_not_started_is_allocated_but_not_busy(cli: Any, voter: FakeVoter) -> None:
     facts = PeerFacts(cpu_slots=4, gpus=(Gpu("GPU-1", memory_bytes=2**34),))
-    voter.run(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", facts))
-    voter.run(ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1)))
-    voter.run(PlaceWork("w", "gpu-2", 1, gpus=("GPU-1",)))
+    voter.commit_commands(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", facts))
+    voter.commit_commands(
+        ChangeSetting("template/t", '{"argv":["true"]}'), AddWork("w", "t", template="t", needs=Needs(gpus=1))
+    )
+    voter.commit_commands(PlaceWork("w", "gpu-2", 1, gpus=("GPU-1",)))
     lines = cli("status").splitlines()
     assert any("0 running, 1 starting" in line for line in lines)
     assert any(mentions(line, "1 allocated 2 utilization 0") for line in lines)
 
 
 def test_status_names_silent_nodes_and_since_when(cli: Any, voter: FakeVoter) -> None:
-    voter.run(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", PeerFacts()))
-    voter.run(LeavePeer("gpu-2", 1, "its machine was given back"))
+    voter.commit_commands(JoinPeer("gpu-2", 1, "boot", "follower", "http://gpu-2:8770", PeerFacts()))
+    voter.commit_commands(LeavePeer("gpu-2", 1, "its machine was given back"))
     assert "why gpu-1" not in cli("status")
     voter.pass_time(360)
     said = cli("status")
     assert any(mentions(line, "! gpu-1 6 min why") for line in said.splitlines())
     assert "gpu-2" not in said
     for n in range(3, 10):
-        voter.run(JoinPeer(f"gpu-{n}", 1, "boot", "follower", f"http://gpu-{n}:8770", PeerFacts()))
+        voter.commit_commands(JoinPeer(f"gpu-{n}", 1, "boot", "follower", f"http://gpu-{n}:8770", PeerFacts()))
     voter.pass_time(60)
     assert any(mentions(line, "! 3 ringrift-node nodes") for line in cli("status").splitlines())
 
@@ -186,7 +188,7 @@ def test_why_waits_only_briefly_for_the_gpus_of_a_node(cli: Any, monkeypatch: py
 def test_the_list_of_nodes_has_the_disk_that_each_has_left_for_work(voter: FakeVoter, cli: Any) -> None:
     for name, free in (("gpu-2", 3 << 30), ("gpu-3", 0)):
         facts = PeerFacts(disk_bytes=9 << 30, disk_free_bytes=free, release="0.2.0")
-        voter.run(JoinPeer(name, 1, "boot", "follower", f"http://{name}:8770", facts))
+        voter.commit_commands(JoinPeer(name, 1, "boot", "follower", f"http://{name}:8770", facts))
     _, first, *told = cli("peers").splitlines()
     assert first.startswith("gpu-1 ")
     assert first.count(" B ") == 1, "that of its memory: it does not say how large its disk is"

@@ -17,8 +17,8 @@ from tests.support.messages import mentions
 def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: Any, voter: FakeVoter) -> None:
     cli("work", "add", "--file", "-", text='{"work_type": "selfplay", "work_id": "w1", "max_attempts": 1}')
     assert "ringrift-node logs" not in cli("work", "show", "w1")
-    voter.run(ClaimWork("c-1", "gpu-1"))
-    voter.run(FailJob("w1.1", 1, "user", "KeyError: 'board'", 1))
+    voter.commit_commands(ClaimWork("c-1", "gpu-1"))
+    voter.commit_commands(FailJob("w1.1", 1, "user", "KeyError: 'board'", 1))
     shown = cli("work", "show", "w1")
     assert shown.count("KeyError: 'board'") == 1
     assert "ringrift-node logs w1.1" in shown
@@ -26,15 +26,15 @@ def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: An
 
 def test_an_item_that_runs_says_for_how_long(cli: Any, voter: FakeVoter) -> None:
     cli("work", "add", "selfplay", "--id", "w1")
-    voter.run(ClaimWork("c-1", "gpu-1"), ReportJob("w1.1", 1, "running"))
-    voter.tick(2_000)
+    voter.commit_commands(ClaimWork("c-1", "gpu-1"), ReportJob("w1.1", 1, "running"))
+    voter.advance_time(2_000)
     assert "  2 s" in cli("work", "show", "w1")
 
 
 def test_jobs_say_how_often_their_program_was_started_again(cli: Any, voter: FakeVoter) -> None:
     cli("work", "add", "selfplay", "--id", "w1")
-    voter.run(ClaimWork("c-1", "gpu-1"))
-    voter.run(RestartJob("w1.1", 1, 2, "cuda", "CUDA error: lost"))
+    voter.commit_commands(ClaimWork("c-1", "gpu-1"))
+    voter.commit_commands(RestartJob("w1.1", 1, 2, "cuda", "CUDA error: lost"))
     shown = " ".join(cli("jobs").split())
     assert mentions(shown, "2 cuda")
 

@@ -21,7 +21,7 @@ from statemachine.commands.work import AddWork
 from statemachine.types import PeerFacts
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 NODE = "127.0.0.1:8770"
 
@@ -34,9 +34,9 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     for _ in range(4):
         fleet.turn()
     voter.adopt(fleet.machine)
-    voter.run(AddWork("sp-1", "export"), JoinPeer(NODE, 1, "boot", "follower", "http://a", PeerFacts()))
-    voter.run(StartBranches((BranchSpec("hex8_3p.slow", "hex8_3p", "slow", {"weight": "5"}, anew=True),)))
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
+    voter.commit_commands(AddWork("sp-1", "export"), JoinPeer(NODE, 1, "boot", "follower", "http://a", PeerFacts()))
+    voter.commit_commands(StartBranches((BranchSpec("hex8_3p.slow", "hex8_3p", "slow", {"weight": "5"}, anew=True),)))
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
         yield found
 
 

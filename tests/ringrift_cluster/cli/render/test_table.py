@@ -22,7 +22,7 @@ from statemachine.commands.searches import BeginGeneration
 from statemachine.types import MatchResult, Tally, is_valid_id
 from tests.ringrift_cluster.cli.test_commands import CALLS
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.populated_state import NODES, gpus, populated
 
 #: Substitutions for the arguments of CALLS in this cluster.
@@ -56,12 +56,12 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     voter = FakeVoter("a", home)
     voter.adopt(populated())
     (home / "hosts.yaml").write_text(HOSTS)
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
         for words in (*PREPARED, ("fleet", "import", str(home / "hosts.yaml"))):
             done = CliRunner().invoke(app, [*words], env={"RINGRIFT_API": found})
             assert done.exit_code == 0, done.output
         tally = (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=0, draws=0),)
-        voter.run(
+        voter.commit_commands(
             BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""),
             RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally)),
         )

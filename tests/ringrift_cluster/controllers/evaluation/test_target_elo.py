@@ -80,7 +80,7 @@ async def test_the_leader_fits_in_a_worker_thread_and_only_when_results_change(m
     monkeypatch.setattr(manager, "LEADER_POLL_INTERVAL_S", 0)
     replica = MemoryReplica()
     replica.machine = with_target().machine
-    replica.run(against_random("strong", 90))
+    replica.commit_commands(against_random("strong", 90))
     async with httpx.AsyncClient() as http:
         controllers = ControllerManager(replica, http=http, policies={}, monotonic_s=lambda: 0.0)
         task = asyncio.create_task(controllers.run())

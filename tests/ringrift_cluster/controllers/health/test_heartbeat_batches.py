@@ -21,7 +21,7 @@ from tests.support.memory_replica import MemoryReplica
 async def joined(*names: str) -> MemoryReplica:
     replica = MemoryReplica()
     for name in names:
-        replica.run(JoinPeer(name, 1, f"boot-{name}", "follower", f"http://{name}", PeerFacts(cpu_slots=1)))
+        replica.commit_commands(JoinPeer(name, 1, f"boot-{name}", "follower", f"http://{name}", PeerFacts(cpu_slots=1)))
     replica.proposed.clear()
     return replica
 
@@ -121,7 +121,7 @@ async def test_a_stale_heartbeat_is_dropped_and_reported() -> None:
 
 async def test_without_a_leader_nobody_is_acknowledged() -> None:
     replica = await joined("a")
-    replica.refusing = NoLeader("nobody leads")
+    replica.proposal_error = NoLeader("nobody leads")
     collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     async with running(collector):
         with pytest.raises(NoLeader):

@@ -20,13 +20,13 @@ from tests.support.memory_replica import MemoryReplica
 
 def suspected(*helpers: str) -> MemoryReplica:
     replica = MemoryReplica()
-    replica.run(JoinPeer("f", 1, "boot-f", "follower", "http://f", PeerFacts()))
+    replica.commit_commands(JoinPeer("f", 1, "boot-f", "follower", "http://f", PeerFacts()))
     while replica.machine.state.peers["f"].status is not PeerStatus.SUSPECT:
-        replica.tick(2_000)
-    replica.tick(replica.machine.state.timing.dead_after_ms // 2)
+        replica.advance_time(2_000)
+    replica.advance_time(replica.machine.state.timing.dead_after_ms // 2)
     assert replica.machine.state.peers["f"].status is PeerStatus.SUSPECT
     for name in helpers:
-        replica.run(JoinPeer(name, 1, f"boot-{name}", "follower", f"http://{name}", PeerFacts()))
+        replica.commit_commands(JoinPeer(name, 1, f"boot-{name}", "follower", f"http://{name}", PeerFacts()))
     return replica
 
 
@@ -72,7 +72,7 @@ async def test_a_suspect_that_answers_is_vouched_for() -> None:
 
 async def test_a_former_leader_does_not_vouch_for_a_suspect() -> None:
     replica = suspected()
-    await probed(replica, lambda: replica.pretend(role="voter", leader_id="b"))
+    await probed(replica, lambda: replica.override_status(role="voter", leader_id="b"))
     assert replica.machine.state.peers["f"].vouched_at_ms == 0
 
 
@@ -96,17 +96,17 @@ def test_other_peers_are_asked_each_time_and_neither_the_leader_nor_the_suspect(
         (suspect,) = suspect_probes.select_suspects_to_probe(replica.machine.state, leader="n0")
         assert len(suspect.helpers) == suspect_probes.INDIRECT_PROBERS
         seen |= {name for name, _ in suspect.helpers}
-        replica.tick(1)
+        replica.advance_time(1)
     assert seen == {f"n{number}" for number in range(1, 9)}
 
 
 def test_a_host_without_an_agent_is_not_probed_where_only_its_gateway_answers() -> None:
     replica = suspected("b")
-    replica.run(JoinPeer("h1", 1, "boot-h1", "ssh", "http://b", PeerFacts()))
+    replica.commit_commands(JoinPeer("h1", 1, "boot-h1", "ssh", "http://b", PeerFacts()))
     (suspect,) = suspect_probes.select_suspects_to_probe(replica.machine.state, leader="n0")
     assert suspect.helpers == (("b", "http://b"),)
     while replica.machine.state.peers["h1"].status is not PeerStatus.DEAD:
-        replica.tick(2_000)
+        replica.advance_time(2_000)
         assert "h1" not in {
             one.peer for one in suspect_probes.select_suspects_to_probe(replica.machine.state, leader="n0")
         }

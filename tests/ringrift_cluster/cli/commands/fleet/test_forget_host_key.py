@@ -21,7 +21,7 @@ from statemachine.settings import Machine
 from statemachine.types import VoterInfo
 from tests.support import state_machine as steps
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 WHEEL = Wheel("ringrift_cluster-9.0-py3-none-any.whl", b"")
 OLD_KEY = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
@@ -74,17 +74,19 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
 
     voter = FakeVoter("a", tmp_path / "voter")
     voters = [VoterInfo(name, f"127.0.0.1:{n}", f"http://127.0.0.1:{n + 3}") for n, name in enumerate("abc", 1)]
-    voter.run(*(steps.node(name, feature_level=4) for name in "abc"), ConfigureVoters(tuple(voters)))
-    voter.run(RaiseFeatureLevel(2), RaiseFeatureLevel(3))
+    voter.commit_commands(*(steps.node(name, feature_level=4) for name in "abc"), ConfigureVoters(tuple(voters)))
+    voter.commit_commands(RaiseFeatureLevel(2), RaiseFeatureLevel(3))
     for name in ("a", "gpu-1", "gpu-2"):
-        voter.run(steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me", host_key=OLD_KEY)))
+        voter.commit_commands(
+            steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me", host_key=OLD_KEY))
+        )
     fleet = ReinstalledFleet(voter)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path / "operator"))
     monkeypatch.setattr(SshMachineConnection, "open", fleet.open_shell)
     monkeypatch.setattr("ringrift_cluster.fleet.runner.fetch_host_key_if_unknown", fetch_unknown_key)
     monkeypatch.setattr("ringrift_cluster.fleet.workflows.install.find_or_build_wheel", lambda source: WHEEL)
-    with served(create_app(build_services(voter, {}, token="root-token-of-this-cluster"))) as url:
+    with serve_app(create_app(build_services(voter, {}, token="root-token-of-this-cluster"))) as url:
         cluster_files = OwnCluster.for_current_user()
         make_authority_files(cluster_files.certs)
         cluster_files.token.write_text("root-token-of-this-cluster")

@@ -31,7 +31,7 @@ from statemachine.settings import Machine, Rental, Rentals
 from statemachine.settings.cluster import MachineReport, MachineSize, MachineTypeRecord
 from statemachine.types import PeerFacts
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions, raises_with
 from tests.support.state_machine import change_setting
 
@@ -61,12 +61,12 @@ def fleet(tmp_path: Path, level: int) -> Iterator[Callable[..., str]]:
     voter = FakeVoter("a", tmp_path)
     facts = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=max(level, 3))
     joined = (JoinPeer(name, 1, "boot", "follower", "", facts) for name in ("gpu-1", "gpu-9"))
-    voter.run(*joined, RaiseFeatureLevel(level))
+    voter.commit_commands(*joined, RaiseFeatureLevel(level))
     if level >= 3:
-        voter.run(change_setting("rentals", LATER_RENTALS if level >= 5 else RENTALS))
+        voter.commit_commands(change_setting("rentals", LATER_RENTALS if level >= 5 else RENTALS))
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     services.scaling = lambda: ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
-    with served(create_app(services)) as url:
+    with serve_app(create_app(services)) as url:
 
         def call(*words: str, code: int = 0) -> str:
             result = CliRunner().invoke(app, ["fleet", *words], env={"RINGRIFT_API": url})

@@ -49,7 +49,7 @@ from statemachine.settings import Machine, Rented
 from statemachine.types import Scope, VoterInfo
 from tests.support import state_machine as steps
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 
 MODEL = steps.digest_of("model")
 ROOT_TOKEN = "root-token-of-this-cluster"
@@ -74,11 +74,11 @@ class Site:
             VoterInfo(name, f"127.0.0.1:{index}", f"http://127.0.0.1:{port}")
             for index, (name, port) in enumerate(self.ports.items(), 1)
         ]
-        voter.run(*(steps.node(name, feature_level=4) for name in NAMES), ConfigureVoters(tuple(voters)))
-        voter.run(*(RaiseFeatureLevel(level) for level in (2, 3)))
-        voter.run(CreateToken("node:gpu-1", Scope.NODE, hash_secret("node-secret"), "gpu-1"))
+        voter.commit_commands(*(steps.node(name, feature_level=4) for name in NAMES), ConfigureVoters(tuple(voters)))
+        voter.commit_commands(*(RaiseFeatureLevel(level) for level in (2, 3)))
+        voter.commit_commands(CreateToken("node:gpu-1", Scope.NODE, hash_secret("node-secret"), "gpu-1"))
         for name in NAMES:
-            voter.run(steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me")))
+            voter.commit_commands(steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me")))
             self.install(name)
         for name in "abc":
             issue_node_certificate(self.own.certs, name, True, ("127.0.0.1",), 10)
@@ -132,7 +132,7 @@ class LocalShell:
         if op == "ready":
             return {"ready": True}
         if op == "stop" and self.name in self.site.voter.machine.state.peers:
-            self.site.voter.run(LeavePeer(self.name, 1))
+            self.site.voter.commit_commands(LeavePeer(self.name, 1))
         try:
             response = maintenance.dispatch_request(files, op, str(self.site.folder), self.name, **fields)
         except ServiceFailed as error:
@@ -152,7 +152,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[FakeVoter
         return [VoterState(name, "voter", 0, 0, 0) for name in "abc"]
 
     voter.voter_states = voter_states  # type: ignore[method-assign]
-    with served(create_app(build_services(voter, {}, token=ROOT_TOKEN))) as url:
+    with serve_app(create_app(build_services(voter, {}, token=ROOT_TOKEN))) as url:
         yield voter, url
 
 
@@ -217,9 +217,9 @@ def test_uninstall_removes_the_node_its_token_and_its_inventory_entry(site: Site
     assert state.tokens["node:gpu-1"].ended
     assert (site.folder / "gpu-1/data").is_dir()
     # The name now belongs to another machine, whose node the purge of the old machine must not affect.
-    site.voter.run(steps.node("gpu-1", feature_level=4))
+    site.voter.commit_commands(steps.node("gpu-1", feature_level=4))
     site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1")
-    site.voter.run(steps.setting("machine/gpu-1", Machine("127.0.0.2")))
+    site.voter.commit_commands(steps.setting("machine/gpu-1", Machine("127.0.0.2")))
     site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1", "--purge")
     assert not (site.folder / "gpu-1").exists()
     assert not state.peers["gpu-1"].draining
@@ -232,9 +232,9 @@ def test_uninstall_refuses_a_voter(site: Site, options: tuple[str, ...]) -> None
 
 
 def test_uninstall_refuses_the_holder_of_a_last_copy_even_if_it_is_dead(site: Site) -> None:
-    site.voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
+    site.voter.commit_commands(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
     assert MODEL[:12] in site.refuses("uninstall", "gpu-1", "--purge")
-    site.voter.run(LeavePeer("gpu-1", 1))
+    site.voter.commit_commands(LeavePeer("gpu-1", 1))
     assert MODEL[:12] in site.refuses("uninstall", "gpu-1", "--purge")
     site.run("fleet", "uninstall", "gpu-1", "--purge", "--drain", code=1)
     assert ("gpu-1", "uninstall") not in site.requests
@@ -243,9 +243,9 @@ def test_uninstall_refuses_the_holder_of_a_last_copy_even_if_it_is_dead(site: Si
 def test_uninstall_notices_a_last_copy_that_appears_while_the_node_stops(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    site.voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
-    site.voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "b"))
-    monkeypatch.setattr(NodeService, "stop", lambda service: site.voter.run(LeavePeer("b", 1)))
+    site.voter.commit_commands(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
+    site.voter.commit_commands(RegisterArtifact(MODEL, 1, "model", "square8_2p", "b"))
+    monkeypatch.setattr(NodeService, "stop", lambda service: site.voter.commit_commands(LeavePeer("b", 1)))
     assert MODEL[:12] in site.run("fleet", "uninstall", "gpu-1", "--purge", code=1)
     assert ("gpu-1", "uninstall") not in site.requests
 
@@ -270,7 +270,7 @@ def test_uninstall_refuses_a_machine_that_the_cluster_cannot_vouch_for(site: Sit
 
 
 def test_uninstall_refuses_a_billed_cloud_machine(site: Site) -> None:
-    site.voter.run(steps.setting("machine/gpu-1", Machine(address="127.0.0.1", rented=Rented(type="l4"))))
+    site.voter.commit_commands(steps.setting("machine/gpu-1", Machine(address="127.0.0.1", rented=Rented(type="l4"))))
     assert "fleet terminate gpu-1" in site.refuses("uninstall", "gpu-1")
 
 
@@ -361,8 +361,8 @@ def test_a_follower_at_the_address_of_an_old_voter_is_not_a_voter(site: Site, mo
     monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 30.0)
     port = int(site.url.rpartition(":")[2])
     assert maintenance.may_be_voter("127.0.0.1", port)
-    monkeypatch.setattr(site.voter, "says", site.voter.says)
-    site.voter.pretend(role="follower")
+    monkeypatch.setattr(site.voter, "reported_status", site.voter.reported_status)
+    site.voter.override_status(role="follower")
     assert not maintenance.may_be_voter("127.0.0.1", port)
 
 
@@ -434,7 +434,7 @@ def test_a_node_gets_a_join_token_only_if_its_own_token_is_rejected(site: Site) 
     assert issue("")
     assert not site.voter.machine.state.tokens["node:gpu-1"].ended
     assert issue("newer-secret", revokes=True)
-    assert site.voter.run(RevokeToken("node:gpu-1")) == [False], "it has been revoked already"
+    assert site.voter.commit_commands(RevokeToken("node:gpu-1")) == [False], "it has been revoked already"
     assert all(issue(own_token) for own_token in ("node-secret", "newer-secret", "cor\nrupt"))
 
 
@@ -442,7 +442,7 @@ def test_a_node_gets_a_join_token_only_if_its_own_token_is_rejected(site: Site) 
 def test_revoking_a_node_names_its_join_token_only_if_it_has_a_use_left(
     site: Site, uses: int, can_rejoin: bool
 ) -> None:
-    site.voter.run(
+    site.voter.commit_commands(
         CreateToken("admission", Scope.JOIN, hash_secret("join-secret"), uses=uses),
         RedeemToken("admission", "gpu-2", hash_secret("secret-of-gpu-2")),
     )

@@ -21,7 +21,7 @@ from statemachine.state import State
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.fake_voters import FakeVoter, build_services
-from tests.support.http_server import served
+from tests.support.http_server import serve_app
 from tests.support.messages import mentions
 
 
@@ -53,8 +53,8 @@ class Shell:
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
     voter = FakeVoter("a", tmp_path / "voter")
-    voter.run(RaiseFeatureLevel(3))
-    with served(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
+    voter.commit_commands(RaiseFeatureLevel(3))
+    with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as url:
         yield Shell(url, voter)
 
 
@@ -196,7 +196,7 @@ def test_unchanged_code_is_uploaded_again_when_its_file_is_lost(
     file = tmp_path / "voter" / "blobs" / before.selected[:2] / before.selected
     file.unlink()
     if loss_is_known:
-        shell.voter.run(DropHolder(before.selected, "a"))
+        shell.voter.commit_commands(DropHolder(before.selected, "a"))
     shell.run(*command, checkout)
     assert file.is_file()
     assert shell.state.artifacts[before.selected].holders == ("a",)
