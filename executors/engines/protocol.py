@@ -59,7 +59,7 @@ def encode_request(moves: Sequence[str]) -> bytes:
     return msgspec.json.encode({"moves": moves}) + b"\n"
 
 
-def read(line: bytes) -> Turn:
+def parse_response(line: bytes) -> Turn:
     """Parse a response line. Raises BadMove and NoTurn."""
     try:
         if move_error := _decode_error(line).error:

@@ -119,7 +119,7 @@ class EngineProcess:
             try:
                 deadline_s = self._clock() + RESPONSE_TIMEOUT_S
                 self._write_to_engine(engine_protocol.encode_request(moves), deadline_s)
-                return engine_protocol.read(self._read_response_line(deadline_s))
+                return engine_protocol.parse_response(self._read_response_line(deadline_s))
             except NoTurn:
                 self.close()  # Later output could no longer be matched to a request.
                 raise

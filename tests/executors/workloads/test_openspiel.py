@@ -91,7 +91,7 @@ def test_one_generation_is_played_trained_gated_replayed_and_played_against(tmp_
 
     ticks = iter(range(10**6))  # Each search seems to take a second, which keeps it small.
     opponent, moves = play.OpenSpielPlayer(game, exported, lambda: next(ticks)), []
-    while (turn := protocol.read(msgspec.json.encode(opponent.turn(moves)))).moves and len(moves) < 14:
+    while (turn := protocol.parse_response(msgspec.json.encode(opponent.turn(moves)))).moves and len(moves) < 14:
         moves.append(turn.choice)
     assert sum(turn.value) == pytest.approx(1, abs=0.02)
     with pytest.raises(protocol.BadMove):

@@ -149,7 +149,7 @@ async def test_invalid_chunks_are_discarded_without_affecting_other_uploads(
 
 
 async def test_abandoned_uploads_do_not_block_new_uploads(tmp_path: Path) -> None:
-    uploads = UploadReceiver(BlobStore(tmp_path), most=2)
+    uploads = UploadReceiver(BlobStore(tmp_path), max_uploads=2)
 
     async def piece() -> AsyncIterator[bytes]:
         yield BODY[:10]
