@@ -3,7 +3,7 @@
 A route declares only what cannot be derived:
 
     responses=declare_response_media({"text/plain": "The log."})    a response that is not JSON
-    responses=declare_error_codes(Code.PAUSED)                                  an error that is specific to this route
+    responses=declare_error_codes(Code.PAUSED)                      an error that is specific to this route
 
 `complete_openapi_document` adds everything else to the document that FastAPI generates.
 """
