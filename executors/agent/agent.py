@@ -202,7 +202,10 @@ class Agent:
             # Also stop the jobs of an earlier agent. A new data directory has none, but its check may take minutes.
             if within_s is None or self.resources.state_db.list_job_records():
                 await run_until_first_done(self._adopted.wait(), self._ended.wait())
-            steps = self.departure.stop_jobs(leave=leave) if within_s is None else self.departure.hand_over(within_s)
+            if within_s is None:
+                steps = self.departure.stop_jobs(leave=leave)
+            else:
+                steps = self.departure.hand_over_work_and_leave(within_s)
             await run_until_first_done(steps, self._ended.wait())
         self._halt.set()
         await self._ended.wait()
@@ -311,7 +314,7 @@ class Agent:
             self._start_limits.record_assignments_read()
             if view.timing != self.runtime.timing:
                 self.runtime.timing = view.timing
-                self.heartbeat.reschedule()
+                self.heartbeat.reschedule_next_heartbeat()
             self.runners.assigned = frozenset(assigned)
             self.runners.remove_finished_runners(assigned.keys())
         actions = plan_job_actions(

@@ -146,7 +146,7 @@ class NodeShutdownCoordinator:
                     if not await self._list_files_only_on_this_node():
                         await self._leave_cluster("the node was stopped")
 
-    async def hand_over(self, within_s: float) -> None:
+    async def hand_over_work_and_leave(self, within_s: float) -> None:
         """Stop the jobs, upload the files that only this node has, and leave the cluster, within `within_s` seconds."""
         runners, loop = self._runners, asyncio.get_running_loop()
         if self._runtime.preemption_notice and self._resources.options.notice.left_s is not None:

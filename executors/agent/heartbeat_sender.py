@@ -84,7 +84,7 @@ class HeartbeatSender:
         if self.joined and (facts, self.programs) != (self._facts_sent, self._programs_sent):
             self._wakeup.set()
 
-    def reschedule(self) -> None:
+    def reschedule_next_heartbeat(self) -> None:
         """Interrupt the current sleep, which was computed from a heartbeat interval that no longer applies."""
         self._wakeup.set()
 

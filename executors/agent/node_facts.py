@@ -19,7 +19,7 @@ from executors.agent.runtime_state import AgentRuntimeState
 from executors.jobs.job_dir import delete_stale_checkpoints
 from executors.jobs.logs import JobLogReader
 from executors.machine import host
-from executors.machine.gang_network import interface_address
+from executors.machine.gang_network import find_interface_address
 from executors.machine.gpu import health
 from executors.machine.gpu.health import GpuTelemetry, SuspectGpuTracker, find_gpus_causing_failures
 from executors.machine.gpu.nvml import GpuReading, GpuScanner, GpuScanResult
@@ -63,7 +63,7 @@ class NodeFactsCollector:
         self._base = PeerFacts()
         self._scan = GpuScanResult()
         self._scanned_s = 0.0
-        self._swept_s = 0.0
+        self._last_cleanup_s = 0.0
         #: Baseline memory use of each GPU while none of this node's jobs was using it.
         self._idle_bytes: dict[str, int] = {}
         #: None outside a container, where the GPU driver's PIDs are valid in this process's PID namespace.
@@ -157,7 +157,7 @@ class NodeFactsCollector:
         if not options.gang_network:
             return ()
         had_address = self._has_gang_address
-        self._has_gang_address = bool(interface_address(options.gang_interface))
+        self._has_gang_address = bool(find_interface_address(options.gang_interface))
         if had_address and not self._has_gang_address:
             log.warning(
                 "event=gang_interface_down interface=%s detail=%s",
@@ -204,7 +204,7 @@ class NodeFactsCollector:
             )
             if reading is not None:
                 self._track_gpu_memory_release(gpu.uuid, reading.used_bytes - foreign_bytes, gpu.uuid in settling)
-                self.suspects.record_clocks(gpu.uuid, reading.slowdown)
+                self.suspects.record_clock_throttling(gpu.uuid, reading.slowdown)
             elif gpu.uuid in settling and not gpu.fault:
                 self._settling.pop(gpu.uuid, None)  # Without a memory reading, there is nothing to wait for.
             memory_by_job = {}
@@ -270,18 +270,18 @@ class NodeFactsCollector:
         now = resources.clock.boot_s()
         try:
             await self._drain_suspect_gpus()
-            if now - self._swept_s < SWEEP_EVERY_S:
+            if now - self._last_cleanup_s < SWEEP_EVERY_S:
                 return
-            self._swept_s = now
+            self._last_cleanup_s = now
             work_ids, folders = [work for work, _ in held], [folder for _, folder in held]
             deleted = await resources.run_in_disk_pool(
-                logs.delete_old_job_directories, folders, options.logs_kept_s, options.logs_kept_bytes
+                logs.delete_old_job_directories, folders, options.log_retention_s, options.max_total_log_bytes
             )
             deleted += await resources.run_in_disk_pool(
-                delete_stale_checkpoints, resources.data_dir, work_ids, options.checkpoints_kept_s
+                delete_stale_checkpoints, resources.data_dir, work_ids, options.checkpoint_retention_s
             )
             if resources.store.projects is not None:
-                await resources.store.projects.delete_unused(0.0 if self._low_disk else options.checkpoints_kept_s)
+                await resources.store.projects.delete_unused(0.0 if self._low_disk else options.checkpoint_retention_s)
         except (ReplicaError, OSError) as error:
             log.warning("event=maintenance_waits error=%s", error)
             return

@@ -49,10 +49,10 @@ class AgentOptions:
     max_log_bytes: int = 16 * 1024 * 1024
     #: File with secret environment variables for job processes.
     program_env_file: Path | None = None
-    logs_kept_s: float = 3 * 86_400.0
-    logs_kept_bytes: int = 4 * GIB
+    log_retention_s: float = 3 * 86_400.0
+    max_total_log_bytes: int = 4 * GIB
     #: Retention period for the checkpoints of work items that did not complete on this node.
-    checkpoints_kept_s: float = 7 * 86_400.0
+    checkpoint_retention_s: float = 7 * 86_400.0
     #: Age at which a file is deleted if the cluster state does not reference it.
     blob_min_age_s: float = 900.0
     #: Combined bandwidth limit for the file transfers that this node initiates. 0 means unlimited.

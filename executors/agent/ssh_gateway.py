@@ -31,7 +31,7 @@ from executors.agent.reconcile import LocalJobPhase
 from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.agent.state_db import StateDbError
 from executors.drivers.ssh import known_hosts
-from executors.drivers.ssh.address import host_address
+from executors.drivers.ssh.address import parse_host_address
 from executors.drivers.ssh.connection import POLL_INTERVAL_S as HOST_POLL_INTERVAL_S
 from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimits
 from executors.drivers.ssh.driver import SshDriver
@@ -148,7 +148,7 @@ class Gateway:
             backoff=PeerBackoff(time.monotonic, random.Random()),
             limiter=RateLimiter(self._options.transfer_bytes_per_s),
             count_free_job_slots=self._remaining_job_slots,
-            checkpoints_kept_s=self._options.checkpoints_kept_s,
+            checkpoint_retention_s=self._options.checkpoint_retention_s,
             poll_interval_s=self._poll_interval_s,
         )
 
@@ -281,7 +281,7 @@ class Gateway:
     def _build_ssh_target(self, name: str, setting: Host) -> SshTarget:
         """Return the connection parameters of a host. Raises HostUnreachable if its address is invalid."""
         try:
-            address, port = host_address(setting)
+            address, port = parse_host_address(setting)
         except ValueError as error:
             raise HostUnreachable(f"setting host/{name}: {error}") from error
         config = Path(os.path.expanduser("~/.ssh/config"))  # noqa: PTH111 - the user may have no home directory

@@ -7,7 +7,7 @@ import socket
 import psutil
 
 
-def interface_address(interface: str) -> str:
+def find_interface_address(interface: str) -> str:
     """Return the first IPv4 address of a network interface, or an empty string if it has none or does not exist."""
     addresses = psutil.net_if_addrs().get(interface, ())
     return next((address.address for address in addresses if address.family == socket.AF_INET), "")

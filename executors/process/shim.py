@@ -503,7 +503,7 @@ def main(job_dir: str) -> int:
     return 0
 
 
-def run_command(job_dir: str, argv: list[str]) -> int:
+def exec_command_in_job_environment(job_dir: str, argv: list[str]) -> int:
     """Replace this process with a command that runs in the job's environment. Return only if exec fails."""
     order = read_json_record(f"{job_dir}/order.json") or {}
     try:
@@ -514,4 +514,6 @@ def run_command(job_dir: str, argv: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(run_command(sys.argv[1], sys.argv[2:]) if sys.argv[2:] else main(sys.argv[1]))
+    if sys.argv[2:]:
+        sys.exit(exec_command_in_job_environment(sys.argv[1], sys.argv[2:]))
+    sys.exit(main(sys.argv[1]))

@@ -181,7 +181,7 @@ class BucketAudit:
         self._forget_orphans(set(orphans))
         return orphans
 
-    async def take_over(self) -> None:
+    async def take_over_bucket(self) -> None:
         """Make this cluster the owner of the bucket, and audit it at the next check. Raises BlobError."""
         await self._object_store.take_over()
         self._retries.clear()

@@ -70,9 +70,9 @@ class ArtifactInventory:
         clock: Clock,
         cluster: ClusterArtifactQueries,
         fail: Callable[[str], None],
-        check_now: Callable[[], None],
+        request_storage_check: Callable[[], None],
     ) -> None:
-        """Create the inventory. `fail` is called with each error message; `check_now` requests an early listing."""
+        """Create the inventory. `fail` is called with each error message."""
         self._store = store
         self._replica = replica
         self._clock = clock
@@ -89,7 +89,7 @@ class ArtifactInventory:
         #: Hash of the metadata on disk, by artifact digest.
         self._metadata_hashes: dict[str, int] = {}
         self._fail = fail
-        self._check_now = check_now
+        self._check_now = request_storage_check
         #: Wall-clock time of the last listing, or 0 before the first listing.
         self.listed_at_ms = 0
         self.evicted = 0

@@ -118,9 +118,9 @@ class NodeOrphanTracker:
                 log.warning("event=orphans_kept holder=%s files=%d", name, count)
         self.counts = counts
 
-        def is_outdated(state: State) -> bool:
+        def are_reported_counts_outdated(state: State) -> bool:
             peer = state.peers.get(self._peer)
             return state.cluster.supports(ORPHAN_REGISTRATION) and peer is not None and (peer.orphans or {}) != counts
 
-        if await self._cluster.read(is_outdated):
+        if await self._cluster.read(are_reported_counts_outdated):
             await self._replica.propose([ReportOrphans(self._peer, counts)])

@@ -32,7 +32,7 @@ def _is_source_of_copy(peer: str, copy: PlannedCopy) -> bool:
     return any(name == peer for name, _ in copy.sources)
 
 
-class Replicator:
+class ArtifactReplicator:
     """Carries out one node's part of the replication plan. Use it from a single event loop."""
 
     def __init__(

@@ -26,7 +26,7 @@ from executors.agent.artifacts.eviction import ArtifactInventory, ChecksumScrubb
 from executors.agent.artifacts.node_store import NodeStore
 from executors.agent.artifacts.object_store import ObjectStoreSync
 from executors.agent.artifacts.orphans import NodeOrphanTracker
-from executors.agent.artifacts.replication import Replicator
+from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.host import Clock
 from executors.storage.disk_errors import diagnose_error
@@ -72,7 +72,9 @@ class StorageService:
         self._transfers = store.transfers
         cluster = ClusterArtifactQueries(replica, clock, cluster_id, store.options.request_timeout_s)
         self._cluster = cluster
-        self.inventory = ArtifactInventory(store, replica, clock, cluster, self._record_storage_error, self.check_now)
+        self.inventory = ArtifactInventory(
+            store, replica, clock, cluster, self._record_storage_error, self.request_storage_check
+        )
         self.scrubber = ChecksumScrubber(store, replica, clock, rng or random.Random())
         object_store = store.transfers.object_store
         self.store_sync = (
@@ -84,7 +86,9 @@ class StorageService:
         self.orphans = NodeOrphanTracker(store.peer, replica, cluster, self.inventory, self.audit)
         #: Champion model of each config, as of the last check.
         self._champions: dict[str, str] = {}
-        self.replicator = Replicator(store, replica, clock, self.inventory, self.store_sync, self._record_storage_error)
+        self.replicator = ArtifactReplicator(
+            store, replica, clock, self.inventory, self.store_sync, self._record_storage_error
+        )
         self._check_requested = asyncio.Event()
         #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
@@ -160,7 +164,7 @@ class StorageService:
         if not self._staged:
             self._has_staged.clear()
 
-    def check_now(self) -> None:
+    def request_storage_check(self) -> None:
         """Trigger an immediate check of the store directory and the replication plan."""
         self._listed_s = self._planned_s = float("-inf")
         self._check_requested.set()
@@ -169,7 +173,7 @@ class StorageService:
         """Trigger immediate replication to storage nodes of the files that only this node has."""
         self._urgent = True
         self._checked.clear()
-        self.check_now()
+        self.request_storage_check()
 
     async def replicate_within(self, within_s: float) -> None:
         """Call `replicate_now`, then wait up to `within_s` seconds until every copy has been attempted."""

@@ -85,7 +85,7 @@ def _to_short_option(option: tuple[str, str]) -> tuple[str, str]:
     return _SHORT_OPTIONS.get(name.lower(), "-o"), value.strip()
 
 
-def host_address(host: Host) -> tuple[str, int]:
+def parse_host_address(host: Host) -> tuple[str, int]:
     """Return the address and port to connect to. Raises ValueError."""
     return split_address(host.address, host.port)
 

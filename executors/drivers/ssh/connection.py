@@ -233,7 +233,7 @@ class SshLimits:
     count_free_job_slots: Callable[[], int]
     #: Maximum total size of the inputs that a host caches for later jobs.
     max_input_cache_bytes: int = 20 * host.GIB
-    checkpoints_kept_s: float = 7 * 86_400.0
+    checkpoint_retention_s: float = 7 * 86_400.0
     poll_interval_s: float = POLL_INTERVAL_S
 
 

@@ -211,7 +211,7 @@ class SshDriver:
             self._gpus = str((await link.call("gpus"))["gpus"])
         if now - self._last_cleanup_s >= CLEANUP_INTERVAL_S:
             self._last_cleanup_s = now
-            files, checkpoints_s = self._limits.max_input_cache_bytes, self._limits.checkpoints_kept_s
+            files, checkpoints_s = self._limits.max_input_cache_bytes, self._limits.checkpoint_retention_s
             # Run the cleanup in the background so that it does not delay polling.
             self._run_in_background(
                 link.call("tidy", within_s=SLOW_REQUEST_TIMEOUT_S, files_bytes=files, checkpoints_s=checkpoints_s)

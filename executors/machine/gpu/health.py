@@ -127,7 +127,7 @@ class SuspectGpuTracker:
             reason = f"xid {xid}: the driver reported a critical error; NVIDIA recommends: {advice.text}"
             self.suspicions[uuid] = GpuSuspicion(reason, advice.drain is DrainDuration.UNTIL_LIFTED)
 
-    def record_clocks(self, uuid: str, slowdown: str) -> None:
+    def record_clock_throttling(self, uuid: str, slowdown: str) -> None:
         """Record the clock state from one scan. `slowdown` is empty if the GPU is not throttled."""
         self._throttled_scans[uuid] = self._throttled_scans.get(uuid, 0) + 1 if slowdown else 0
         if self._throttled_scans[uuid] >= SLOW_SCANS:

@@ -90,7 +90,7 @@ async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBuc
         raise Problem(Code.NOT_FOUND, f"this node has no access to {body.holder!r}; check its `object_store` setting")
     await record_audit_event(call, "claim bucket", body.holder)
     with _translate_bucket_errors():
-        await node.bucket.take_over()
+        await node.bucket.take_over_bucket()
     return ClaimedBucket(body.holder)
 
 

@@ -8,7 +8,7 @@ import msgspec
 from fastapi import APIRouter
 from msgspec import Raw
 
-from executors.drivers.ssh.address import host_address
+from executors.drivers.ssh.address import parse_host_address
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions
@@ -135,7 +135,7 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
             raise Problem(Code.INVALID, f"setting {name}: {'; '.join(errors)}")
     if isinstance(decoded, st.Host):
         try:
-            host_address(decoded)
+            parse_host_address(decoded)
         except ValueError as error:
             raise Problem(Code.INVALID, f"setting {name}: {error}") from None
     if isinstance(decoded, GameConfig):

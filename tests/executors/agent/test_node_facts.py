@@ -75,7 +75,7 @@ def test_purged_file_is_deleted_and_missing_file_is_reported(tmp_path: Path) -> 
                 cluster.apply_commands(RegisterArtifact(digest, 1, "games", "", "n1"))
             cluster.apply_commands(ForgetArtifact(forgotten))
             blobs.path_for_digest(missing).unlink()
-            one.agent.storage.check_now()
+            one.agent.storage.request_storage_check()
             await wait_until_async(lambda: blobs.path(forgotten) is None)
             await wait_until_async(lambda: "n1" not in cluster.state.artifacts[missing].holders)
             assert blobs.path(kept) is not None

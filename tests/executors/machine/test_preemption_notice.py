@@ -344,13 +344,15 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
     full = FreeSpaceThreshold(percent=101.0, free_bytes=2**62)
     options = replace(OPTIONS, notice=PreemptionNoticePoller(file), notice_every_s=0.01, disk_floor=full)
     async with run_agent_node(tmp_path / "n1", options=options) as one:
-        tell, told = one.agent.heartbeat.tell, []
-        one.agent.heartbeat.tell = lambda facts, *more: told.append(facts.not_ready) or tell(facts, *more)
+        update_facts, reasons = one.agent.heartbeat.update_facts, []
+        one.agent.heartbeat.update_facts = lambda facts, *more: (
+            reasons.append(facts.not_ready) or update_facts(facts, *more)
+        )
         file.write_text("soon")
-        await wait_until_async(lambda: any("soon" in reason for reason in told))
+        await wait_until_async(lambda: any("soon" in reason for reason in reasons))
         file.unlink()
-        await wait_until_async(lambda: told[-1] and "soon" not in told[-1])
-        assert "" not in told
+        await wait_until_async(lambda: reasons[-1] and "soon" not in reasons[-1])
+        assert "" not in reasons
 
 
 async def test_finished_agent_uploads_nothing_and_stops_immediately(tmp_path: Path) -> None:

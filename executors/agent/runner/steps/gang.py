@@ -9,7 +9,7 @@ import socket
 from msgspec.structs import replace
 
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, PreparedJob
-from executors.machine.gang_network import interface_address
+from executors.machine.gang_network import find_interface_address
 from executors.results.outcome import Failure, Success
 from statemachine.commands.gangs import ReportMemberReady
 from statemachine.errors import Rejected
@@ -36,7 +36,7 @@ async def wait_at_gang_start_barrier(runner: JobContext, prepared: PreparedJob) 
         return
     resources, checkpoint = runner.resources, runner.assignment.checkpoint
     interface = resources.options.gang_interface
-    address = await resources.run_in_disk_pool(interface_address, interface)
+    address = await resources.run_in_disk_pool(find_interface_address, interface)
     if not address:
         raise JobStartError("infrastructure", f"the node's gang_interface {interface!r} has no IPv4 address")
     command = ReportMemberReady(*runner.key, checkpoint.digest if checkpoint else "")

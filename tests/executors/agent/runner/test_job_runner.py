@@ -181,7 +181,7 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
         started.append(process)
         raise StateDbError("disk-marker")
 
-    monkeypatch.setattr(StateDb, "handle", full)
+    monkeypatch.setattr(StateDb, "record_shim_process", full)
 
     async with run_agent_node(tmp_path) as one:
         one.assign_job(build_python_template(WAIT))

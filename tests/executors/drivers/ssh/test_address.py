@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from executors.drivers.ssh.address import SshLogin, host_address, parse_login
+from executors.drivers.ssh.address import SshLogin, parse_host_address, parse_login
 from statemachine.settings import Host
 
 
@@ -25,7 +25,7 @@ def host(address: str, port: int = 22) -> Host:
     ],
 )
 def test_address_may_include_a_port(address: str, port: int, found: tuple[str, int]) -> None:
-    assert host_address(host(address, port)) == found
+    assert parse_host_address(host(address, port)) == found
 
 
 @pytest.mark.parametrize(
@@ -33,14 +33,14 @@ def test_address_may_include_a_port(address: str, port: int, found: tuple[str, i
 )
 def test_invalid_address_error_shows_the_expected_form(address: str) -> None:
     with pytest.raises(ValueError, match=re.escape(repr(address))):
-        host_address(host(address))
+        parse_host_address(host(address))
 
 
 def test_invalid_or_conflicting_port_is_rejected() -> None:
     with pytest.raises(ValueError, match="65535"):
-        host_address(host("cpu-1:70000"))
+        parse_host_address(host("cpu-1:70000"))
     with pytest.raises(ValueError, match="2200"):
-        host_address(host("cpu-1:2222", 2200))
+        parse_host_address(host("cpu-1:2222", 2200))
 
 
 @pytest.mark.parametrize(

@@ -85,7 +85,7 @@ def test_less_severe_suspicion_does_not_replace_a_more_severe_one() -> None:
     suspects.record_xid_event("GPU-0", 79)
     suspects.mark_gpus_suspect({"GPU-0": "cuda"})
     for _ in range(SLOW_SCANS):
-        suspects.record_clocks("GPU-0", "power brake")
+        suspects.record_clock_throttling("GPU-0", "power brake")
     assert suspects.suspicions["GPU-0"].until_lifted
 
 
@@ -97,12 +97,12 @@ def test_every_xid_has_one_advice() -> None:
 def test_sustained_clock_throttling_marks_a_gpu_suspect() -> None:
     suspects = SuspectGpuTracker()
     for _ in range(SLOW_SCANS - 1):
-        suspects.record_clocks("GPU-0", "power brake")
-    suspects.record_clocks("GPU-0", "")
+        suspects.record_clock_throttling("GPU-0", "power brake")
+    suspects.record_clock_throttling("GPU-0", "")
     for _ in range(SLOW_SCANS - 1):
-        suspects.record_clocks("GPU-0", "power brake")
+        suspects.record_clock_throttling("GPU-0", "power brake")
     assert not suspects.suspicions
-    suspects.record_clocks("GPU-0", "power brake")
+    suspects.record_clock_throttling("GPU-0", "power brake")
     assert "power brake" in suspects.suspicions["GPU-0"].reason
 
 

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from executors.agent.options import AgentOptions
-from executors.machine.gang_network import interface_address
+from executors.machine.gang_network import find_interface_address
 from executors.storage.store import BlobStore
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
@@ -25,7 +25,7 @@ from tests.executors.agents import OPTIONS, AgentNode, build_python_template, ru
 from tests.support.memory_cluster import QUICK, MemoryCluster
 from tests.support.waiting import wait_until_async
 
-LOOPBACK = next(name for name in psutil.net_if_addrs() if interface_address(name) == "127.0.0.1")
+LOOPBACK = next(name for name in psutil.net_if_addrs() if find_interface_address(name) == "127.0.0.1")
 MEMBER: AgentOptions = replace(OPTIONS, feature_level=4, gang_network="test", gang_interface=LOOPBACK)
 #: Rank 1 sends its environment to rank 0, which reports it as the result.
 MEETS = """
