@@ -90,26 +90,28 @@ class Fleet:
         self.names.append(name)
         self.apply(JoinPeer(name, 1, f"boot-{name}", "follower", f"http://{name}", facts))
 
-    def decide(self, step_ms: int = 100) -> int:
+    def run_policies(self, step_ms: int = 100) -> int:
         """Run every controller once and return the number of commands that they produced."""
-        given = 0
-        for policy in self.policies if not self.state.cluster.paused else ():
+        if self.state.cluster.paused:
+            return 0
+        command_count = 0
+        for policy in self.policies:
             commands = policy(self.state)
-            given += len(commands)
+            command_count += len(commands)
             if commands:
                 results = self.apply(*commands, step_ms=step_ms)
                 self.refused += [
                     (c, r) for c, r in zip(commands, results, strict=True) if type(r).__name__ == "Rejected"
                 ]
-        return given
+        return command_count
 
-    def beat(self, step_ms: int = 1_000) -> None:
+    def send_heartbeats(self, step_ms: int = 1_000) -> None:
         self.apply(RecordHeartbeats(tuple(Beat(name, 1) for name in self.names)), step_ms=step_ms)
 
-    def live(self) -> list[Job]:
+    def list_live_jobs(self) -> list[Job]:
         return [self.state.jobs[j] for name in self.names for j in self.state.index.live_jobs_of(name)]
 
-    def finish(self, job: Job) -> list[Result]:
+    def finish_job(self, job: Job) -> list[Result]:
         """Start a job and complete it with a result that suits its work type."""
         return self.apply(ReportJob(job.job, job.fence, "running"), self.result(job))
 
@@ -157,10 +159,10 @@ class Fleet:
         match = MatchResult(spec.params["participant_a"], spec.params["participant_b"], (tally,), tuple(histogram))
         return CompleteJob(job.job, job.fence, counts={"games": groups * size, "groups": groups}, match=match)
 
-    def turn(self) -> None:
+    def run_round(self) -> None:
         """Run the controllers, then finish all assigned jobs."""
-        self.decide()
-        for job in self.live():
+        self.run_policies()
+        for job in self.list_live_jobs():
             if job.actual in ("pending", "starting", "running"):
-                self.finish(job)
-        self.beat()
+                self.finish_job(job)
+        self.send_heartbeats()

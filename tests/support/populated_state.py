@@ -40,9 +40,9 @@ def populated() -> StateMachine:
         fleet.join(name, facts)
         # Training jobs get the GPUs of a new machine.
         for _ in range(8):
-            fleet.turn()
-    fleet.decide()
-    failed, *running = fleet.live()
+            fleet.run_round()
+    fleet.run_policies()
+    failed, *running = fleet.list_live_jobs()
     fleet.apply(*(ReportJob(job.job, job.fence, "running") for job in running[:9]))
     fleet.apply(FailJob(failed.job, failed.fence, "user", ERROR, 1), DrainPeer(NODES[1], True, "a new disk is put in"))
     return fleet.machine

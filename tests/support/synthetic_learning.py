@@ -60,12 +60,12 @@ class Learners(Fleet):
         for key, config in dict(self.state.configs()).items():
             self._change(key, _learning(config, rate) if key == GAME else replace(config, enabled=False))
         while not queries.champion_digest(self.state, GAME):
-            self.turn()
+            self.run_round()
 
     def _change(self, key: str, config: GameConfig) -> None:
-        self.must(ChangeSetting(f"config/{key}", settings_codec.encode(config)))
+        self.apply_command(ChangeSetting(f"config/{key}", settings_codec.encode(config)))
 
-    def must(self, command: Command) -> None:
+    def apply_command(self, command: Command) -> None:
         (answer,) = self.apply(command)
         assert type(answer).__name__ == "Done", answer
 
@@ -78,21 +78,21 @@ class Learners(Fleet):
         rates = initial_values(parse_setting_range(RATE, text), members, Random(seed))
         changes = [{RATE: msgspec.json.encode(rate).decode()} for rate in rates]
         specs = (BranchSpec(f"{NAME}-{n}", GAME, "rates", one, shares_games=True) for n, one in enumerate(changes, 1))
-        self.must(StartPopulation(tuple(specs), {RATE: text}, machine_ms, seed))
+        self.apply_command(StartPopulation(tuple(specs), {RATE: text}, machine_ms, seed))
 
     def elo(self, config: str) -> float:
         """Return the true rating of a config's champion."""
         return self.skills[queries.champion_digest(self.state, config)].elo
 
-    def turn(self) -> None:
-        while self.decide(step_ms=0):
+    def run_round(self) -> None:
+        while self.run_policies(step_ms=0):
             pass
-        for job in self.live():
+        for job in self.list_live_jobs():
             if job.job not in self.turns:
                 self.turns[job.job] = 0
                 self.apply(ReportJob(job.job, job.fence, "running"), step_ms=0)
-        self.beat(step_ms=TURN_MS)
-        for job in self.live():
+        self.send_heartbeats(step_ms=TURN_MS)
+        for job in self.list_live_jobs():
             self.turns[job.job] += 1
             if job.desired is Desired.STOP:
                 self.apply(FailJob(job.job, job.fence, "stopped", "it was told to"), step_ms=0)

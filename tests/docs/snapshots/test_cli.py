@@ -89,7 +89,7 @@ def fleet(voter: FakeVoter) -> Fleet:
     """Give the voter a simulated fleet that has trained a champion."""
     simulated = Fleet(peers=4, level=4)
     while "connect4_2p" not in simulated.state.index.champions:
-        simulated.turn()
+        simulated.run_round()
     voter.adopt(simulated.machine)
     return simulated
 
@@ -171,7 +171,7 @@ def test_command_errors(shell: Shell, snapshot: SnapshotAssertion) -> None:
 def test_training_and_branches(shell: Shell, fleet: Fleet, snapshot: SnapshotAssertion) -> None:
     transcript = shell("branch start connect4_2p slow training.stage.params.learning_rate=3e-4 --gpu-hours 40\n" * 2)
     for _ in range(40):
-        fleet.turn()
+        fleet.run_round()
     transcript += shell("""
         pipeline connect4_2p
         elo connect4_2p

@@ -71,7 +71,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     fleet = Fleet(peers=1)
     fleet.join("gpu-7", fleet.state.peers["node-0"].facts)
     while fleet.state.totals.get(HERE) is None or fleet.state.totals[HERE].promotions < 3:
-        fleet.turn()
+        fleet.run_round()
     voter.adopt(fleet.machine)
     voter.commit_commands(AddWork("sp-1", "export", max_attempts=1), ClaimWork("c-1", "gpu-7", work_types=("export",)))
     fence = voter.machine.state.jobs["sp-1.1"].fence

@@ -75,7 +75,7 @@ class History(Fleet):
             [rng.choice((EndBranch(branch, "cancelled", "enough"), TakeOverBranch(branch, "better")))],
             [
                 command
-                for job in self.live()[:1]
+                for job in self.list_live_jobs()[:1]
                 for command in (ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", "bug"))
             ],
         ]
@@ -108,7 +108,7 @@ class History(Fleet):
 
     def run(self, turns: int, *, acting: bool) -> None:
         for _ in range(turns):
-            self.turn()
+            self.run_round()
             if acting and self.state.models:
                 self.act()
             self.expire()
@@ -153,7 +153,7 @@ def test_an_import_never_makes_a_played_file_expire(seed: int) -> None:
 
     for number in range(30):
         history.run(1, acting=True)
-        history.turn()
+        history.run_round()
         before, digest = expired_played(), digest_of(f"import {number}")
         history.apply(AddGames(digest, 9, GAME, NODE, 10 ** history.rng.randint(0, 8)))
         assert expired_played() <= before

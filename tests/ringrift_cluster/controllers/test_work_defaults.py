@@ -127,7 +127,7 @@ def test_a_training_that_has_its_games_runs_on_a_node(fleet):
 @pytest.mark.parametrize("template", ["", "selfplay"])
 def test_an_item_that_is_queued_before_the_first_model_waits_for_it_and_has_it(template):
     fleet = Fleet()
-    fleet.decide()
+    fleet.run_policies()
     new = AddWork("sp-1", "selfplay", CONFIG, template=template, params={"games": "5"})
     item = apply_work_defaults(fleet.state, new)
     assert (item.template, item.depends_on, validate_item_against_template(fleet.state, item)) == (
@@ -139,7 +139,7 @@ def test_an_item_that_is_queued_before_the_first_model_waits_for_it_and_has_it(t
     for _ in range(3):
         (answer,) = fleet.apply(apply_work_defaults(fleet.state, new))
         assert answer.value["repeat"]
-        fleet.turn()
+        fleet.run_round()
     (model,) = fleet.state.work["sp-1"].spec.inputs
     assert (model.name, fleet.state.models[model.digest].generation) == ("model", 0)
 

@@ -150,7 +150,7 @@ def test_the_reasons_of_a_fleet_are_what_placement_does(
         check(fleet.state)
         for _ in range(waited_s // 20):
             fleet.apply(step_ms=2_000)
-            fleet.beat(step_ms=2_000)
+            fleet.send_heartbeats(step_ms=2_000)
     check(fleet.state)
 
 

@@ -35,7 +35,7 @@ def one_config(peers: int = 1, slots: int = 1) -> Fleet:
 
 def settle(fleet: Fleet) -> None:
     """Run the controllers until none proposes a command."""
-    while fleet.decide(step_ms=0):
+    while fleet.run_policies(step_ms=0):
         pass
 
 
@@ -43,11 +43,11 @@ def until_trained(fleet: Fleet) -> str:
     """Run until a training job has just produced a model that must beat the champion."""
     while True:
         settle(fleet)
-        for job in fleet.live():
-            fleet.finish(job)
+        for job in fleet.list_live_jobs():
+            fleet.finish_job(job)
             if job.work_type == "training":
                 return queries.candidate_digests(fleet.state, KEY)[0]
-        fleet.beat()
+        fleet.send_heartbeats()
 
 
 def until_tested(fleet: Fleet, step: str = "gauntlet") -> list[Job]:
@@ -55,10 +55,10 @@ def until_tested(fleet: Fleet, step: str = "gauntlet") -> list[Job]:
     until_trained(fleet)
     while True:
         settle(fleet)
-        if matches := [job for job in fleet.live() if job.work.startswith(step)]:
+        if matches := [job for job in fleet.list_live_jobs() if job.work.startswith(step)]:
             return matches
-        for job in fleet.live():
-            fleet.finish(job)
+        for job in fleet.list_live_jobs():
+            fleet.finish_job(job)
 
 
 def kinds(jobs: list[Job]) -> set[str]:
@@ -68,15 +68,15 @@ def kinds(jobs: list[Job]) -> set[str]:
 def test_nothing_but_its_matches_starts_between_a_training_and_its_verdict() -> None:
     fleet = one_config(slots=2)
     candidate = until_trained(fleet)
-    before = {job.job for job in fleet.live()}
+    before = {job.job for job in fleet.list_live_jobs()}
     fleet.apply(AddWork("mine", "selfplay", KEY, template="selfplay", params={"games": "9"}))
     started: list[Job] = []
     while fleet.state.models[candidate].status is ModelStatus.CANDIDATE:
         settle(fleet)
-        jobs = [job for job in fleet.live() if job.job not in before]
+        jobs = [job for job in fleet.list_live_jobs() if job.job not in before]
         started += jobs
         assert jobs, "the test stands still"
-        fleet.finish(jobs[0])
+        fleet.finish_job(jobs[0])
     assert kinds(started) == {"validation", "gauntlet"}
 
 
@@ -91,9 +91,9 @@ def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> No
         until_trained(fleet)
         while queries.candidate_digests(fleet.state, KEY):
             settle(fleet)
-            (job,) = fleet.live()
+            (job,) = fleet.list_live_jobs()
             started.append(job)
-            fleet.finish(job)
+            fleet.finish_job(job)
     assert "gauntlet" in kinds(started)
     assert kinds(started).isdisjoint({"watch", "rating"})
 
@@ -112,14 +112,14 @@ def test_user_work_with_a_higher_priority_runs_before_a_gating_match() -> None:
     until_trained(fleet)
     fleet.apply(AddWork("mine", "export", KEY, 101, "selfplay"), AddWork("theirs", "export", KEY, 99, "selfplay"))
     settle(fleet)
-    assert [job.work for job in fleet.live()] == ["mine"]
-    fleet.apply(ReportJob("mine.1", fleet.live()[0].fence, "running"))
+    assert [job.work for job in fleet.list_live_jobs()] == ["mine"]
+    fleet.apply(ReportJob("mine.1", fleet.list_live_jobs()[0].fence, "running"))
 
 
 def test_matches_that_cannot_change_a_verdict_any_more_end_with_it() -> None:
     fleet = one_config(peers=4)
     first, second = until_tested(fleet)
-    fleet.finish(first)
+    fleet.finish_job(first)
     settle(fleet)
     test = fleet.state.gauntlets[fleet.state.work[first.work].spec.gauntlet]
     assert test.status is GauntletStatus.ACCEPTED
@@ -137,13 +137,13 @@ def test_a_verdict_does_not_wait_for_a_machine_that_has_fallen_silent(step: str)
     assert fleet.state.peers[silent].status == "suspect"
     settle(fleet)
     known = {job.work for job in matches}
-    for job in fleet.live():
+    for job in fleet.list_live_jobs():
         if job.work not in known and not job.work.startswith(step):
-            fleet.finish(job)
+            fleet.finish_job(job)
     settle(fleet)
-    (again,) = (job for job in fleet.live() if job.work not in known and job.work.startswith(step))
+    (again,) = (job for job in fleet.list_live_jobs() if job.work not in known and job.work.startswith(step))
     assert again.peer != silent
-    fleet.finish(again)
+    fleet.finish_job(again)
     settle(fleet)
     assert fleet.state.work[matches[0].work].status is WorkStatus.CANCELLED
 

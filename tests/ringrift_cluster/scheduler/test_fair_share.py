@@ -142,12 +142,12 @@ def test_no_kind_of_work_takes_the_share_of_another_on_one_machine(turns: int) -
     fleet = Fleet(peers=1)
     used = {"selfplay": 0, "training": 0, "evaluation": 0, "initial": 0}
     for _ in range(turns):
-        fleet.decide()
-        for job in fleet.live():
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
             minutes = 8 if job.work_type == "training" else 4
             fleet.apply(ReportJob(job.job, job.fence, "running"))
             for _ in range(minutes * 30):
-                fleet.beat(step_ms=2_000)
+                fleet.send_heartbeats(step_ms=2_000)
             used[job.work_type] += minutes
             result = fleet.result(job)
             assert isinstance(result, CompleteJob)

@@ -78,7 +78,7 @@ def test_a_gpu_that_becomes_free_goes_to_the_waiting_board_that_it_suits() -> No
     fleet = fleet_of(a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
     placed(fleet, play("hexagonal_2p"), play("hex8_2p"))
     fleet.apply(play("hex8_2p", "small"), play("hexagonal_2p", "large"))
-    for job in fleet.live():
+    for job in fleet.list_live_jobs():
         if job.peer == "a":
             fleet.apply(*ended(job))
     (command,) = place_work(fleet.state)
@@ -113,7 +113,7 @@ def test_work_without_a_gpu_goes_to_machines_without_one() -> None:
     fleet = fleet_of(a=with_gpu("NVIDIA H100", slots=64), b=PeerFacts(cpu_slots=2), c=PeerFacts(cpu_slots=1))
     items = [AddWork(f"export{n}", "export", template="selfplay", needs=Needs()) for n in range(4)]
     assert placed(fleet, *items) == ["b", "b", "c", "a"]
-    for job in fleet.live():
+    for job in fleet.list_live_jobs():
         fleet.apply(*ended(job))
     assert placed(fleet, AddWork("train", "training", template="training", needs=Needs())) == ["b"]
 
@@ -126,7 +126,7 @@ def test_a_loaded_machine_gets_work_last(load: MachineLoad, needs: Needs) -> Non
     items = [AddWork(f"w{n}", "export", template="selfplay", needs=needs) for n in range(2)]
     assert placed(fleet, *items) == ["b", "a"]
     fleet.apply(RecordHeartbeats((Beat("a", 1, load=MachineLoad(20, 60 * GIB)),)))
-    for job in fleet.live():
+    for job in fleet.list_live_jobs():
         fleet.apply(*ended(job))
     assert placed(fleet, AddWork("later", "export", template="selfplay", needs=needs)) == ["a"]
 

@@ -61,11 +61,11 @@ def test_an_item_that_waits_long_has_its_turn_before_more_urgent_ones_of_its_cla
         add(fleet, f"test{2 * n}", work_type="match", priority=85)
         add(fleet, f"test{2 * n + 1}", work_type="match", priority=85)
         fleet.apply(*place_work(fleet.state))
-        jobs = fleet.live()
+        jobs = fleet.list_live_jobs()
         placed += [job.work for job in jobs]
         fleet.apply(*(ReportJob(job.job, job.fence, "running") for job in jobs))
         for _ in range(120):
-            fleet.beat(step_ms=2_000)
+            fleet.send_heartbeats(step_ms=2_000)
         fleet.apply(*(CompleteJob(job.job, job.fence, {"games": 5}) for job in jobs))
     ratings = [work for work in placed if work.startswith("rating")]
     assert placed[:10] == [f"test{n}" for n in range(10)]
@@ -284,7 +284,7 @@ def test_a_pass_looks_only_at_nodes_that_have_changed_since_the_last_one(
         fleet.join(name, PeerFacts(cpu_slots=1))
     for n in range(260):
         add(fleet, f"w{n}", config="connect4_2p")
-    fleet.beat()
+    fleet.send_heartbeats()
     while commands := place_work(fleet.state):
         fleet.apply(*commands)
     asked: list[str] = []
@@ -294,7 +294,7 @@ def test_a_pass_looks_only_at_nodes_that_have_changed_since_the_last_one(
         return placement_obstacle(peer, *arguments)  # type: ignore[arg-type]
 
     monkeypatch.setattr(node_selection, "placement_obstacle", counted)
-    fleet.beat()
+    fleet.send_heartbeats()
     assert placements(fleet) == []
     assert asked == []
     (name,) = fleet.state.index.live_jobs["n007"]
@@ -311,7 +311,7 @@ def test_a_new_leader_gets_to_know_a_large_fleet_in_several_passes(
     for n in range(35):
         fleet.join(f"n{n}", PeerFacts(cpu_slots=1))
         add(fleet, f"w{n}")
-    fleet.beat()
+    fleet.send_heartbeats()
     found = []
     for _ in range(8):
         commands = place_work(fleet.state)

@@ -126,10 +126,10 @@ class Simulation:
 
     def step(self) -> None:
         """Run the controllers, then advance every job to the next heartbeat."""
-        while self.fleet.decide(step_ms=0):
+        while self.fleet.run_policies(step_ms=0):
             pass
         self.elapsed_s += self.step_s
-        jobs = self.fleet.live()
+        jobs = self.fleet.list_live_jobs()
         sharers: dict[str, int] = defaultdict(int)
         for job in jobs:
             if job.job not in self.running:
@@ -144,7 +144,7 @@ class Simulation:
         for _ in range(self.step_s // TICK_S):
             # A single entry advances the cluster clock by at most one tick.
             self.fleet.apply(step_ms=TICK_S * 1_000)
-        self.fleet.beat(step_ms=self.step_s % TICK_S * 1_000)
+        self.fleet.send_heartbeats(step_ms=self.step_s % TICK_S * 1_000)
         for job in jobs:
             self._advance(job, sharers)
 

@@ -32,9 +32,9 @@ def on_strong_gpus(simulation: Simulation, board: str) -> float:
 
 def placed_jobs(simulation: Simulation) -> int:
     """Return the number of live jobs, after replacing those that ended in the last step."""
-    while simulation.fleet.decide(step_ms=0):
+    while simulation.fleet.run_policies(step_ms=0):
         pass
-    return len(simulation.fleet.live())
+    return len(simulation.fleet.list_live_jobs())
 
 
 def consumer_cards(step_s: int, **jobs: object) -> Simulation:

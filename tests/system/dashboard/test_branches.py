@@ -29,7 +29,7 @@ def fleet() -> Fleet:
     """Provide a simulated fleet in which every game has a champion."""
     simulation = Fleet(peers=4)
     while len(simulation.state.index.champions) < 3:
-        simulation.turn()
+        simulation.run_round()
     return simulation
 
 
@@ -59,7 +59,7 @@ def test_branch_can_be_taken_over_taken_back_and_ended(page: Page, url: str, fle
     page.wait("ringrift-node branch start", "#branches")
     start(url, "slow", gpu_hours=40)
     for _ in range(40):
-        fleet.turn()
+        fleet.run_round()
     page.open(f"{url}/?again#branches/{GAME}")
     page.wait("slow", "h1")
     assert page.run("return document.querySelector('#branches .runs progress').max") == 40
@@ -98,7 +98,7 @@ def test_population_shows_its_members_and_rounds(page: Page, url: str, fleet: Fl
     body = {"parent": GAME, "name": "rates", "vary": {RATE: "1e-4..1e-2,log"}, "size": 3, "gpu_hours": 0.1}
     httpx.post(f"{url}/branches/population", json=body).raise_for_status()
     while not fleet.state.populations[f"{GAME}.rates"].rounds:
-        fleet.turn()
+        fleet.run_round()
     page.open(f"{url}/#branches/{GAME}/rates")
     page.wait("1e-4..1e-2,log", "#branches")
     assert page.count("#branches .part:not(.runs) tbody tr") == 1, "one round"
@@ -109,7 +109,7 @@ def test_branch_is_never_listed_as_a_separate_game(page: Page, url: str, fleet: 
     for name in ("slow", "slower"):
         start(url, name)
     for _ in range(40):
-        fleet.turn()
+        fleet.run_round()
     assert SLOW in fleet.state.index.champions
     page.open(url)
     page.wait_for("#cost table")

@@ -66,7 +66,7 @@ def fleet() -> Fleet:
     simulation = Fleet(peers=1, slots=6)
     simulation.apply(ChangeSetting(f"machine/{NODE}", '{"cents":20000}'))
     while simulation.state.totals.get(GAME) is None or simulation.state.totals[GAME].training_jobs < 2:
-        simulation.turn()
+        simulation.run_round()
     return simulation
 
 
@@ -97,10 +97,10 @@ def url(fleet: Fleet, data_dir: Path, browser: webdriver.Chrome) -> Iterator[str
         for path, body in bodies.items():
             httpx.post(f"{url}/{path}", json=body).raise_for_status()
         for _ in range(60):
-            fleet.turn()
+            fleet.run_round()
         add_failed_jobs(fleet, data_dir)
         add_curves(fleet, data_dir)
-        fleet.decide()
+        fleet.run_policies()
         yield url
         browser.get("about:blank")
 
@@ -111,7 +111,7 @@ def add_failed_jobs(fleet: Fleet, data_dir: Path) -> None:
     fleet.apply(AddWork("broken", "export", GAME, template=template, inputs=(model,), max_attempts=2))
     for name in ("broken.1", "broken.2"):
         while fleet.state.work["broken"].ready_at_ms > fleet.state.now_ms:
-            fleet.beat()
+            fleet.send_heartbeats()
         fleet.apply(PlaceWork("broken", NODE, 1))
         job = fleet.state.jobs[name]
         failure = FailJob(name, job.fence, error_class="crash", error="ValueError: games must be positive", exit_code=1)

@@ -43,11 +43,11 @@ async def test_each_config_is_listed_with_its_share_and_factors(client: httpx.As
 def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
     fleet = Fleet(peers=2, slots=2)
     for _ in range(150):
-        fleet.decide()
-        jobs = fleet.live()
+        fleet.run_policies()
+        jobs = fleet.list_live_jobs()
         fleet.apply(*(ReportJob(job.job, job.fence, "running") for job in jobs))
         for _ in range(10):
-            fleet.beat(step_ms=2_000)
+            fleet.send_heartbeats(step_ms=2_000)
         fleet.apply(*(fleet.result(job) for job in jobs))
     found = build_schedule(fleet.state)
     assert sum(row.wanted for row in found.configs) == pytest.approx(1, abs=0.001)

@@ -28,7 +28,7 @@ def fleet() -> Fleet:
     """Return a fleet whose game has a champion."""
     made = Fleet(peers=4)
     while GAME not in made.state.index.champions:
-        made.turn()
+        made.run_round()
     return made
 
 
@@ -58,7 +58,7 @@ def test_a_branch_is_started_shown_taken_over_and_back_and_ended(cli: Cli, fleet
     assert cli("start", GAME, "slow", f"{RATE}=3e-4", "--gpu-hours", "40") != said
     assert fleet.state.branches == started
     for _ in range(40):
-        fleet.turn()
+        fleet.run_round()
     shown = cli("show", GAME)
     assert re.search(rf"{re.escape(RATE)} +3e-4 +0.004\b", shown)
     assert mentions(shown, 40)
@@ -85,7 +85,7 @@ def test_tables_of_configs_have_a_branch_below_its_parent(url: str, fleet: Fleet
         done = CliRunner().invoke(app, words, env={"RINGRIFT_API": url, "COLUMNS": "200"})
         assert done.exit_code == 0, done.output
         for _ in range(20):
-            fleet.turn()
+            fleet.run_round()
     lines = [line.split() for line in done.output.splitlines() if line.startswith(GAME)]
     names = [line[0] for line in lines]
     first = names.index(f"{GAME}.slow")
@@ -97,7 +97,7 @@ def test_a_model_of_a_branch_is_a_player_by_the_name_of_the_branch_and_by_its_di
     slow = f"{GAME}.slow"
     cli("start", GAME, "slow", f"{RATE}=3e-4")
     while fleet.state.models[fleet.state.index.champions[slow]].config != slow:
-        fleet.turn()
+        fleet.run_round()
     ours, theirs = (fleet.state.index.champions[key] for key in (slow, GAME))
     for player, key, other in ((slow, GAME, "champion"), (ours[:12], GAME, "champion"), (GAME, slow, "champion")):
         players = PlayerNameResolver(fleet.state, key).resolve_player_names([player, other])
@@ -158,7 +158,7 @@ def test_a_population_is_started_and_its_history_is_read_and_its_strongest_taken
     assert mentions(cli("show", GAME), "0.001 0.02")
     cli("take-over", GAME, "population", "--reason", "why not", code=1)
     for _ in range(2_000):
-        fleet.turn()
+        fleet.run_round()
         if fleet.state.populations[f"{GAME}.population"].is_over:
             break
     assert re.search(rf"completed +0\.02\S*/0\.02 +{re.escape(RATE)}=1e-4..1e-2,log ", cli("list"))

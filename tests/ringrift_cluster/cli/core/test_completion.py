@@ -32,7 +32,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     voter = FakeVoter("a", tmp_path_factory.mktemp("node"))
     fleet.join("gpu-1", PeerFacts(cpu_slots=1))
     for _ in range(4):
-        fleet.turn()
+        fleet.run_round()
     voter.adopt(fleet.machine)
     voter.commit_commands(AddWork("sp-1", "export"), JoinPeer(NODE, 1, "boot", "follower", "http://a", PeerFacts()))
     voter.commit_commands(StartBranches((BranchSpec("hex8_3p.slow", "hex8_3p", "slow", {"weight": "5"}, anew=True),)))

@@ -52,7 +52,7 @@ class OneSided(Fleet):
     def first_verdict(self) -> GauntletStatus:
         """Run until a gating match against the champion finishes, and return its status."""
         for _ in range(600):
-            self.turn()
+            self.run_round()
             for test in self.state.gauntlets.values():
                 if test.status is not GauntletStatus.RUNNING and "@" in test.spec.opponent:
                     return test.status

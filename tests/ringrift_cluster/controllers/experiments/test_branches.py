@@ -34,7 +34,7 @@ def learning(*specs, peers=4):
     """Build a fleet whose game configs have champions, and start branches of one config."""
     fleet = Fleet(peers=peers)
     while len(fleet.state.index.champions) < 3 or fleet.state.totals[GAME].games == 0:
-        fleet.turn()
+        fleet.run_round()
     (done,) = fleet.apply(StartBranches(specs))
     assert type(done).__name__ == "Done"
     return fleet
@@ -45,9 +45,9 @@ def test_a_branch_learns_beside_its_parent_on_as_much_machine_time():
     begin = {key: fleet.state.totals[key] for key in (GAME, SLOW)}
     jobs = Counter()
     for _ in range(150):
-        fleet.decide()
-        jobs.update(job.config for job in fleet.live() if job.work_type == "selfplay")
-        fleet.turn()
+        fleet.run_policies()
+        jobs.update(job.config for job in fleet.list_live_jobs() if job.work_type == "selfplay")
+        fleet.run_round()
     ours, theirs = (fleet.state.totals[key].promotions - begin[key].promotions for key in (SLOW, GAME))
     assert ours >= 2
     assert theirs >= 2
@@ -70,7 +70,7 @@ def test_the_champions_of_a_branch_meet_those_of_its_parent():
         return set(found) - tested
 
     for _ in range(300):
-        fleet.turn()
+        fleet.run_round()
         if met():
             break
     assert met()
@@ -79,25 +79,25 @@ def test_the_champions_of_a_branch_meet_those_of_its_parent():
 def test_a_branch_ends_when_its_machine_time_is_used():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=20_000))
     for _ in range(400):
-        fleet.turn()
+        fleet.run_round()
         if (row := fleet.state.branches[SLOW]).finished_at_ms:
             break
     assert row.status is BranchStatus.COMPLETED
     assert 20_000 <= spending.current_spending(fleet.state, [SLOW])[SLOW].machine_ms - row.start.machine_ms < 30_000
-    assert not [job for job in fleet.live() if job.config == SLOW]
-    fleet.turn()
+    assert not [job for job in fleet.list_live_jobs() if job.config == SLOW]
+    fleet.run_round()
     assert not any(SLOW in configs for configs in fleet.state.index.classes.values())
 
 
 def fail(fleet, *configs):
     """Run one turn in which self-play fails for the given configs."""
-    fleet.decide()
-    for job in fleet.live():
+    fleet.run_policies()
+    for job in fleet.list_live_jobs():
         if job.config in configs and job.work_type == "selfplay":
             fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", "no such rate"))
         else:
-            fleet.finish(job)
-    fleet.beat(step_ms=2_000)
+            fleet.finish_job(job)
+    fleet.send_heartbeats(step_ms=2_000)
 
 
 def test_a_branch_that_is_broken_ends_and_says_why():
@@ -188,8 +188,8 @@ def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_
 def test_a_branch_whose_machine_time_is_used_says_also_what_failed():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=20_000))
     for _ in range(60):
-        fleet.decide()
-        fleet.beat(step_ms=2_000)
+        fleet.run_policies()
+        fleet.send_heartbeats(step_ms=2_000)
         fail(fleet, SLOW, GAME)
         if (row := fleet.state.branches[SLOW]).finished_at_ms:
             break

@@ -40,7 +40,7 @@ class Tuning(fleet.Fleet):
         (done,) = self.apply(StartSearch(name, SPACE, evaluation, "score", True, generations=2))
         assert isinstance(done, Done), done
         for _ in range(200):
-            self.turn()
+            self.run_round()
             if self.state.searches[name].status != "running":
                 break
         assert (self.state.searches[name].status, self.state.searches[name].generation) == ("completed", 2)
@@ -65,7 +65,7 @@ class Tuning(fleet.Fleet):
         """Return the weights used by newly queued self-play items."""
         before = set(self.state.work)
         while not (new := [w for w in set(self.state.work) - before if w.startswith(f"selfplay-{KEY}-")]):
-            self.turn()
+            self.run_round()
         return {one.digest for name in new for one in self.state.work[name].spec.inputs if one.name == "weights"}
 
 
@@ -73,7 +73,7 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     tuning = Tuning(better=True)
     first = tuning.search("one")
     while (test := tuning.state.plans.get(weights_test_name(first))) is None or test.status == "running":
-        tuning.turn()
+        tuning.run_round()
     assert (test.spec.players, test.winner) == ((weights_player_name(first), "heuristic"), weights_player_name(first))
     assert tuning.weights_of_selfplay() == {first}
     evaluation = build_candidate_evaluation(tuning.state, KEY, 40)
@@ -82,7 +82,7 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     assert "engine" not in evaluation.params or "heuristic" not in evaluation.params["engine"]
     waiting = [row for row in tuning.state.work.values() if first in [one.digest for one in row.spec.inputs]]
     tuning.apply(*(DropHolder(first, holder) for holder in tuning.state.artifacts[first].holders))
-    tuning.decide()
+    tuning.run_policies()
     assert "pending" in {row.status for row in waiting}
     assert "pending" not in {tuning.state.work[row.work].status for row in waiting}, "nobody can play with lost weights"
     assert tuning.weights_of_selfplay() == set()
@@ -98,7 +98,7 @@ def test_weights_that_lose_their_test_change_nothing():
     tuning = Tuning(better=False)
     found = tuning.search("one")
     while (test := tuning.state.plans.get(weights_test_name(found))) is None or test.status == "running":
-        tuning.turn()
+        tuning.run_round()
     assert test.winner != weights_player_name(found)
     assert tuning.weights_of_selfplay() == set()
     assert start_weight_tests(tuning.state) == [], "each file has one test"

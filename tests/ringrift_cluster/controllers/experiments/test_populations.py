@@ -32,7 +32,7 @@ def single(seed: int, rate: float) -> float:
     fleet = Learners(seed, rate=rate)
     begin = fleet.state.totals[GAME].spent.machine_ms
     while fleet.state.totals[GAME].spent.machine_ms - begin < MACHINE_MS:
-        fleet.turn()
+        fleet.run_round()
     return fleet.elo(GAME)
 
 
@@ -40,7 +40,7 @@ def ended(fleet: Learners, turns: int = 2_000) -> Learners:
     for _ in range(turns):
         if fleet.population.is_over:
             return fleet
-        fleet.turn()
+        fleet.run_round()
     raise AssertionError(f"it is not over after {fleet.population.rounds}")
 
 
@@ -63,7 +63,7 @@ def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average(
             for row in plan_results(fleet.state, fleet.population.round_plan_name(one.number)).values()
         ]
         assert 2 * sum(played) <= 4 * count_round_games_per_member(4)
-    fleet.must(TakeOverBranch(strongest, "it is the strongest"))
+    fleet.apply_command(TakeOverBranch(strongest, "it is the strongest"))
     assert fleet.elo(GAME) == fleet.elo(strongest)
     rate = fleet.state.config(GAME).training.stage.params["learning_rate"]
     assert f'"{rate}"' == fleet.state.branches[strongest].spec.changes[RATE]
@@ -75,7 +75,7 @@ def test_leader_failover_does_not_change_a_population() -> None:
         if fleets[0].population.is_over:
             break
         for fleet in fleets:
-            fleet.turn()
+            fleet.run_round()
         if number % 7 == 0:
             # All that a new leader has is a replica of the rows.
             frozen, file = snapshot_format.freeze_state(fleets[1].machine), io.BytesIO()
@@ -98,14 +98,14 @@ def test_members_with_equal_settings_learn_and_are_varied_like_others() -> None:
 def test_a_round_whose_matches_are_cancelled_or_have_one_champion_alone_replaces_nobody() -> None:
     fleet = population(4)
     while f"{NAME}-round-1" not in fleet.state.plans and not fleet.population.rounds:
-        fleet.turn()
+        fleet.run_round()
     assert all(not one.elo for one in fleet.population.rounds)
     while not (plan := next((p for p in fleet.state.plans.values() if p.status == "running"), None)):
-        fleet.turn()
-    fleet.must(EndPlan(plan.spec.plan, "cancelled", "test"))
+        fleet.run_round()
+    fleet.apply_command(EndPlan(plan.spec.plan, "cancelled", "test"))
     before = len(fleet.population.rounds)
     while len(fleet.population.rounds) == before:
-        fleet.turn()
+        fleet.run_round()
     said = fleet.population.rounds[before]
     assert (said.elo, said.weakest) == ({}, "")
 
@@ -113,7 +113,7 @@ def test_a_round_whose_matches_are_cancelled_or_have_one_champion_alone_replaces
 def test_a_manually_stopped_member_is_excluded_and_the_others_continue() -> None:
     fleet = population(5, members=3, machine_ms=MACHINE_MS // 4)
     gone = f"{NAME}-2"
-    fleet.must(EndBranch(gone, "cancelled", "test"))
+    fleet.apply_command(EndBranch(gone, "cancelled", "test"))
     ended(fleet)
     assert all(gone not in one.elo for one in fleet.population.rounds)
     assert [row.status for row in fleet.state.branches.values()].count(BranchStatus.COMPLETED) == 2
@@ -124,12 +124,12 @@ def test_a_manually_stopped_member_is_excluded_and_the_others_continue() -> None
 def test_undoing_a_take_over_after_the_population_ended_ends_the_member() -> None:
     fleet = population(6, members=3, machine_ms=MACHINE_MS // 4)
     member = f"{NAME}-2"
-    fleet.must(TakeOverBranch(member, "why not"))
+    fleet.apply_command(TakeOverBranch(member, "why not"))
     ended(fleet)
-    fleet.must(TakeBackBranch(member, "it was chance"))
+    fleet.apply_command(TakeBackBranch(member, "it was chance"))
     rounds = fleet.population.rounds
     for _ in range(3):
-        fleet.turn()
+        fleet.run_round()
     assert fleet.state.branches[member].status is BranchStatus.COMPLETED
     assert (fleet.population.rounds, fleet.refused) == (rounds, [])
 
@@ -151,9 +151,9 @@ def test_no_member_continues_from_a_lost_champion() -> None:
 def test_a_member_whose_programs_fail_goes_on_from_the_strongest_of_the_others(members: int) -> None:
     fleet = population(6, members, MACHINE_MS // 4)
     failing = f"{NAME}-2"
-    fleet.must(EndBranch(failing, "failed", "the loss is not a number"))
+    fleet.apply_command(EndBranch(failing, "failed", "the loss is not a number"))
     while fleet.state.branches[failing].status is BranchStatus.FAILED:
-        fleet.turn()
+        fleet.run_round()
     said = fleet.population.rounds[-1]
     assert (said.weakest, fleet.state.branches[failing].spec.changes) == (failing, said.changes)
     assert fleet.elo(failing) == fleet.elo(said.strongest)

@@ -102,7 +102,7 @@ class Searching(fleet.Fleet):
 
     def run(self, turns: int = 2_000) -> Search:
         while self.search.status == "running":
-            self.turn()
+            self.run_round()
             turns -= 1
             assert turns, f"it does not end: {self.search}"
         return self.search
@@ -113,9 +113,9 @@ class Troubled(Searching):
 
     rng = random.Random(5)
 
-    def decide(self, step_ms: int = 100) -> int:
+    def run_policies(self, step_ms: int = 100) -> int:
         if self.rng.random() < 0.7:
-            return super().decide(step_ms)
+            return super().run_policies(step_ms)
         if self.rng.random() < 0.5:
             # The next leader begins with a snapshot.
             frozen = snapshot_format.freeze_state(self.machine)
@@ -130,10 +130,10 @@ class Troubled(Searching):
             self.apply(*commands)
         return len(commands)
 
-    def finish(self, job: Job) -> list:
+    def finish_job(self, job: Job) -> list:
         if self.rng.random() < 0.2:
             return self.apply(FailJob(job.job, job.fence, "lost", "its node is gone"))
-        return super().finish(job)
+        return super().finish_job(job)
 
 
 @pytest.mark.parametrize(
@@ -174,14 +174,14 @@ def test_a_search_ends_when_its_optimizer_expects_nothing_better():
 def test_a_generation_moves_on_without_its_slowest_candidates():
     search = Searching(sphere, population=6, spare=2, generations=2)
     while not search.search.values:
-        search.turn()
+        search.run_round()
     slow = [evaluation_name("s", 1, number) for number in (0, 5)]
     while search.search.generation == 1:
-        search.decide()
-        for job in search.live():
+        search.run_policies()
+        for job in search.list_live_jobs():
             if job.work not in slow:
-                search.finish(job)
-        search.beat()
+                search.finish_job(job)
+        search.send_heartbeats()
     assert {search.state.work[name].status for name in slow} == {"cancelled"}
     assert search.run().status == "completed"
 
@@ -225,7 +225,7 @@ def test_a_search_fails_when_its_optimizer_cannot_answer():
     row = search.run()
     assert (row.status, "search/s/1/ask" in row.reason) == ("failed", True)
     search = Searching(sphere)
-    search.decide()
+    search.run_policies()
     search.apply(CancelWork("search/s/1/ask", "by hand"))
     row = search.run()
     assert row.status == "failed"
@@ -236,7 +236,7 @@ def test_candidates_may_be_evaluated_outside():
     search = Searching(sphere)
     search.apply(StartSearch("desk", (Dimension("x", "0", "1"),), generations=2))
     while search.state.searches["desk"].status == "running":
-        search.turn()
+        search.run_round()
         row = search.state.searches["desk"]
         for number, value in enumerate(row.values):
             if not value:

@@ -51,14 +51,14 @@ class Mess:
     def turn(self, works: float, copies: float, step_ms: int) -> None:
         """Run the controllers. Each job finishes with probability `works`, and each file is copied with `copies`."""
         fleet = self.fleet
-        fleet.decide()
+        fleet.run_policies()
         for name in sorted(self.alive):
             for job in [fleet.state.jobs[job] for job in fleet.state.index.live_jobs_of(name)]:
                 if self.rng.random() < 0.05:
                     how = self.rng.choice(("user", "infrastructure", "oom"))
                     fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, how, "it broke"))
                 elif self.rng.random() < works:
-                    fleet.finish(job)
+                    fleet.finish_job(job)
         for row in list(fleet.state.artifacts.values()):
             if self.alive.intersection(row.holders) and self.rng.random() < copies:
                 fleet.apply(AddHolder(row.digest, self.some(self.alive)))

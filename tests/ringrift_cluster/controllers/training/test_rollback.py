@@ -30,7 +30,7 @@ def watches(fleet: Fleet) -> list[str]:
 def weak_once(fleet: Fleet) -> str:
     """Run until the first promoted model is rolled back to the untrained model, and return the model that lost."""
     while not rollbacks(fleet):
-        fleet.turn()
+        fleet.run_round()
     return rollbacks(fleet)[0].detail["previous"]
 
 
@@ -43,7 +43,7 @@ def test_a_champion_that_loses_to_its_predecessor_is_rolled_back_once() -> None:
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert "rolled_back" in [alarm.kind for alarm in active_alarms(fleet.state)]
     for _ in range(60):
-        fleet.turn()
+        fleet.run_round()
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert len(rollbacks(fleet)) == 1
     assert fleet.state.totals[KEY].promotions > 1, "later models are promoted"
@@ -61,14 +61,14 @@ def test_an_operator_who_brings_the_loser_back_is_not_overruled() -> None:
     fleet.score = lambda work: 2
     fleet.apply(RollbackModel(KEY, loser, queries.champion_digest(fleet.state, KEY), "it is better at long games"))
     for _ in range(20):
-        fleet.turn()
+        fleet.run_round()
     assert queries.champion_digest(fleet.state, KEY) == loser
 
 
 def test_a_champion_as_strong_as_the_one_before_it_stays() -> None:
     fleet = Fleet(peers=WIDE, score=lambda work: 2 if work.startswith("watch-") else 3)
     while "accepted" not in watches(fleet):
-        fleet.turn()
+        fleet.run_round()
     assert rollbacks(fleet) == []
 
 
@@ -78,5 +78,5 @@ def test_no_regression_check_runs_with_a_budget_of_zero() -> None:
         off = replace(config, gate=replace(config.gate, watch_games=0))
         fleet.apply(ChangeSetting(f"config/{key}", settings_codec.encode(off)))
     while min((t.promotions for t in fleet.state.totals.values()), default=0) < 2:
-        fleet.turn()
+        fleet.run_round()
     assert watches(fleet) == []

@@ -63,7 +63,7 @@ class Pipeline(Fleet):
             if condition():
                 assert not self.refused
                 return
-            self.turn()
+            self.run_round()
         pytest.fail("the pipeline stalled")
 
     def trained(self, key: str = "") -> list[Model]:
@@ -104,8 +104,8 @@ def test_retention_keeps_the_model_of_each_stored_state() -> None:
     fleet = Pipeline(score=0)
     fleet.apply(change_setting("retention", Retention(rejected_models=0)))
     fleet.run_until(lambda: [model.status for model in fleet.trained()] == [ModelStatus.REJECTED] * 4)
-    fleet.decide()
-    fleet.decide()
+    fleet.run_policies()
+    fleet.run_policies()
     models = fleet.trained()
 
     assert [model.digest in fleet.state.artifacts for model in models] == [False, False, True, True]
@@ -174,10 +174,10 @@ def test_the_state_is_kept_and_no_training_starts_while_the_export_waits() -> No
     fleet = Pipeline(score=0)
     fleet.run_until(lambda: fleet.state.totals.get(fleet.key) and fleet.state.totals[fleet.key].training_jobs)
     for _ in range(40):
-        fleet.decide()
-        for job in fleet.live():
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
             if job.work_type != "pack":
-                fleet.finish(job)
+                fleet.finish_job(job)
     assert fleet.state.totals[fleet.key].untrained_game_count >= fleet.state.configs()[fleet.key].training.games_between
     assert (len(fleet.stored_states()), fleet.trained(), queue_training(fleet.state)) == (1, [], [])
 

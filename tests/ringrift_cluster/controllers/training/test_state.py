@@ -62,7 +62,7 @@ class StatefulPipeline(Pipeline):
         """Let time pass without running a controller or a job."""
         end_ms = self.state.now_ms + duration_ms
         while self.state.now_ms < end_ms:
-            self.beat(5_000)
+            self.send_heartbeats(5_000)
 
     def state_alert(self) -> str:
         alarms = active_alarms(self.state)
@@ -71,7 +71,7 @@ class StatefulPipeline(Pipeline):
     def assert_training_waits(self) -> None:
         model_count = len(self.trained())
         for _ in range(25):
-            self.turn()
+            self.run_round()
         config = self.state.configs()[self.key]
         assert self.state.totals[self.key].untrained_game_count >= config.training.games_between
         assert (len(self.trained()), find_unfinished_training_item(self.state, self.key)) == (model_count, None)
@@ -142,10 +142,10 @@ def test_an_item_with_an_older_state_is_replaced_when_the_newest_state_reappears
     fleet.lose(newest)
     outdated = fleet.next_training()
     assert fleet.inputs(outdated.work)["state"] == older
-    fleet.decide()
+    fleet.run_policies()
 
     fleet.apply(AddHolder(newest, "node-0"))
-    fleet.decide()
+    fleet.run_policies()
     assert fleet.state.work[outdated.work].status is WorkStatus.CANCELLED
     assert fleet.next_state() == newest
 
@@ -155,9 +155,9 @@ def test_a_running_job_is_not_cancelled_when_its_state_is_lost() -> None:
     _, newest = states_of(fleet.train(2))
     training = fleet.next_training()
     while fleet.state.work[training.work].status is WorkStatus.PENDING:
-        for job in fleet.live():
-            fleet.finish(job)
-        fleet.decide()
+        for job in fleet.list_live_jobs():
+            fleet.finish_job(job)
+        fleet.run_policies()
     fleet.lose(newest)
     assert queue_training(fleet.state) == []
 

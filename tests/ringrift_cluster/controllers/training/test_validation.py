@@ -35,7 +35,7 @@ def learning(**options: object) -> Fleet:
     """A cluster whose configs have had their first promotions."""
     fleet = Fleet(**options)  # type: ignore[arg-type]
     while min((t.promotions for t in fleet.state.totals.values()), default=0) < 1 or len(fleet.state.totals) < 3:
-        fleet.turn()
+        fleet.run_round()
     return fleet
 
 
@@ -45,15 +45,15 @@ def finish(fleet: Fleet, job: Job) -> None:
         error = "bad magic number"
         fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", error, 1))
     else:
-        fleet.finish(job)
+        fleet.finish_job(job)
 
 
 def until_judged(fleet: Fleet, turns: int = 60) -> ModelStatus:
     for _ in range(turns):
-        fleet.decide()
-        for job in fleet.live():
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
             finish(fleet, job)
-        fleet.beat()
+        fleet.send_heartbeats()
         if fleet.state.models[NOISE].status is not ModelStatus.CANDIDATE:
             break
     return fleet.state.models[NOISE].status
@@ -80,31 +80,31 @@ def test_a_model_is_not_blamed_for_a_template_with_which_nothing_has_played_yet(
     fleet.apply(ChangeSetting("template/evaluation", settings_codec.encode(broken)))
     failed: list[str] = []
     while not failed:
-        fleet.decide()
-        for job in fleet.live():
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
             if job.work_type == "evaluation":
                 fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", "--bord?", 2))
             else:
-                fleet.finish(job)
-        fleet.beat()
+                fleet.finish_job(job)
+        fleet.send_heartbeats()
         rows = [row for row in fleet.state.work.values() if row.work.startswith("validation-")]
         failed = [row.spec.inputs[0].digest for row in rows if row.status == "failed"]
     for _ in range(20):
-        fleet.decide()
+        fleet.run_policies()
     assert {fleet.state.models[digest].status for digest in failed} == {ModelStatus.CANDIDATE}
 
 
 def test_a_program_that_does_not_know_the_baseline_still_has_its_models_tested() -> None:
     fleet = Fleet()
     for _ in range(400):
-        fleet.decide()
-        for job in fleet.live():
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
             if "random" in fleet.state.work[job.work].spec.params.values():
                 said = FailJob(job.job, job.fence, "user", "no player is called random", 2)
                 fleet.apply(ReportJob(job.job, job.fence, "running"), said)
             else:
-                fleet.finish(job)
-        fleet.beat()
+                fleet.finish_job(job)
+        fleet.send_heartbeats()
         if fleet.state.totals[KEY].promotions >= 2:
             break
     assert fleet.state.totals[KEY].promotions >= 2
@@ -119,7 +119,7 @@ def test_a_validation_whose_model_is_lost_does_not_wait_for_ever() -> None:
     fleet.apply(match, DropHolder(NOISE, "node-0"))
     assert CancelWork(match.work, LOST_INPUT_REASON) in validate_models(fleet.state)
     for _ in range(5):
-        fleet.turn()
+        fleet.run_round()
     assert fleet.state.work[match.work].status == "cancelled"
     assert fleet.refused == []
 
@@ -129,7 +129,7 @@ def test_noise_in_an_empty_config_does_not_become_its_first_champion() -> None:
     fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))
     assert until_judged(fleet) is ModelStatus.REJECTED
     for _ in range(10):
-        fleet.turn()
+        fleet.run_round()
     assert queries.champion_digest(fleet.state, KEY) not in ("", NOISE)
 
 
@@ -141,11 +141,11 @@ def test_a_model_that_loses_to_random_play_is_refused_once_the_champion_beats_it
 
     fleet = learning(score=score)
     for _ in range(20):
-        fleet.turn()
+        fleet.run_round()
     lost = 1
     refused = None
     while refused is None:
-        fleet.turn()
+        fleet.run_round()
         rejected = (m for m in fleet.state.models.values() if m.evidence and m.evidence.kind == "validation")
         refused = next(rejected, None)
     assert refused.evidence is not None
@@ -159,14 +159,14 @@ def turns(fleet: Fleet, until: Callable[[], object] | None = None, *, failing: C
     for _ in range(most):
         if until is not None and until():
             return
-        fleet.decide()
-        for job in fleet.live():
+        fleet.run_policies()
+        for job in fleet.list_live_jobs():
             if job.work_type in failing:
                 said = FailJob(job.job, job.fence, "user", "cannot open engine.so", 2)
                 fleet.apply(ReportJob(job.job, job.fence, "running"), said)
             else:
-                fleet.finish(job)
-        fleet.beat()
+                fleet.finish_job(job)
+        fleet.send_heartbeats()
     assert until is None, "it did not happen"
 
 
@@ -192,7 +192,7 @@ def test_models_of_an_empty_config_wait_while_the_program_fails_for_all_and_then
     fleet.apply(*(RegisterArtifact(digest, 50_000, "model", KEY, "node-0") for digest in given))
     for _ in range(5):
         turns(fleet, failing=failing, most=20)
-        fleet.beat(step_ms=600_000)
+        fleet.send_heartbeats(step_ms=600_000)
     assert KEY in failed_tests(fleet)
     assert "cannot open engine.so" in failed_tests(fleet)
     assert {fleet.state.models[digest].status for digest in given} == {ModelStatus.CANDIDATE}
@@ -211,7 +211,7 @@ def test_models_of_an_empty_config_wait_while_the_program_fails_for_all_and_then
         if "initial" in failing:
             turns(fleet, lambda: queries.champion_digest(fleet.state, KEY) == given[0], most=20)
     else:
-        fleet.beat(step_ms=4_800_000)
+        fleet.send_heartbeats(step_ms=4_800_000)
     judged = lambda: all(fleet.state.models[digest].status is not ModelStatus.CANDIDATE for digest in given)  # noqa: E731
     turns(fleet, judged, most=600)
     assert (refused(fleet), failed_tests(fleet), fleet.refused) == ([], "", [])
