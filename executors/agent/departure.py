@@ -139,7 +139,7 @@ class NodeShutdownCoordinator:
         if runners.tasks:
             await asyncio.wait(runners.tasks.values(), timeout=grace_s + resources.options.margin_s + 5.0)
         if self._runtime.preemption_notice or self._saved_while_leaving:
-            await self._storage.replicate_within(EVACUATION_TIMEOUT_S)
+            await self._storage.replicate_now_and_wait(EVACUATION_TIMEOUT_S)
         if leave and is_connected and not runners.tasks:
             with contextlib.suppress(TimeoutError, ReplicaError):
                 async with asyncio.timeout(ACK_TIMEOUT_S):

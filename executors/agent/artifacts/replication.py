@@ -195,7 +195,7 @@ class SshHostStorage:
     def replicate_now(self) -> None:
         """Do nothing, because the gateway replicates the SSH host's files."""
 
-    async def replicate_within(self, within_s: float) -> None:
+    async def replicate_now_and_wait(self, within_s: float) -> None:
         """Do nothing, because the gateway replicates the SSH host's files."""
 
     async def run(self) -> None:

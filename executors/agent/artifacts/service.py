@@ -175,7 +175,7 @@ class StorageService:
         self._checked.clear()
         self.request_storage_check()
 
-    async def replicate_within(self, within_s: float) -> None:
+    async def replicate_now_and_wait(self, within_s: float) -> None:
         """Call `replicate_now`, then wait up to `within_s` seconds until every copy has been attempted."""
         self.replicate_now()
         with contextlib.suppress(TimeoutError):

@@ -285,7 +285,7 @@ async def test_files_are_evacuated_after_a_first_try_without_a_leader(tmp_path: 
             await plan(rules, push_immediately=push_immediately)
 
         storage.inventory.reconcile, storage.replicator.replicate_next_batch = fails_once, recorded
-        await storage.replicate_within(600)
+        await storage.replicate_now_and_wait(600)
         assert failures
         assert planned[0]
 
