@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from executors.agent.interactive.engine_process import EngineProcess
-from executors.engines.protocol import BadMove, NoTurn, Turn
+from executors.engines.protocol import BadMove, EngineResponseError, Turn
 from executors.storage.durable_files import write_atomically
 from statemachine.settings.templates import Template
 
@@ -123,7 +123,7 @@ def _query_engine(programs: Mapping[str, EngineProcess], side: str, moves: Seque
     """Query one side's engine. An error names that side, so that the other side is not blamed."""
     try:
         return programs[side].evaluate_position(moves)
-    except (BadMove, NoTurn) as error:
+    except (BadMove, EngineResponseError) as error:
         raise MatchError(f"player {side} cannot play: {error}") from error
 
 
@@ -147,7 +147,7 @@ def main(arguments: Sequence[str], folder: Path) -> None:
             work_dir = folder / "players" / name
             try:
                 programs[name] = EngineProcess(work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S)
-            except NoTurn as error:
+            except EngineResponseError as error:
                 raise MatchError(f"player {name} cannot play: {error}") from error
         query_engine = partial(_query_engine, programs)
         while len(groups) < options.groups:

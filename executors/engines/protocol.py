@@ -42,11 +42,11 @@ class _ErrorResponse(Struct):
     error: Annotated[str, Meta(max_length=2_000)] = ""
 
 
-class BadMove(Exception):  # noqa: N818 - an answer
+class BadMove(Exception):  # noqa: N818
     """A move is illegal. The message gives the reason."""
 
 
-class NoTurn(Exception):  # noqa: N818 - an answer
+class EngineResponseError(Exception):
     """The `[play]` command gave no valid response. The message gives the reason."""
 
 
@@ -60,18 +60,20 @@ def encode_request(moves: Sequence[str]) -> bytes:
 
 
 def parse_response(line: bytes) -> Turn:
-    """Parse a response line. Raises BadMove and NoTurn."""
+    """Parse a response line. Raises BadMove and EngineResponseError."""
     try:
         if move_error := _decode_error(line).error:
             raise BadMove(move_error)
         turn = _decode_turn(line)
     except UNDECODABLE as error:
         excerpt = line[:80].decode("utf-8", "replace").strip()
-        raise NoTurn(
+        raise EngineResponseError(
             f"the program's response is not a valid position: {decoder_errors.explain(error)}: {excerpt}"
         ) from None
     if turn.moves and not turn.player:
-        raise NoTurn("the program's response does not specify the player to move; set `player`, starting from 1")
+        raise EngineResponseError(
+            "the program's response does not specify the player to move; set `player`, starting from 1"
+        )
     if turn.moves and turn.choice not in turn.moves:
-        raise NoTurn(f"the program chose the move {turn.choice!r}, which is not listed in its `moves`")
+        raise EngineResponseError(f"the program chose the move {turn.choice!r}, which is not listed in its `moves`")
     return turn

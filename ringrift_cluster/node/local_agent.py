@@ -24,7 +24,7 @@ from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.agent.state_db import StateDbError
 from executors.engines.positions import Position
-from executors.engines.protocol import NoTurn, Turn
+from executors.engines.protocol import EngineResponseError, Turn
 from executors.machine import cgroups, host
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.grant import GpuAllowlist
@@ -178,7 +178,7 @@ class LocalAgent:
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
         """Return a model's reply in a game against a human player. See `PlayEnginePool.play`."""
         if self._play_engines is None:
-            raise NoTurn("the agent on this node has not started yet; retry in a moment")
+            raise EngineResponseError("the agent on this node has not started yet; retry in a moment")
         return await self._play_engines.play(model, moves, player, within_s)
 
     def _storage_service(self) -> StorageService | None:

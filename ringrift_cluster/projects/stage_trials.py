@@ -17,7 +17,7 @@ from executors.agent.interactive import show
 from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.show import GameDisplayError
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.engines.protocol import BadMove, NoTurn
+from executors.engines.protocol import BadMove, EngineResponseError
 from executors.jobs import stage_inputs
 from executors.jobs.templates import ADAPTERS, used_parameter_names
 from executors.machine.cgroups import usable_cores
@@ -233,7 +233,7 @@ def _try_play_stage(
             finally:
                 game.close()
                 game.wait_for_exit()
-        except (NoTurn, BadMove) as error:
+        except (EngineResponseError, BadMove) as error:
             return StageResult(stage.name, stage.template, str(error), folder=str(place))
     seconds = round(time.monotonic() - started_at, 2)
     return StageResult(stage.name, stage.template, "", seconds, {"moves": len(moves)}, file=str(model))

@@ -37,7 +37,7 @@ def nested(depth: int) -> str:
     ("parse", "error"),
     [
         (positions.read, positions.InvalidGameRecordError),
-        (engine_protocol.parse_response, engine_protocol.NoTurn),
+        (engine_protocol.parse_response, engine_protocol.EngineResponseError),
         (outcome.decode_result, UNDECODABLE),
         (
             lambda text: search_messages.decode_message_chunks(

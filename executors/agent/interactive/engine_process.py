@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from executors.agent.interactive.stage_programs import template_without_tree_copy
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import protocol as engine_protocol
-from executors.engines.protocol import NoTurn, Turn
+from executors.engines.protocol import EngineResponseError, Turn
 from executors.types import Report
 from statemachine.settings.templates import Template
 
@@ -47,7 +47,7 @@ class EngineProcess:
         idle_s: float = IDLE_S,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Start the engine, with `work_dir` as its private working directory. Raises NoTurn."""
+        """Start the engine, with `work_dir` as its private working directory. Raises EngineResponseError."""
         self._work_dir = work_dir
         self._idle_s = idle_s
         self._clock = clock
@@ -82,7 +82,7 @@ class EngineProcess:
             self._reader = os.open(self._pipes[1], os.O_RDONLY | os.O_NONBLOCK)
         except (TrialError, OSError) as error:
             shutil.rmtree(work_dir, ignore_errors=True)
-            raise NoTurn(str(error)) from error
+            raise EngineResponseError(str(error)) from error
         threading.Thread(target=self._run_engine_until_exit, name="game program", daemon=True).start()
 
     @property
@@ -101,12 +101,14 @@ class EngineProcess:
     def play_model_moves(self, moves: Sequence[str], player: int) -> tuple[Turn, ...]:
         """Return the position after `moves`, then the position after each model move until it is `player`'s turn.
 
-        Raises NoTurn, and BadMove. The engine remains usable after BadMove.
+        Raises EngineResponseError, and BadMove. The engine remains usable after BadMove.
         """
         history, turns = list(moves), [self.evaluate_position(moves)]
         while (turn := turns[-1]).moves and turn.player != player:
             if len(turns) > MAX_CONSECUTIVE_MODEL_MOVES:
-                raise NoTurn(f"player {player} did not get a turn within {MAX_CONSECUTIVE_MODEL_MOVES} moves")
+                raise EngineResponseError(
+                    f"player {player} did not get a turn within {MAX_CONSECUTIVE_MODEL_MOVES} moves"
+                )
             history.append(turn.choice)
             turns[-1] = replace(turn, move=turn.moves[turn.choice])
             turns.append(self.evaluate_position(history))
@@ -120,7 +122,7 @@ class EngineProcess:
                 deadline_s = self._clock() + RESPONSE_TIMEOUT_S
                 self._write_to_engine(engine_protocol.encode_request(moves), deadline_s)
                 return engine_protocol.parse_response(self._read_response_line(deadline_s))
-            except NoTurn:
+            except EngineResponseError:
                 self.close()  # Later output could no longer be matched to a request.
                 raise
             finally:
@@ -136,7 +138,9 @@ class EngineProcess:
     def _read_response_line(self, until_s: float) -> bytes:
         while b"\n" not in self._unread_output:
             if len(self._unread_output) > engine_protocol.MAX_BYTES:
-                raise NoTurn(f"the engine printed a line longer than {engine_protocol.MAX_BYTES >> 20} MiB")
+                raise EngineResponseError(
+                    f"the engine printed a line longer than {engine_protocol.MAX_BYTES >> 20} MiB"
+                )
             self._wait_until_pipe_ready(until_s, self._reader)
             if data := os.read(self._reader, 65536):
                 self._unread_output += data
@@ -146,25 +150,25 @@ class EngineProcess:
         return line
 
     def _wait_until_pipe_ready(self, until_s: float, pipe: int) -> None:
-        """Wait until a pipe is ready. Raises NoTurn if the engine exits or the deadline passes."""
+        """Wait until a pipe is ready. Raises EngineResponseError if the engine exits or the deadline passes."""
         ready = False
         while not ready:
             if self._exited.is_set():
                 raise self._build_engine_exit_error()
             if self._clock() >= until_s:
-                raise NoTurn(f"the engine did not respond within {RESPONSE_TIMEOUT_S:.0f} s")
+                raise EngineResponseError(f"the engine did not respond within {RESPONSE_TIMEOUT_S:.0f} s")
             readers, writers = ([], [pipe]) if pipe == self._writer else ([pipe], [])
             ready = any(select.select(readers, writers, [], POLL_INTERVAL_S))
 
-    def _build_engine_exit_error(self) -> NoTurn:
+    def _build_engine_exit_error(self) -> EngineResponseError:
         report = self._report
         if self._closed.is_set():
-            return NoTurn("the engine was stopped; retry the request")
+            return EngineResponseError("the engine was stopped; retry the request")
         if report is None:
-            return NoTurn(self._error)
+            return EngineResponseError(self._error)
         if report.exit_code == 0:
-            return NoTurn(f"the engine exited unexpectedly after {report.seconds:.0f} s")
-        return NoTurn(report.error)
+            return EngineResponseError(f"the engine exited unexpectedly after {report.seconds:.0f} s")
+        return EngineResponseError(report.error)
 
     def _should_stop(self) -> bool:
         return self._closed.is_set() or (not self._request_in_progress and self._clock() - self.used_s > self._idle_s)

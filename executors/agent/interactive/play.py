@@ -17,7 +17,7 @@ from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.single_flight import SingleFlightCache
 from executors.agent.interactive.stage_programs import ProgramUnavailable, find_stage_program, prepare_stage_program
 from executors.agent.resources import NodeResources
-from executors.engines.protocol import NoTurn, Turn
+from executors.engines.protocol import EngineResponseError, Turn
 from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
 
@@ -68,8 +68,8 @@ class PlayEnginePool:
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
         """Return the position after `moves`, then the position after each model move until it is `player`'s turn.
 
-        Raises BadMove, NoTurn and TooManyPlayRequests. Raises TimeoutError after `within_s`; the computation then
-        continues, and a retry receives its result.
+        Raises BadMove, EngineResponseError and TooManyPlayRequests. Raises TimeoutError after `within_s`; the
+        computation then continues, and a retry receives its result.
         """
         request_key = model, player, moves
         if request_key not in self._responses and self._responses.pending_count >= MAX_PENDING_REQUESTS:
@@ -88,7 +88,7 @@ class PlayEnginePool:
             return await asyncio.to_thread(running.program.play_model_moves, moves, player)
 
     async def _get_or_start_engine(self, model: str) -> _RunningEngine:
-        """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayRequests."""
+        """Return a model's engine, starting it if necessary. Raises EngineResponseError and TooManyPlayRequests."""
         resources = self._resources
         try:
             stage_program = await resources.replica.read(
@@ -96,7 +96,7 @@ class PlayEnginePool:
             )
             template, path = await prepare_stage_program(resources, stage_program, model)
         except (ProgramUnavailable, ReplicaError) as error:
-            raise NoTurn(str(error)) from error
+            raise EngineResponseError(str(error)) from error
         existing = self._running.get(model)
         if (
             existing
@@ -106,7 +106,7 @@ class PlayEnginePool:
             return existing
         await self._free_engine_slot(model)
         if self._closed:
-            raise NoTurn("this node is shutting down")
+            raise EngineResponseError("this node is shutting down")
         work_dir = self._folder / str(next(self._numbers))
         program = await asyncio.to_thread(
             EngineProcess,

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from executors.agent.interactive.play import TooManyPlayRequests
 from executors.agent.interactive.show import GameDisplayError, TooManyShowRequestsError
 from executors.engines import positions
-from executors.engines.protocol import BadMove, NoTurn
+from executors.engines.protocol import BadMove, EngineResponseError
 from ringrift_cluster.api.admission.players import build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
@@ -167,7 +167,7 @@ async def _compute_move_on_this_node(call: RequestContext, model: Model, body: P
         raise Problem("busy", str(error)) from None
     except BadMove as error:
         raise Problem("bad_move", str(error)) from None
-    except NoTurn as error:
+    except EngineResponseError as error:
         raise Problem("not_played", f"cannot play against {model.config} g{model.generation}: {error}") from None
     result = "" if turns[-1].moves else positions.describe_game_result(turns[-1]) or "the game is over"
     moves = [*body.moves, *(turn.choice for turn in turns[:-1])]

@@ -8,7 +8,7 @@ import pytest
 
 from executors.agent.interactive.engine_process import EngineProcess
 from executors.agent.interactive.play import BUILT_IN
-from executors.engines.protocol import BadMove, NoTurn
+from executors.engines.protocol import BadMove, EngineResponseError
 from executors.workloads import init
 from executors.workloads.contract import StopSignal
 
@@ -50,6 +50,6 @@ def test_two_models_answer_a_person_until_somebody_has_won(tmp_path: Path, net: 
 def test_a_model_of_another_engine_says_how_it_can_be_played(tmp_path: Path) -> None:
     for config in ("hex8_3p", "othello"):
         program = start(tmp_path, config, Path(__file__))
-        with pytest.raises(NoTurn, match=r"\[play\]"):
+        with pytest.raises(EngineResponseError, match=r"\[play\]"):
             program.play_model_moves([], 1)
         program.wait_for_exit()

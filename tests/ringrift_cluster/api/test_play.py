@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from executors.agent.interactive.play import TooManyPlayRequests
-from executors.engines.protocol import BadMove, NoTurn, Turn
+from executors.engines.protocol import BadMove, EngineResponseError, Turn
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.games import Played
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
@@ -44,7 +44,7 @@ async def test_a_model_is_named_as_people_name_it_and_answers_with_the_whole_gam
     ("raised", "status", "code", "said"),
     [
         (BadMove("column 4 is full"), 422, "bad_move", "column 4 is full"),
-        (NoTurn("ValueError: no such layer"), 422, "not_played", "ValueError: no such layer"),
+        (EngineResponseError("ValueError: no such layer"), 422, "not_played", "ValueError: no such layer"),
         (TooManyPlayRequests("2-models"), 429, "busy", "2-models"),
         (TimeoutError(), 503, "saturated", ""),
     ],

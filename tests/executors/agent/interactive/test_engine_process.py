@@ -11,7 +11,7 @@ import pytest
 
 from executors.agent.interactive import engine_process
 from executors.agent.interactive.engine_process import EngineProcess
-from executors.engines.protocol import BadMove, NoTurn
+from executors.engines.protocol import BadMove, EngineResponseError
 from statemachine.settings.templates import Template
 from tests.executors import sticks
 
@@ -56,7 +56,7 @@ def test_idle_engine_exits_and_cleans_up(tmp_path: Path, start: Starts) -> None:
     program.wait_for_exit()
     assert not program.is_running
     assert not (tmp_path / "0").exists()
-    with pytest.raises(NoTurn):
+    with pytest.raises(EngineResponseError):
         program.play_model_moves([], 1)
 
 
@@ -73,7 +73,7 @@ def test_idle_engine_exits_and_cleans_up(tmp_path: Path, start: Starts) -> None:
 )
 def test_unresponsive_engine_is_terminated_with_a_reason(start: Starts, program: str, why: str) -> None:
     started = start(program)
-    with pytest.raises(NoTurn, match=why):
+    with pytest.raises(EngineResponseError, match=why):
         started.play_model_moves([], 1)
     started.wait_for_exit()
 
@@ -81,7 +81,7 @@ def test_unresponsive_engine_is_terminated_with_a_reason(start: Starts, program:
 def test_a_program_that_thinks_for_too_long_is_ended(start: Starts, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine_process, "RESPONSE_TIMEOUT_S", 0.0)
     program = start("import signal; signal.pause()")
-    with pytest.raises(NoTurn, match=r"\b0 s"):
+    with pytest.raises(EngineResponseError, match=r"\b0 s"):
         program.play_model_moves([], 1)
     program.wait_for_exit()
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from executors.agent.interactive.play import MAX_PROGRAMS, REPLACEABLE_AFTER_S, PlayEnginePool, TooManyPlayRequests
-from executors.engines.protocol import BadMove, NoTurn
+from executors.engines.protocol import BadMove, EngineResponseError
 from tests.executors import sticks
 
 pytestmark = pytest.mark.anyio
@@ -74,6 +74,6 @@ async def test_players_share_one_engine_and_an_illegal_move_changes_nothing(
 async def test_programs_end_with_the_node(games: PlayEnginePool, tmp_path: Path) -> None:
     await games.play("a", (), 1, 60)
     games.close()
-    with pytest.raises(NoTurn):
+    with pytest.raises(EngineResponseError):
         await games.play("a", (), 1, 60)
     assert not list((tmp_path / "played").iterdir())
