@@ -24,7 +24,7 @@ from statemachine.commands.models import ReproduceModel
 from statemachine.commands.plans import StartPlan, StartPlan2
 from statemachine.commands.searches import StartSearch, StartSearch2
 from statemachine.commands.work import AddWork, AddWork2, RetryWork
-from statemachine.models.lineage import find_producers
+from statemachine.models.lineage import find_jobs_that_produced_model
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.work import Work
 from statemachine.settings.projects import ProjectVersions
@@ -75,7 +75,7 @@ def _find_code_choices_in_command(state: State, command: Effect) -> Iterator[str
             # The state does not record who added an item, and earlier releases accepted any value from any token.
             yield from _find_code_choices_in_rerun(state, item, item.reproduces.version if item.reproduces else "")
         case ReproduceModel() if (model := state.models.get(command.model)) is not None:
-            for item, job in find_producers(state, model):
+            for item, job in find_jobs_that_produced_model(state, model):
                 renamed_item = replace(item, spec=replace(item.spec, work=command.work))
                 yield from _find_code_choices_in_rerun(state, renamed_item, job.version or "")
 

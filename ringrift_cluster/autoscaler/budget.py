@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.costs import DAY_MS, HOUR_MS, MONTH_MS, rental_costs
+from ringrift_cluster.autoscaler.costs import DAY_MS, HOUR_MS, MONTH_MS, compute_rental_costs
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
 from statemachine.state import State
 
@@ -21,7 +21,7 @@ class BudgetChecker:
     def __init__(self, state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> None:
         default_records = {name: Rental(rental.type, rental.cents, state.now_ms) for name, rental in rented.items()}
         machines = default_records | dict(rentals.machines)
-        totals = rental_costs(replace(rentals, machines=machines), state.now_ms)
+        totals = compute_rental_costs(replace(rentals, machines=machines), state.now_ms)
         #: The committed hourly cost. It includes queued pilots, because they can start at any time.
         self.committed_hourly_cents = sum(rental.cents for rental in machines.values() if not rental.gone)
         #: Hourly price of each machine, in cents.
@@ -62,7 +62,7 @@ def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rente
     return hourly_cents > policy.budget_cents or bool(checker.describe_exceeded_budget(hourly_cents))
 
 
-def sustainable_rate(policy: Autoscaling) -> tuple[int, str]:
+def compute_sustainable_hourly_cost(policy: Autoscaling) -> tuple[int, str]:
     """Return the hourly cost in cents that the budgets cover indefinitely, and the name of the budget that limits it.
 
     Costs are recorded in whole hours, and one further hour must always be covered. The budgets are therefore spread

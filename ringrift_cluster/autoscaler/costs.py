@@ -40,7 +40,7 @@ class RentalCosts(Struct, frozen=True):
     month: int
 
 
-def rental_costs(rentals: Rentals, now_ms: int) -> RentalCosts:
+def compute_rental_costs(rentals: Rentals, now_ms: int) -> RentalCosts:
     """Return the current hourly rate and the recent total costs of the rented machines."""
     live = [rental for rental in rentals.machines.values() if not rental.gone and not rental.is_queued]
 
@@ -180,7 +180,7 @@ def _get_charged_cents(rental: Rental) -> int:
     return 0 if rental.is_queued else rental.cents
 
 
-def reappeared_machines(rentals: Rentals, state: State, present: Collection[str]) -> dict[str, Machine]:
+def find_reappeared_machines(rentals: Rentals, state: State, present: Collection[str]) -> dict[str, Machine]:
     """Return inventory entries for the machines that were considered gone but have reappeared."""
     inventory = state.machines()
     reappeared = {}
@@ -191,7 +191,7 @@ def reappeared_machines(rentals: Rentals, state: State, present: Collection[str]
     return reappeared
 
 
-def machines_yet_to_join(rentals: Rentals, state: State, rented: Collection[str]) -> set[str]:
+def find_machines_yet_to_join(rentals: Rentals, state: State, rented: Collection[str]) -> set[str]:
     """Return the rented machines whose node has not joined yet but is still expected to."""
     records = rentals.machines
 
@@ -209,7 +209,9 @@ def is_node_alive(state: State, node: str) -> bool:
     return peer is not None and peer.status is PeerStatus.ALIVE
 
 
-def trial_launches_left(rentals: Rentals, machine_type: str, starting: Iterable[Rented]) -> int | None:
+def count_launches_allowed_before_first_join(
+    rentals: Rentals, machine_type: str, starting: Iterable[Rented]
+) -> int | None:
     """Return how many more machines of a type may be launched before the first joins; None means no limit."""
     failures = rentals.failures.get(machine_type)
     if failures == 0:

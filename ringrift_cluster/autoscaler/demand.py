@@ -37,7 +37,7 @@ SELFPLAY_CONTROLLER = "population"
 MAX_LISTED_CONFIGS = 3
 
 
-class Program(NamedTuple):
+class JobProgramIdentity(NamedTuple):
     """What a job runs. `version` is empty if the template does not belong to a project."""
 
     work_type: str
@@ -49,14 +49,14 @@ class Program(NamedTuple):
         return f"{text} at version {self.version[:12]}" if self.version else text
 
 
-def _get_program_for_new_job(state: State, work_type: str, template: str, config: str) -> Program:
-    return Program(work_type, template, version_for_new_job(state, state.template(template), config) or "")
+def _get_program_for_new_job(state: State, work_type: str, template: str, config: str) -> JobProgramIdentity:
+    return JobProgramIdentity(work_type, template, version_for_new_job(state, state.template(template), config) or "")
 
 
 class WaitingDemand(Struct, frozen=True):
     """A number of pending items with the same program and resource needs that are waiting only for a node."""
 
-    program: Program
+    program: JobProgramIdentity
     needs: Needs
     items: int
     #: Time since which the oldest of the items has been ready to run.
@@ -67,11 +67,11 @@ class WaitingDemand(Struct, frozen=True):
         return self.program.work_type
 
 
-def pending_demands(state: State) -> list[WaitingDemand]:
+def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
     """Group the items that are ready to run by program and resource needs, largest group first."""
     is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
-    counts: Counter[tuple[Program, Needs]] = Counter()
-    since_ms: dict[tuple[Program, Needs], int] = {}
+    counts: Counter[tuple[JobProgramIdentity, Needs]] = Counter()
+    since_ms: dict[tuple[JobProgramIdentity, Needs], int] = {}
     program_of = cache(partial(_get_program_for_new_job, state))
     for work_type, config, group in state.index.groups():
         last_key = None
@@ -95,7 +95,7 @@ def pending_demands(state: State) -> list[WaitingDemand]:
     return [WaitingDemand(*key, count, since_ms[key]) for key, count in counts.most_common()]
 
 
-def can_run(state: State, node: Peer, work_type: str, needs: Needs) -> bool:
+def can_idle_node_run_work(state: State, node: Peer, work_type: str, needs: Needs) -> bool:
     """Check whether a node could run an item if the node were idle."""
     return placement_obstacle(node, work_type, needs, (), state.limits) is None
 
@@ -119,14 +119,14 @@ class SelfplayDemand:
             self.add_node(node)
         self._drop_needs_with_idle_machines(rented)
 
-    def capacity(self, node: Peer, needs: Needs) -> int:
+    def count_jobs_fitting_node(self, node: Peer, needs: Needs) -> int:
         """Return the number of self-play jobs with these needs that a node runs at once."""
         return count_selfplay_jobs_fitting_node(self._state, node, needs, self._max_jobs_per_gpu)
 
     def add_node(self, node: Peer) -> None:
         """Subtract a node's capacity from the demand."""
         for needs in list(self.jobs):
-            self.jobs[needs] -= self.capacity(node, needs)
+            self.jobs[needs] -= self.count_jobs_fitting_node(node, needs)
             if self.jobs[needs] <= 0:
                 del self.jobs[needs]
                 self.limits.append("more nodes would put self-play ahead of training (selfplay.ahead_games)")
@@ -162,7 +162,7 @@ class SelfplayDemand:
             if node is None or node.status is not PeerStatus.ALIVE or node.draining or state.index.live_jobs_of(name):
                 continue
             for needs in list(self.jobs):
-                if self.capacity(node, needs):
+                if self.count_jobs_fitting_node(node, needs):
                     del self.jobs[needs]
                     self.limits.append(f"{name} can run self-play but has no job")
 

@@ -16,15 +16,15 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import join_timeout_ms
 from ringrift_cluster.autoscaler.instances import (
-    DisownMachine,
-    DrainNode,
+    DrainNodeStep,
     ProviderCall,
     ProviderInstance,
-    ReleaseNode,
-    RemoveMachine,
+    RecordNodeDepartureStep,
+    RemoveFromInventoryStep,
     Step,
-    TerminateMachine,
-    UpdateMachine,
+    StopManagingMachineStep,
+    TerminateMachineStep,
+    UpdateInventoryEntryStep,
 )
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
@@ -58,7 +58,7 @@ class ClusterAccess:
     max_nodes: int | None = None
     dry_run: bool | None = None
 
-    def policy(self, setting: Autoscaling) -> Autoscaling:
+    def apply_policy_overrides(self, setting: Autoscaling) -> Autoscaling:
         """Return the cluster's autoscaling setting with this node's overrides applied."""
         overrides = {"min_nodes": self.min_nodes, "max_nodes": self.max_nodes, "dry_run": self.dry_run}
         return replace(setting, **{name: value for name, value in overrides.items() if value is not None})
@@ -139,20 +139,20 @@ class ScalingPlanExecutor:
     async def _execute_machine_step(self, provider: Provider, name: str, machine: Machine, step: Step) -> None:
         """Execute the next step for a machine."""
         match step:
-            case UpdateMachine(changed):
+            case UpdateInventoryEntryStep(changed):
                 await self._writer.replace_inventory_entry(name, changed, machine)
-            case DrainNode(reason, deadline_ms):
+            case DrainNodeStep(reason, deadline_ms):
                 log.info("event=machine_waits machine=%s reason=%s", name, reason)
                 drain_reason = "its machine is being terminated"
                 command = DrainPeer(peer=name, drain=True, reason=drain_reason, deadline_ms=deadline_ms)
                 await self._writer.propose_command(command)
-            case ReleaseNode(incarnation, reason):
+            case RecordNodeDepartureStep(incarnation, reason):
                 await self._writer.propose_command(LeavePeer(name, incarnation, reason))
-            case TerminateMachine(machines):
+            case TerminateMachineStep(machines):
                 self._start_provider_call(name, "destroy", lambda: self._terminate_machines(provider, machines))
-            case RemoveMachine():
+            case RemoveFromInventoryStep():
                 await self._remove_machine(name, machine)
-            case DisownMachine():
+            case StopManagingMachineStep():
                 log.warning("event=machine_disowned machine=%s id=%s", name, machine.provider_id)
                 await self._writer.replace_inventory_entry(name, None, machine)
 

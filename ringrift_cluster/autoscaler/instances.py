@@ -51,7 +51,7 @@ class ProviderCall(Struct, frozen=True):
     ended_ms: int | None = None
     failure: str = ""
     #: True if the provider confirmed that it did not and will not create the machine.
-    none_made: bool = False
+    created_nothing: bool = False
 
 
 class AbsenceRecord(Struct, frozen=True):
@@ -62,13 +62,13 @@ class AbsenceRecord(Struct, frozen=True):
     last_ms: int
 
 
-class UpdateMachine(Struct, frozen=True):
+class UpdateInventoryEntryStep(Struct, frozen=True):
     """The step that updates a machine's inventory entry."""
 
     machine: Machine
 
 
-class DrainNode(Struct, frozen=True):
+class DrainNodeStep(Struct, frozen=True):
     """The step that stops scheduling new jobs on a machine's node."""
 
     reason: str
@@ -76,17 +76,17 @@ class DrainNode(Struct, frozen=True):
     deadline_ms: int
 
 
-class TerminateMachine(Struct, frozen=True):
+class TerminateMachineStep(Struct, frozen=True):
     """The step that terminates a machine, including all duplicates that the provider created under its name."""
 
     machines: tuple[ProviderInstance, ...]
 
 
-class RemoveMachine(Struct, frozen=True):
+class RemoveFromInventoryStep(Struct, frozen=True):
     """The step that removes a machine from the inventory."""
 
 
-class DisownMachine(Struct, frozen=True):
+class StopManagingMachineStep(Struct, frozen=True):
     """The step that removes a machine of an earlier cluster ID from the inventory, although it still exists.
 
     The machine may have files that are newer than the backup, or may still serve the original cluster. Outside the
@@ -94,17 +94,24 @@ class DisownMachine(Struct, frozen=True):
     """
 
 
-class ReleaseNode(Struct, frozen=True):
+class RecordNodeDepartureStep(Struct, frozen=True):
     """The step that records the departure of a pilot's node, which requeues its jobs before their leases expire."""
 
     incarnation: int
     reason: str
 
 
-Step = UpdateMachine | DrainNode | ReleaseNode | TerminateMachine | RemoveMachine | DisownMachine
+Step = (
+    UpdateInventoryEntryStep
+    | DrainNodeStep
+    | RecordNodeDepartureStep
+    | TerminateMachineStep
+    | RemoveFromInventoryStep
+    | StopManagingMachineStep
+)
 
 
-def group_by_name(
+def group_instances_by_machine_name(
     listed: Iterable[ProviderInstance], machines: Mapping[str, Machine]
 ) -> dict[str, tuple[ProviderInstance, ...]]:
     """Group the listed machines by inventory name. Renamed machines are matched by their provider ID."""
@@ -138,12 +145,12 @@ def may_be_launching(machine: Machine | None, call: ProviderCall | None, now_ms:
 
 def is_machine_gone(missing: AbsenceRecord, call: ProviderCall | None, late_ms: int) -> bool:
     """Check whether a machine that is missing from the provider's listings can be considered gone."""
-    if call is not None and call.none_made:
+    if call is not None and call.created_nothing:
         return True
     return missing.lists >= MIN_ABSENT_LISTINGS and missing.last_ms - missing.first_ms >= late_ms
 
 
-def next_machine_step(
+def choose_next_machine_step(
     state: State,
     name: str,
     machine: Machine,
@@ -168,7 +175,7 @@ def next_machine_step(
     is_ending = machine.rented is not None and bool(machine.rented.ending)
     destroy_call = call if call is not None and call.verb == "destroy" else None
     if gone and (not is_ending or destroy_call is not None):
-        return RemoveMachine()
+        return RemoveFromInventoryStep()
 
     if is_ending:
         is_paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price(state, name))
@@ -179,18 +186,18 @@ def next_machine_step(
         if destroy_call is not None and not _is_destroy_retry_due(state, name, destroy_call, instances, late_ms):
             return None
         if instances:
-            return TerminateMachine(tuple(instances))
-        return TerminateMachine((ProviderInstance(name, machine.provider_id, machine.address),))
+            return TerminateMachineStep(tuple(instances))
+        return TerminateMachineStep((ProviderInstance(name, machine.provider_id, machine.address),))
 
     listed_ids = [instance.id or name for instance in instances]
     if instances and machine.provider_id not in listed_ids:
-        return UpdateMachine(replace(machine, provider_id=listed_ids[0], address=instances[0].address))
+        return UpdateInventoryEntryStep(replace(machine, provider_id=listed_ids[0], address=instances[0].address))
     return None
 
 
 def _choose_release_step(
     state: State, name: str, instances: Sequence[ProviderInstance], *, gone: bool
-) -> ReleaseNode | None:
+) -> RecordNodeDepartureStep | None:
     """Return a step that releases an unreachable ephemeral node if the provider proves that its pilot has stopped."""
     peer, rental = state.peers.get(name), state.rentals.machines.get(name)
     if peer is None or rental is None or not (rental.queued_ms and peer.ephemeral):
@@ -198,9 +205,9 @@ def _choose_release_step(
     if peer.left or peer.status is PeerStatus.ALIVE:
         return None
     if gone:
-        return ReleaseNode(peer.incarnation, "its pilot has ended")
+        return RecordNodeDepartureStep(peer.incarnation, "its pilot has ended")
     if is_queued(instances):
-        return ReleaseNode(peer.incarnation, "its pilot was requeued")
+        return RecordNodeDepartureStep(peer.incarnation, "its pilot was requeued")
     return None
 
 
@@ -256,7 +263,7 @@ def _is_node_given_up_as_lost(state: State, node: str) -> bool:
     return peer.status is PeerStatus.DEAD and peer.heard_at_ms <= termination_ms
 
 
-def _choose_drain_step(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | None:
+def _choose_drain_step(state: State, name: str, reason: str, *, hurry: bool) -> DrainNodeStep | None:
     """Return a step that drains a node or sets a deadline for its jobs, or None if neither is still needed."""
     peer = state.peers.get(name)
     if peer is None:
@@ -264,10 +271,10 @@ def _choose_drain_step(state: State, name: str, reason: str, *, hurry: bool) -> 
     needs_deadline = hurry and not peer.drain_deadline_ms and bool(state.index.live_jobs_of(name))
     if peer.draining and not needs_deadline:
         return None
-    return DrainNode(reason, DRAIN_DEADLINE_MS if hurry else 0)
+    return DrainNodeStep(reason, DRAIN_DEADLINE_MS if hurry else 0)
 
 
-def inventory_mismatch_warnings(
+def iter_inventory_mismatch_warnings(
     state: State,
     rented: Mapping[str, Rented],
     present: Mapping[str, tuple[ProviderInstance, ...]],

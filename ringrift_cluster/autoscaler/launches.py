@@ -7,12 +7,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.budget import BudgetChecker, sustainable_rate
-from ringrift_cluster.autoscaler.costs import trial_launches_left
-from ringrift_cluster.autoscaler.demand import SelfplayDemand, WaitingDemand, can_run
-from ringrift_cluster.autoscaler.machine_types import has_trial_left, is_suspended_for
+from ringrift_cluster.autoscaler.budget import BudgetChecker, compute_sustainable_hourly_cost
+from ringrift_cluster.autoscaler.costs import count_launches_allowed_before_first_join
+from ringrift_cluster.autoscaler.demand import SelfplayDemand, WaitingDemand, can_idle_node_run_work
+from ringrift_cluster.autoscaler.machine_types import is_type_suspended_for_program, may_launch_another_unproven_machine
 from ringrift_cluster.autoscaler.offers import MachineOffer
-from ringrift_cluster.autoscaler.trials import Trial
+from ringrift_cluster.autoscaler.trials import RentedMachineAssessment
 from statemachine.feature_levels import PILOTS
 from statemachine.nodes.rentals import suspended_machine_types
 from statemachine.schema.peers import Peer, PeerStatus
@@ -60,7 +60,7 @@ class NodeCapacityForecast:
 
     def has_backlog_for_machine_type(self, offer: MachineOffer) -> bool:
         """Check whether the items that a type can run justify another node, without counting any other items."""
-        node = offer.idle_node()
+        node = offer.build_hypothetical_idle_node()
         items = sum(demand.items for demand in self._demands if self._can_node_run(node, demand))
         return items > self.node_count * self._pending_per_node
 
@@ -68,7 +68,7 @@ class NodeCapacityForecast:
         """Count a machine that has yet to join. `offer` is None if the provider does not currently offer its type."""
         self.node_count += 1
         if offer is not None:
-            node = offer.idle_node()
+            node = offer.build_hypothetical_idle_node()
             self.unrunnable = [demand for demand in self.unrunnable if not self._can_node_run(node, demand)]
             self.selfplay.add_node(node)
 
@@ -76,16 +76,16 @@ class NodeCapacityForecast:
         """Check whether another machine of this type would get work. An unknown type is assumed to run anything."""
         if offer is None:
             return bool(self.unmet_demands or self.selfplay.jobs)
-        node = offer.idle_node()
+        node = offer.build_hypothetical_idle_node()
         if any(self._can_node_run(node, demand) for demand in self.unmet_demands):
             return True
-        return any(self.selfplay.capacity(node, needs) for needs in self.selfplay.jobs)
+        return any(self.selfplay.count_jobs_fitting_node(node, needs) for needs in self.selfplay.jobs)
 
     def _can_node_run(self, node: Peer, demand: WaitingDemand) -> bool:
-        return can_run(self._state, node, demand.work_type, demand.needs)
+        return can_idle_node_run_work(self._state, node, demand.work_type, demand.needs)
 
 
-def expect_starting_machines(
+def add_starting_machines_to_capacity(
     capacity: NodeCapacityForecast, offers: Sequence[MachineOffer], starting: Mapping[str, Rented], rentals: Rentals
 ) -> list[str]:
     """Add the starting machines to `capacity`, and return the queued pilots for which there is no work.
@@ -111,7 +111,7 @@ def choose_launches(
     rented: Mapping[str, Rented],
     starting: Mapping[str, Rented],
     rentals: Rentals,
-    trials: Mapping[str, Trial],
+    trials: Mapping[str, RentedMachineAssessment],
 ) -> tuple[tuple[MachineOffer, ...], str]:
     """Return the machines to launch now, and an explanation of what limits their number."""
     summary = (
@@ -167,7 +167,7 @@ class _LaunchPlanner:
         rented: Mapping[str, Rented],
         starting: Mapping[str, Rented],
         rentals: Rentals,
-        trials: Mapping[str, Trial],
+        trials: Mapping[str, RentedMachineAssessment],
     ) -> None:
         self._state, self._policy, self._capacity = state, policy, capacity
         self._max_machines = min(policy.up_at_once, policy.max_nodes - capacity.node_count)
@@ -177,7 +177,8 @@ class _LaunchPlanner:
         self._records, self._trials = rentals.types, trials
         self._starting = Counter(rental.type for rental in starting.values())
         self._launches_left = {
-            offer.type: trial_launches_left(rentals, offer.type, starting.values()) for offer in offers
+            offer.type: count_launches_allowed_before_first_join(rentals, offer.type, starting.values())
+            for offer in offers
         }
         self._existing = Counter(rental.type for rental in rented.values())
         # A pilot that was submitted after the last poll has no record yet.
@@ -226,10 +227,13 @@ class _LaunchPlanner:
 
     def _add_selfplay_machine(self, needs: Needs) -> bool:
         """Add one machine for self-play with these needs, and return whether that was possible."""
-        rate, budget_name = sustainable_rate(self._policy)
+        rate, budget_name = compute_sustainable_hourly_cost(self._policy)
         demands = [demand for demand in self._capacity.selfplay.demands if demand.needs == needs]
         offers = self._list_suitable_offers(demands)
-        jobs = {offer.type: self._capacity.selfplay.capacity(offer.idle_node(), needs) for offer in offers}
+        jobs = {
+            offer.type: self._capacity.selfplay.count_jobs_fitting_node(offer.build_hypothetical_idle_node(), needs)
+            for offer in offers
+        }
         offers = [offer for offer in offers if jobs[offer.type]]
         offers.sort(key=lambda offer: offer.cents / jobs[offer.type])
         for offer in self._iter_offers_within_type_limits(offers):
@@ -250,7 +254,9 @@ class _LaunchPlanner:
         offers = []
         has_suspended_type = bool(self._suspended)
         for offer in self._offers:
-            if offer.type in self._suspended or not can_run(self._state, offer.idle_node(), work_type, needs):
+            if offer.type in self._suspended or not can_idle_node_run_work(
+                self._state, offer.build_hypothetical_idle_node(), work_type, needs
+            ):
                 continue
             if self._select_allowed_demands(offer, demands):
                 offers.append(offer)
@@ -266,7 +272,11 @@ class _LaunchPlanner:
 
     def _select_allowed_demands(self, offer: MachineOffer, demands: Sequence[WaitingDemand]) -> list[WaitingDemand]:
         """Return the demands for whose programs a type is still launched."""
-        return [demand for demand in demands if not is_suspended_for(self._records.get(offer.type), demand.program)]
+        return [
+            demand
+            for demand in demands
+            if not is_type_suspended_for_program(self._records.get(offer.type), demand.program)
+        ]
 
     def _iter_offers_within_type_limits(self, offers: Sequence[MachineOffer]) -> Iterator[MachineOffer]:
         """Yield the types of which the provider allows another machine, and record why the others are skipped."""
@@ -288,7 +298,7 @@ class _LaunchPlanner:
             return False
         record, starting = self._records.get(offer.type), self._starting[offer.type]
         if not any(
-            has_trial_left(self._state, offer.type, record, self._trials, starting, demand)
+            may_launch_another_unproven_machine(self._state, offer.type, record, self._trials, starting, demand)
             for demand in self._select_allowed_demands(offer, demands)
         ):
             self.reasons.append(f"no more {offer.type} machines are launched until the latest ones have run a job")

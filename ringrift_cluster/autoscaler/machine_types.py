@@ -14,9 +14,9 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import DAY_MS
-from ringrift_cluster.autoscaler.demand import Program, WaitingDemand, can_run
-from ringrift_cluster.autoscaler.offers import MachineOffer, node_of_size, size_of
-from ringrift_cluster.autoscaler.trials import Trial, machines_on_trial, program_of_job
+from ringrift_cluster.autoscaler.demand import JobProgramIdentity, WaitingDemand, can_idle_node_run_work
+from ringrift_cluster.autoscaler.offers import MachineOffer, build_node_of_size, get_machine_size_from_facts
+from ringrift_cluster.autoscaler.trials import RentedMachineAssessment, list_unproven_machines, program_of_job
 from statemachine.nodes.rental_use import useful_jobs
 from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, reset_machine_type_record, suspended_programs
 from statemachine.schema.peers import PeerStatus
@@ -33,19 +33,19 @@ def update_type_records(
     state: State,
     previous: Mapping[str, MachineTypeRecord],
     offers: Sequence[MachineOffer],
-    trials: Mapping[str, Trial],
+    trials: Mapping[str, RentedMachineAssessment],
     demands: Sequence[WaitingDemand],
 ) -> dict[str, MachineTypeRecord]:
     """Return the records with the latest evidence. A type that the provider does not list now keeps its record."""
     records = {name: replace(record, blocked="") for name, record in previous.items()}
     for offer in offers:
-        offered = size_of(offer.facts)
+        offered = get_machine_size_from_facts(offer.facts)
         record = records.get(offer.type, MachineTypeRecord(offered))
         if record.offered != offered:
             record = replace(reset_machine_type_record(record), offered=offered)
         machines = {name: trial for name, trial in trials.items() if trial.type == offer.type}
         for name, trial in machines.items():
-            record = _add_evidence(record, name, trial, state.now_ms)
+            record = _add_assessment_to_type_record(record, name, trial, state.now_ms)
         record = replace(
             record,
             failures=_select_current_failures(state, record.failures, machines),
@@ -56,7 +56,9 @@ def update_type_records(
     return records
 
 
-def _add_evidence(record: MachineTypeRecord, name: str, trial: Trial, now_ms: int) -> MachineTypeRecord:
+def _add_assessment_to_type_record(
+    record: MachineTypeRecord, name: str, trial: RentedMachineAssessment, now_ms: int
+) -> MachineTypeRecord:
     """Add a machine's size and verdict to its type's record. Adding the same evidence again changes nothing."""
     verdict = trial.verdict
     if not (trial.has_worked or verdict) or trial.launched_ms < record.ignored_before_ms:
@@ -81,7 +83,7 @@ def _add_evidence(record: MachineTypeRecord, name: str, trial: Trial, now_ms: in
 
 
 def _select_current_failures(
-    state: State, failures: Sequence[MachineFailure], machines: Mapping[str, Trial]
+    state: State, failures: Sequence[MachineFailure], machines: Mapping[str, RentedMachineAssessment]
 ) -> tuple[MachineFailure, ...]:
     """Return the latest failures of each program, except those that have expired or that another machine refutes.
 
@@ -112,13 +114,15 @@ def _find_blocked_work(
     state: State, offer: MachineOffer, record: MachineTypeRecord, demands: Sequence[WaitingDemand]
 ) -> str:
     """Return a work type that no live node can run, and for which the type is offered but has proved too small."""
-    judged_node = limit_offer_to_reports(offer, record).idle_node()
+    judged_node = limit_offer_to_reports(offer, record).build_hypothetical_idle_node()
     nodes = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE]
     work_types = []
     for demand in demands:
-        if not can_run(state, offer.idle_node(), demand.work_type, demand.needs):
+        if not can_idle_node_run_work(state, offer.build_hypothetical_idle_node(), demand.work_type, demand.needs):
             continue
-        if not any(can_run(state, node, demand.work_type, demand.needs) for node in (judged_node, *nodes)):
+        if not any(
+            can_idle_node_run_work(state, node, demand.work_type, demand.needs) for node in (judged_node, *nodes)
+        ):
             work_types.append(demand.work_type)
     return min(work_types, default="")
 
@@ -136,31 +140,34 @@ def limit_offer_to_reports(offer: MachineOffer, record: MachineTypeRecord | None
         gpu_memory_bytes=min(offered.gpu_memory_bytes, max(size.gpu_memory_bytes for size in sizes)),
         labels=tuple(label for label in offered.labels if any(label in size.labels for size in sizes)),
     )
-    return replace(offer, facts=node_of_size(size).facts)
+    return replace(offer, facts=build_node_of_size(size).facts)
 
 
-def is_suspended_for(record: MachineTypeRecord | None, program: Program) -> bool:
+def is_type_suspended_for_program(record: MachineTypeRecord | None, program: JobProgramIdentity) -> bool:
     """Check whether a type is no longer launched for a program."""
     return record is not None and str(program) in suspended_programs(record)
 
 
-def has_trial_left(
+def may_launch_another_unproven_machine(
     state: State,
     machine_type: str,
     record: MachineTypeRecord | None,
-    trials: Mapping[str, Trial],
+    trials: Mapping[str, RentedMachineAssessment],
     starting: int,
     demand: WaitingDemand,
 ) -> bool:
     """Check whether another machine may be launched for some work, while `starting` machines have yet to join."""
-    on_trial = machines_on_trial(trials, machine_type)
+    on_trial = list_unproven_machines(trials, machine_type)
     reports = record.reports if record is not None else ()
     has_failed = record is not None and any(failure.program == str(demand.program) for failure in record.failures)
-    was_too_small = bool(reports) and not can_run(state, node_of_size(reports[-1].size), demand.work_type, demand.needs)
+    was_too_small = bool(reports) and not can_idle_node_run_work(
+        state, build_node_of_size(reports[-1].size), demand.work_type, demand.needs
+    )
     if has_failed or was_too_small:
         # The machine that failed or was too small has used one of the trials.
         return 1 + len(on_trial) + starting < MAX_TRIAL_MACHINES
     if on_trial and not reports:
         return len(on_trial) + starting < MAX_TRIAL_MACHINES
-    # The type has worked, or is still limited by `trial_launches_left` because none of its nodes has joined.
+    # The type has worked, or is still limited by `count_launches_allowed_before_first_join` because
+    # none of its nodes has joined.
     return sum(trial.is_doubtful for trial in on_trial) < MAX_TRIAL_MACHINES

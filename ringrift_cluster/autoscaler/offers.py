@@ -29,7 +29,7 @@ class MachineOffer(Struct, frozen=True):
     def is_pilot(self) -> bool:
         return self.max_queued > 0
 
-    def idle_node(self) -> Peer:
+    def build_hypothetical_idle_node(self) -> Peer:
         """Return a hypothetical idle node on a machine of this type."""
         return _build_idle_node(self.facts)
 
@@ -38,7 +38,7 @@ def _build_idle_node(facts: PeerFacts) -> Peer:
     return Peer("", 0, "", "follower", "", facts, PeerStatus.ALIVE, 0, 0)
 
 
-def size_of(facts: PeerFacts) -> MachineSize:
+def get_machine_size_from_facts(facts: PeerFacts) -> MachineSize:
     """Return the resources of a node or an offer that decide which work it can run."""
     gpu_memory = [gpu.memory_bytes for gpu in facts.gpus if not gpu.fault]
     return MachineSize(
@@ -51,7 +51,7 @@ def size_of(facts: PeerFacts) -> MachineSize:
     )
 
 
-def node_of_size(size: MachineSize) -> Peer:
+def build_node_of_size(size: MachineSize) -> Peer:
     """Return a hypothetical idle, healthy node with these resources."""
     gpus = tuple(Gpu(uuid=f"gpu{n}", memory_bytes=size.gpu_memory_bytes) for n in range(size.gpus))
     return _build_idle_node(

@@ -15,12 +15,16 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec import Struct
 
 from ringrift_cluster.autoscaler.budget import BudgetChecker, is_over_budget
-from ringrift_cluster.autoscaler.costs import RentalCosts, is_node_alive, machines_yet_to_join
-from ringrift_cluster.autoscaler.demand import pending_demands
-from ringrift_cluster.autoscaler.launches import NodeCapacityForecast, choose_launches, expect_starting_machines
+from ringrift_cluster.autoscaler.costs import RentalCosts, find_machines_yet_to_join, is_node_alive
+from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
+from ringrift_cluster.autoscaler.launches import (
+    NodeCapacityForecast,
+    add_starting_machines_to_capacity,
+    choose_launches,
+)
 from ringrift_cluster.autoscaler.machine_types import limit_offer_to_reports
 from ringrift_cluster.autoscaler.offers import MachineOffer
-from ringrift_cluster.autoscaler.trials import Trial
+from ringrift_cluster.autoscaler.trials import RentedMachineAssessment
 from statemachine.artifacts import last_copies
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
@@ -40,7 +44,7 @@ class ScalingMemory(Struct, frozen=True):
     unneeded_since_ms: Mapping[str, int] = {}
     #: The pilots that the provider's latest listing shows as queued. Only these may be cancelled.
     listed_as_queued: Collection[str] = ()
-    trials: Mapping[str, Trial] = {}
+    trials: Mapping[str, RentedMachineAssessment] = {}
     #: The name prefixes of machines that were launched under an earlier cluster ID.
     earlier_prefixes: tuple[str, ...] = ()
 
@@ -70,11 +74,11 @@ def decide_scaling(
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
     offers = [limit_offer_to_reports(offer, memory.rentals.types.get(offer.type)) for offer in offers]
     nodes = [peer for peer in state.peers.values() if _counts_as_capacity(peer)]
-    expected = machines_yet_to_join(memory.rentals, state, rented)
+    expected = find_machines_yet_to_join(memory.rentals, state, rented)
     own = {name: rental for name, rental in rented.items() if not name.startswith(memory.earlier_prefixes)}
     starting = {name: rental for name, rental in own.items() if name in expected and not rental.ending}
-    capacity = NodeCapacityForecast(state, policy, pending_demands(state), nodes, rented)
-    unneeded = expect_starting_machines(capacity, offers, starting, memory.rentals)
+    capacity = NodeCapacityForecast(state, policy, group_pending_items_into_demands(state), nodes, rented)
+    unneeded = add_starting_machines_to_capacity(capacity, offers, starting, memory.rentals)
     if state.cluster.paused:
         unneeded = [name for name in starting if name in memory.listed_as_queued]
     unneeded_since_ms = {name: memory.unneeded_since_ms.get(name, state.now_ms) for name in unneeded}
@@ -186,14 +190,14 @@ def _must_keep_machine(state: State, name: str, *, over_budget: bool) -> bool:
     return not is_node_alive(state, name) and bool(artifacts_blocking_termination(state, name, over_budget=over_budget))
 
 
-def idle_start_times(
+def compute_idle_start_times(
     state: State, previous: Mapping[str, int], rented: Mapping[str, Rented], rentals: Rentals
 ) -> dict[str, int]:
     """Return the time since which each rented machine has been idle, except for machines that have yet to join.
 
     A new leader has no previous values and derives them from the finish times of past jobs.
     """
-    names = rented.keys() - machines_yet_to_join(rentals, state, rented)
+    names = rented.keys() - find_machines_yet_to_join(rentals, state, rented)
     last_active_ms = {}
     for name in names:
         joined_at_ms = state.peers[name].joined_at_ms if name in state.peers else 0

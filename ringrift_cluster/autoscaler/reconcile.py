@@ -10,8 +10,14 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler import budget, instances
 from ringrift_cluster.autoscaler import costs as rentals
 from ringrift_cluster.autoscaler import policy as scaling_policy
-from ringrift_cluster.autoscaler.demand import SelfplayDemand, pending_demands
-from ringrift_cluster.autoscaler.instances import AbsenceRecord, ProviderCall, ProviderInstance, RemoveMachine, Step
+from ringrift_cluster.autoscaler.demand import SelfplayDemand, group_pending_items_into_demands
+from ringrift_cluster.autoscaler.instances import (
+    AbsenceRecord,
+    ProviderCall,
+    ProviderInstance,
+    RemoveFromInventoryStep,
+    Step,
+)
 from ringrift_cluster.autoscaler.machine_types import update_type_records
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory
@@ -83,7 +89,7 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
     machines = state.machines()
     rented = {name: machine for name, machine in machines.items() if machine.rented is not None}
     rental_terms = {name: machine.rented for name, machine in rented.items() if machine.rented is not None}
-    present = instances.group_by_name(view.listed or (), rented)
+    present = instances.group_instances_by_machine_name(view.listed or (), rented)
     pilots = {name for name, rental in known.rentals.machines.items() if rental.queued_ms}
     pilots |= {name for name, terms in rental_terms.items() if terms.type in view.pilot_types}
     queued = {name for name in pilots if instances.is_queued(present.get(name, ()))}
@@ -114,7 +120,7 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
     steps = {}
     for name, machine in rented.items():
         listed_instances = present.get(name, ())
-        step = instances.next_machine_step(
+        step = instances.choose_next_machine_step(
             state,
             name,
             machine,
@@ -127,20 +133,20 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         )
         is_listed_by_name = any(instance.name == name for instance in listed_instances)
         if name.startswith(earlier_prefixes) and is_listed_by_name and not rental_terms[name].ending:
-            step = instances.DisownMachine()
+            step = instances.StopManagingMachineStep()
         if step is not None:
             steps[name] = step
 
-    removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveMachine)}
+    removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveFromInventoryStep)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
     report = rentals.ProviderReport(copies, removed, view.prices, view.pilot_types, queued)
     new_rentals = rentals.update_rentals(known.rentals, state, policy, view.cluster_id, report)
-    demands = [*pending_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
+    demands = [*group_pending_items_into_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
     own_terms = {name: terms for name, terms in rental_terms.items() if not name.startswith(earlier_prefixes)}
     trials = assess_machines(state, policy, view.all_offers, demands, own_terms, known.rentals, new_rentals)
     type_records = update_type_records(state, new_rentals.types, view.all_offers, trials, demands)
     new_rentals = replace(new_rentals, types=type_records)
-    idle_since_ms = scaling_policy.idle_start_times(state, known.idle_since_ms, rental_terms, new_rentals)
+    idle_since_ms = scaling_policy.compute_idle_start_times(state, known.idle_since_ms, rental_terms, new_rentals)
     memory = ScalingMemory(
         idle_since_ms, view.ended_at_ms, new_rentals, known.unneeded_since_ms, queued, trials, earlier_prefixes
     )
@@ -148,18 +154,18 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
     vanished = set()
     warnings: tuple[str, ...] = ()
     if view.listed is not None:
-        vanished = _vanished_nodes(state, prefixes, new_rentals, present)
+        vanished = _find_vanished_nodes(state, prefixes, new_rentals, present)
         untracked = untracked_machines(new_rentals, machines)
         warnings = tuple(
-            instances.inventory_mismatch_warnings(
+            instances.iter_inventory_mismatch_warnings(
                 state, rental_terms, present, untracked, hidden, policy.late_ms, new_rentals
             )
         )
     return ScalingPlan(
-        decision=replace(decision, spent=rentals.rental_costs(new_rentals, state.now_ms)),
+        decision=replace(decision, spent=rentals.compute_rental_costs(new_rentals, state.now_ms)),
         known=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms, decision.unneeded_since_ms),
         rented=rented,
-        returned=rentals.reappeared_machines(new_rentals, state, present),
+        returned=rentals.find_reappeared_machines(new_rentals, state, present),
         steps=steps,
         warnings=warnings,
         obsolete_tokens=(*_list_obsolete_pilot_tokens(state, prefixes), *_list_valid_node_tokens(state, vanished)),
@@ -167,7 +173,7 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
     )
 
 
-def _vanished_nodes(
+def _find_vanished_nodes(
     state: State, name_prefixes: tuple[str, ...], records: Rentals, listed_names: Collection[str]
 ) -> set[str]:
     """Return the nodes of rented machines that the provider has taken away, such as reclaimed spot instances.

@@ -49,7 +49,7 @@ class Autoscaler:
         access: ClusterAccess,
         *,
         provider: Callable[[tuple[str, ...]], Provider] = Provider,
-        look_s: float = POLL_INTERVAL_S,
+        poll_interval_s: float = POLL_INTERVAL_S,
         monotonic_s: Callable[[], float] = time.monotonic,
         wall_s: Callable[[], float] = time.time,
         fresh_name: Callable[[], str] = partial(token_hex, 4),
@@ -57,7 +57,7 @@ class Autoscaler:
         self._replica = replica
         self._access = access
         self._create_provider = provider
-        self._poll_interval_s = look_s
+        self._poll_interval_s = poll_interval_s
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
         self._writer = ScalingStateWriter(replica)
@@ -126,7 +126,7 @@ class Autoscaler:
         if provider is not None:
             failure = await self._refresh_offers(provider, setting.provider)
         listed_at_ms = self._replica.status().clock_ms
-        policy = self._access.policy(setting)
+        policy = self._access.apply_policy_overrides(setting)
         if provider is not None and policy.enabled:
             try:
                 listed = await provider.list()

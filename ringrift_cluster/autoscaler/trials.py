@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import join_timeout_ms
-from ringrift_cluster.autoscaler.demand import Program, WaitingDemand, can_run
-from ringrift_cluster.autoscaler.offers import MachineOffer, node_of_size, size_of
+from ringrift_cluster.autoscaler.demand import JobProgramIdentity, WaitingDemand, can_idle_node_run_work
+from ringrift_cluster.autoscaler.offers import MachineOffer, build_node_of_size, get_machine_size_from_facts
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
 from statemachine.nodes.rental_use import (
     list_live_jobs,
@@ -40,17 +40,17 @@ MIN_FAILED_JOBS, RECENT_FAILURE_MS = 3, 1_800_000
 MAX_REASON_CHARS = 300
 
 
-class Verdict(Struct, frozen=True):
+class UnfitMachineVerdict(Struct, frozen=True):
     """The finding that a machine did not run the work that its type is offered for."""
 
     reason: str
     #: The programs that the machine did not run although it is large enough for them.
-    programs: tuple[Program, ...]
+    programs: tuple[JobProgramIdentity, ...]
     #: The cost of the machine since its last useful job.
     cents: int
 
 
-class Trial(Struct, frozen=True):
+class RentedMachineAssessment(Struct, frozen=True):
     """The current assessment of a machine whose node has joined."""
 
     type: str
@@ -60,7 +60,7 @@ class Trial(Struct, frozen=True):
     has_worked: bool
     #: Whether the machine has yet to work, and is late, has a failed job, or cannot accept the waiting work.
     is_doubtful: bool
-    verdict: Verdict | None
+    verdict: UnfitMachineVerdict | None
 
 
 def assess_machines(
@@ -71,13 +71,13 @@ def assess_machines(
     rented: Mapping[str, Rented],
     previous: Rentals,
     rentals: Rentals,
-) -> dict[str, Trial]:
+) -> dict[str, RentedMachineAssessment]:
     """Assess the machines in `rented`. A machine that is ending is assessed a last time when its record changes."""
     offered_demands = {}
     for offer in offers:
-        node = offer.idle_node()
+        node = offer.build_hypothetical_idle_node()
         offered_demands[offer.type] = [
-            demand for demand in demands if can_run(state, node, demand.work_type, demand.needs)
+            demand for demand in demands if can_idle_node_run_work(state, node, demand.work_type, demand.needs)
         ]
     trials = {}
     for name, terms in rented.items():
@@ -93,14 +93,16 @@ def assess_machines(
         machine = _RentedMachineAssessor(state, name, terms, rental, offered_demands.get(terms.type, []))
         verdict = None if is_excused else machine.judge_if_unfit(join_timeout_ms(policy))
         if machine.has_worked or verdict or not (machine.is_ending or is_draining):
-            size = size_of(peer.facts) if peer is not None else None
-            trials[name] = Trial(
+            size = get_machine_size_from_facts(peer.facts) if peer is not None else None
+            trials[name] = RentedMachineAssessment(
                 terms.type, terms.since_ms, size, machine.has_worked, machine.shows_warning_signs(), verdict
             )
     return trials
 
 
-def machines_on_trial(trials: Mapping[str, Trial], machine_type: str) -> list[Trial]:
+def list_unproven_machines(
+    trials: Mapping[str, RentedMachineAssessment], machine_type: str
+) -> list[RentedMachineAssessment]:
     """Return the machines of a type that have neither worked nor been found unfit."""
     return [
         trial for trial in trials.values() if trial.type == machine_type and not (trial.has_worked or trial.verdict)
@@ -130,7 +132,7 @@ class _RentedMachineAssessor:
             self._has_wasted_job or self._has_ready_timeout_passed() or any(self._iter_placement_obstacles())
         )
 
-    def judge_if_unfit(self, timeout_ms: int) -> Verdict | None:
+    def judge_if_unfit(self, timeout_ms: int) -> UnfitMachineVerdict | None:
         """Return the verdict if the machine is unfit, or is ending without having worked although work waits."""
         ends_unused = self.is_ending and not self.has_worked
         is_overdue = self._unused_ms >= timeout_ms
@@ -189,12 +191,16 @@ class _RentedMachineAssessor:
             if obstacle := placement_obstacle(peer, demand.work_type, demand.needs, (), self._state.limits, required):
                 yield demand, obstacle.detail
 
-    def _select_programs_that_fit(self, demands: Sequence[WaitingDemand]) -> set[Program]:
+    def _select_programs_that_fit(self, demands: Sequence[WaitingDemand]) -> set[JobProgramIdentity]:
         """Return the programs of the demands for which the machine is large enough."""
         if self._peer is None:
             return {demand.program for demand in demands}
-        node = node_of_size(size_of(self._peer.facts))
-        return {demand.program for demand in demands if can_run(self._state, node, demand.work_type, demand.needs)}
+        node = build_node_of_size(get_machine_size_from_facts(self._peer.facts))
+        return {
+            demand.program
+            for demand in demands
+            if can_idle_node_run_work(self._state, node, demand.work_type, demand.needs)
+        }
 
     def _list_recent_failed_jobs(self) -> list[Job]:
         """Return the jobs that were wasted since the last useful job, latest first, unless the failures have ceased."""
@@ -210,7 +216,7 @@ class _RentedMachineAssessor:
             return []
         return failed_jobs
 
-    def _select_programs_still_needed(self, jobs: Sequence[Job]) -> set[Program]:
+    def _select_programs_still_needed(self, jobs: Sequence[Job]) -> set[JobProgramIdentity]:
         """Return the programs of those jobs whose item is unfinished, or for which other items are waiting."""
         state = self._state
         waiting_programs = {demand.program for demand in self._demands}
@@ -221,14 +227,14 @@ class _RentedMachineAssessor:
                 programs.add(program)
         return programs
 
-    def _build_verdict(self, reason: str, programs: Collection[Program]) -> Verdict:
-        return Verdict(
+    def _build_verdict(self, reason: str, programs: Collection[JobProgramIdentity]) -> UnfitMachineVerdict:
+        return UnfitMachineVerdict(
             reason[:MAX_REASON_CHARS], tuple(sorted(programs)), rental_cost_cents(self._rental, self._unused_ms)
         )
 
 
-def program_of_job(state: State, job: Job) -> Program:
-    return Program(job.work_type, state.work[job.work].spec.template, job.version or "")
+def program_of_job(state: State, job: Job) -> JobProgramIdentity:
+    return JobProgramIdentity(job.work_type, state.work[job.work].spec.template, job.version or "")
 
 
 def _was_held_at_gang_barrier(job: Job) -> bool:

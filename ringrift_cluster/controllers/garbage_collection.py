@@ -201,7 +201,7 @@ def _find_expired_models(state: State, key: str) -> Iterator[Expiry]:
         last_winner_seq = champion.seq
     rejected = []
     former = []
-    for model in model_registry.deletable_models(state, key):
+    for model in model_registry.list_deletable_models(state, key):
         if model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < last_winner_seq):
             rejected.append(model.digest)
         elif model.status is _FORMER:

@@ -20,7 +20,7 @@ from ringrift_cluster.monitoring.history_metrics import (
 )
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
 from ringrift_cluster.monitoring.ratings import RatingCache
-from statemachine.evaluation.elo import config_results, find_champion_ranking
+from statemachine.evaluation.elo import find_champion_ranking, get_config_match_results
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
@@ -75,7 +75,7 @@ class HistoryRecorder:
             return (
                 collect_state_metrics(state),
                 cumulative_game_counters(state),
-                [config_results(state, name) for name in champions],
+                [get_config_match_results(state, name) for name in champions],
             )
 
         metrics, current_totals, tables = (await self._replica.read(read_metrics)).value

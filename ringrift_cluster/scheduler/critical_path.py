@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from statemachine.evaluation.validations import CALIBRATION_PREFIX, validation_items
+from statemachine.evaluation.validations import CALIBRATION_PREFIX, list_validation_items_and_next_name
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import PeerStatus
@@ -111,6 +111,6 @@ def is_gating_work_expected(state: State) -> bool:
 
 def _get_last_gating_step_ms(state: State, key: str, digest: str) -> int:
     """Return the latest time at which a candidate was created, finished a baseline check or began a gating match."""
-    end_times = (item.finished_at_ms for item in validation_items(state, key, digest)[0])
+    end_times = (item.finished_at_ms for item in list_validation_items_and_next_name(state, key, digest)[0])
     start_times = (state.gauntlets[name].started_at_ms for name in state.index.tests.get(digest, ()))
     return max([state.models[digest].created_at_ms, *end_times, *start_times])

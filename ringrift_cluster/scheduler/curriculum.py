@@ -9,8 +9,8 @@ from functools import lru_cache
 from msgspec import Struct
 
 from statemachine.accounting.speeds import HOUR_MS
-from statemachine.evaluation.elo import rankings
-from statemachine.models.registry import promoting_gauntlet
+from statemachine.evaluation.elo import compute_rankings
+from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -36,7 +36,7 @@ class LearningProgress(Struct, frozen=True):
 def estimate_elo_gain(tally: tuple[Tally, ...]) -> tuple[float, float]:
     """Return the Elo advantage of player `a` over player `b` in these games, and its standard error."""
     table = ConfigResults("", (PairStanding("", "a", "b", tally),), {})
-    rating = next(entry for entry in rankings(table, {"b": 0.0}) if entry.participant == "a")
+    rating = next(entry for entry in compute_rankings(table, {"b": 0.0}) if entry.participant == "a")
     return rating.elo, rating.stderr
 
 
@@ -61,7 +61,7 @@ def estimate_learning_progress(state: State, config: str) -> LearningProgress:
     variance = 0.0
     for model in measured_models:
         gain = error = 0.0
-        gauntlet = promoting_gauntlet(state, model)
+        gauntlet = find_gauntlet_that_promoted_model(state, model)
         if gauntlet and gauntlet.tally:
             gain, error = estimate_elo_gain(gauntlet.tally)
         gains.append(gain)

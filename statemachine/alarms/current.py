@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines, training_states
-from statemachine.evaluation.gauntlets import regression_check_for
+from statemachine.evaluation.gauntlets import identify_regression_check
 from statemachine.evaluation.validations import candidates_with_failed_evaluation
 from statemachine.queries import champion_digest, champion_history
 from statemachine.query_results import Alarm
@@ -138,7 +138,7 @@ def _rollback_alarms(state: State) -> Iterator[Alarm]:
     for key, digest in state.index.champions.items():
         latest = (state.models[d] for _, d in islice(reversed(state.index.models.get(key, ())), MAX_MODELS))
         row = next((row for row in latest if row.promoted_at_ms), None)
-        watch = regression_check_for(state, row) if row is not None and row.digest != digest else None
+        watch = identify_regression_check(state, row) if row is not None and row.digest != digest else None
         gauntlet = state.gauntlets.get(watch[0]) if watch else None
         if row is not None and gauntlet is not None and gauntlet.status is GauntletStatus.REJECTED:
             rollbacks.append((gauntlet.finished_at_ms, key, row.generation, gauntlet.spec.gauntlet))

@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import islice, pairwise
 
 from statemachine.evaluation.elo import target_reached_reason
-from statemachine.models.regressions import review_ungated_champions
+from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
@@ -65,7 +65,7 @@ def learning_alarms(state: State) -> Iterator[Alarm]:
 
 def _regression_alarms(state: State, keys: list[str]) -> Iterator[Alarm]:
     """Report configs without a gate whose champions have become weaker."""
-    reviews = ((key, review_ungated_champions(state, key, state.configs()[key])[1]) for key in keys)
+    reviews = ((key, check_ungated_champions_for_regression(state, key, state.configs()[key])[1]) for key in keys)
     regressed = [(key, regression) for key, regression in reviews if regression is not None]
     if regressed:
         key, (model, reference, won, drawn, lost) = regressed[0]

@@ -163,4 +163,6 @@ def _add_model(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
     replaces_champion = cmd.status is ModelStatus.CHAMPION and is_replaceable and not is_branch
     if stands_in or replaces_champion:
         evidence = STAND_IN if stands_in else Evidence(kind="operator", note="champion of its previous cluster")
-        model_registry.promote(txn, PromoteModel(cmd.config, cmd.digest, champion.digest if champion else "", evidence))
+        model_registry.promote_model(
+            txn, PromoteModel(cmd.config, cmd.digest, champion.digest if champion else "", evidence)
+        )

@@ -248,7 +248,7 @@ def refuse_deletion_if_in_use(txn: Txn, row: Artifact, *, readers: int) -> None:
     """Refuse to delete a file that is still needed. `readers` is the number of unfinished work items that read it."""
     digest, model = row.digest, txn.models.get(row.digest)
     if model is not None:
-        deletable_models = model_registry.deletable_models(txn.state, model.config)
+        deletable_models = model_registry.list_deletable_models(txn.state, model.config)
         if not any(deletable.digest == digest for deletable in deletable_models):
             raise Refused(
                 Code.CONFLICT, f"cannot delete artifact {digest}: it is a retained model (status: {model.status})"

@@ -51,10 +51,10 @@ class AbTestVerdict(Struct, frozen=True):
     text: str
 
 
-def first_player_sample(record: PlanScoreboard, name: str) -> ScoreSample:
+def build_first_player_score_sample(record: PlanScoreboard, name: str) -> ScoreSample:
     """Return the results of the named match from the perspective of the plan's first player."""
     a, b = record.spec.players
-    standing = record.sums(name, a, b)
+    standing = record.find_recorded_totals(name, a, b)
     if standing is None:
         return ScoreSample()
     sample = build_sample(standing.tally, standing.histogram)
@@ -95,7 +95,7 @@ def score_to_elo(score: float, sample: ScoreSample) -> float:
     return (low + high) / 2
 
 
-def plan_sprt(plan: Plan) -> Sprt | None:
+def build_sprt_for_plan(plan: Plan) -> Sprt | None:
     """Return the test that decides a plan, or None if the plan is not a sequential test."""
     if plan.spec.format is not Format.SEQUENTIAL:
         return None
@@ -109,7 +109,7 @@ def plan_sprt(plan: Plan) -> Sprt | None:
 
 def decide_ab_test(record: PlanScoreboard, sample: ScoreSample, games: int) -> AbTestVerdict:
     """Decide whether the A/B test is finished and which player won."""
-    spec, test = record.spec, plan_sprt(record.plan)
+    spec, test = record.spec, build_sprt_for_plan(record.plan)
     a, b = spec.players
     if test is None:
         if games < spec.games:

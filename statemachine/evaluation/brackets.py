@@ -45,7 +45,7 @@ class _EliminationBracket:
         losers: list[Side] = []
         for table, (a, b) in enumerate(zip(sides[::2], sides[1::2], strict=True), 1):
             name = f"{round_name}.{table}" if len(sides) > 2 else round_name
-            meeting = self.record.meeting(name, self.rounds, a, b)
+            meeting = self.record.compute_match_state(name, self.rounds, a, b)
             if a != NOBODY or b != NOBODY:
                 self.meetings.append(meeting)
             winner = loser = None
@@ -59,11 +59,11 @@ class _EliminationBracket:
 
     def build_plan_state(self, winner: Side) -> PlanState:
         reached = {player: self.elimination_rounds.get(player, self.rounds + 1) for player in self.record.spec.players}
-        table = self.record.table(self.meetings, reached)
+        table = self.record.compute_standings(self.meetings, reached)
         return PlanState(tuple(self.meetings), table, winner is not None, winner or "")
 
 
-def read_single_elimination(record: PlanScoreboard) -> PlanState:
+def compute_single_elimination_state(record: PlanScoreboard) -> PlanState:
     bracket = _EliminationBracket(record)
     sides: list[Side] = [*arrange_players_in_bracket(record.spec.players)]
     while len(sides) > 1:
@@ -71,7 +71,7 @@ def read_single_elimination(record: PlanScoreboard) -> PlanState:
     return bracket.build_plan_state(sides[0])
 
 
-def read_double_elimination(record: PlanScoreboard) -> PlanState:
+def compute_double_elimination_state(record: PlanScoreboard) -> PlanState:
     """Compute the bracket. Upper-bracket losers drop to the lower bracket, whose winner must win the final twice."""
     bracket = _EliminationBracket(record)
     upper, upper_losers = bracket.add_round(

@@ -25,7 +25,7 @@ from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from statemachine.feature_levels import RECORDED_RATINGS
-from statemachine.models.registry import participant_model_digest, promoting_gauntlet
+from statemachine.models.registry import find_gauntlet_that_promoted_model, participant_model_digest
 from statemachine.query_results import Ranking
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.matches import PairStanding, pair_key
@@ -49,7 +49,7 @@ CONVERGENCE_TOLERANCE = 1e-9
 STEP_LIMIT = 3.0
 
 
-def config_results(state: State, config: str) -> ConfigResults:
+def get_config_match_results(state: State, config: str) -> ConfigResults:
     """Return the pairwise results and models of a config and its branches, cached until one of those rows changes."""
     index = state.index
     game = index.root_config(config)
@@ -66,16 +66,16 @@ def config_results(state: State, config: str) -> ConfigResults:
         for key in (game, *index.branches.get(game, ())):
             for _, digest in index.models.get(key, ()):
                 models[digest] = state.models[digest]
-        table = ConfigResults(game, rows, models, promotion_match_results(state, models.values()))
+        table = ConfigResults(game, rows, models, collect_promotion_match_results(state, models.values()))
         index.rated[game] = table
     return table if config == game else replace(table, config=config)
 
 
-def promotion_match_results(state: State, models: Iterable[Model]) -> dict[str, MatchResult]:
+def collect_promotion_match_results(state: State, models: Iterable[Model]) -> dict[str, MatchResult]:
     """Return the results of the gauntlets that promoted these models, keyed by player pair."""
     results = {}
     for model in models:
-        gauntlet = promoting_gauntlet(state, model)
+        gauntlet = find_gauntlet_that_promoted_model(state, model)
         if gauntlet is not None:
             opponent = gauntlet.spec.opponent
             _, _, harness = opponent.partition("@")
@@ -85,7 +85,7 @@ def promotion_match_results(state: State, models: Iterable[Model]) -> dict[str, 
     return results
 
 
-def without_promoting_games(standing: PairStanding, promoting: Mapping[str, MatchResult]) -> PairStanding:
+def exclude_promotion_match_games(standing: PairStanding, promoting: Mapping[str, MatchResult]) -> PairStanding:
     """Return a pair's totals without the games that promoted one of the two players, if enough other games remain.
 
     A model is promoted because those games went well, so including them overestimates its strength.
@@ -111,9 +111,9 @@ class _PairGames(Struct, frozen=True):
     bias: float
 
 
-def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
+def compute_rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
     """Rate the players of one config, strongest first. If the table names no config, include branch models too."""
-    standings = [without_promoting_games(entry, table.promoting) for entry in table.standings]
+    standings = [exclude_promotion_match_games(entry, table.promoting) for entry in table.standings]
     totals = _sum_player_results(standings)
     names = sorted(totals)
     indices = {name: k for k, name in enumerate(names)}
@@ -151,17 +151,17 @@ def target_reached_reason(state: State, key: str) -> str:
     if config is None or not config.target_elo or not champion:
         return ""
     if state.cluster.supports(RECORDED_RATINGS):
-        elo = recorded_rating(state, key)
+        elo = get_recorded_champion_rating(state, key)
     else:
-        table = config_results(state, key)
-        standings = tuple(without_promoting_games(standing, table.promoting) for standing in table.standings)
+        table = get_config_match_results(state, key)
+        standings = tuple(exclude_promotion_match_games(standing, table.promoting) for standing in table.standings)
         elo = _fit_rating_with_cache(champion, standings)
     if elo is None or elo < config.target_elo:
         return ""
     return f"its champion's Elo rating of {elo} has reached `target_elo` ({config.target_elo})"
 
 
-def recorded_rating(state: State, key: str) -> int | None:
+def get_recorded_champion_rating(state: State, key: str) -> int | None:
     """Return the champion's rating as the leader last recorded it."""
     totals = state.totals.get(key)
     if totals is None or totals.champion_elo is UNSET:
@@ -169,15 +169,15 @@ def recorded_rating(state: State, key: str) -> int | None:
     return totals.champion_elo
 
 
-def anchored_rating(model: str, table: ConfigResults) -> int | None:
+def fit_rating_anchored_to_baseline(model: str, table: ConfigResults) -> int | None:
     """Fit all ratings and return the model's; None if no games connect the model to a baseline."""
-    ranked = best_ranking_per_model(rankings(replace(table, config="")))
+    ranked = best_ranking_per_model(compute_rankings(replace(table, config="")))
     return next((round(row.elo) for row in ranked if row.model == model and row.anchored), None)
 
 
 @lru_cache(256)
 def _fit_rating_with_cache(model: str, standings: tuple[PairStanding, ...]) -> int | None:
-    return anchored_rating(model, ConfigResults("", standings, {}))
+    return fit_rating_anchored_to_baseline(model, ConfigResults("", standings, {}))
 
 
 def fit_elo_ratings(
@@ -208,7 +208,9 @@ def fit_elo_ratings(
     return elo, errors, anchored
 
 
-def most_informative_pair(standings: Iterable[PairStanding], players: Sequence[str], games: int) -> tuple[str, str]:
+def choose_most_informative_pair(
+    standings: Iterable[PairStanding], players: Sequence[str], games: int
+) -> tuple[str, str]:
     """Return the pair of players whose next games would most reduce the total uncertainty of the ratings.
 
     `players` must be in order of promotion. Adjacent players are assumed to be about equally strong until they have

@@ -19,9 +19,9 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.errors import Code, Refused
 from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE_GATING
 from statemachine.models.registry import (
-    note_failed_test,
+    find_gauntlet_that_promoted_model,
     participant_model_digest,
-    promoting_gauntlet,
+    record_abandoned_gauntlet,
     reject_candidate,
 )
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -39,7 +39,7 @@ KEEPS_CANDIDATE = frozenset({GauntletStatus.ACCEPTED, GauntletStatus.SUPERSEDED}
 
 
 @handles(StartGauntlet)
-def start(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
+def start_gauntlet(txn: Txn, cmd: StartGauntlet) -> dict[str, object]:
     existing = txn.gauntlets.get(cmd.gauntlet)
     if existing is not None:
         if existing.spec == cmd:
@@ -131,7 +131,7 @@ def _apply_verdict(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, eviden
     """Apply the verdict of a gauntlet against the champion to the candidate model."""
     spec, games = gauntlet.spec, total_games(gauntlet.tally)
     if verdict is GauntletStatus.ABANDONED:
-        note_failed_test(txn, spec.candidate, evidence.note)
+        record_abandoned_gauntlet(txn, spec.candidate, evidence.note)
     elif verdict is GauntletStatus.REJECTED:
         config = txn.state.config(spec.config)
         if config is None or games >= config.gate.floor_games:
@@ -165,12 +165,12 @@ def resume_gauntlet(txn: Txn, cmd: ResumeGauntlet) -> bool:
     return True
 
 
-def regression_check_for(state: State, champion: Model) -> tuple[str, str] | None:
+def identify_regression_check(state: State, champion: Model) -> tuple[str, str] | None:
     """Return the name of a champion's regression-check gauntlet and the previous champion's participant name.
 
     Return None if the champion was not promoted by a gauntlet.
     """
-    gauntlet = promoting_gauntlet(state, champion)
+    gauntlet = find_gauntlet_that_promoted_model(state, champion)
     if gauntlet is None:
         return None
     previous = gauntlet.spec.opponent

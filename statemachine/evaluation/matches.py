@@ -41,14 +41,14 @@ def add_match(
         if existing.result == result and existing.config == txn.state.index.root_config(config):
             return {"match": match, "repeat": True}
         raise Refused(Code.CONFLICT, f"match {match!r} is already recorded with different results; void it first")
-    check_match(txn, config, result)
+    validate_match_result(txn, config, result)
     game = txn.state.index.root_config(config)
     txn.matches.put(match, Match(match, game, result, txn.now_ms, peer, gauntlet, counted=counted))
     _add_to_standing(txn, game, result, 1)
     return {"match": match}
 
 
-def check_match(txn: Txn, config: str, result: MatchResult) -> None:
+def validate_match_result(txn: Txn, config: str, result: MatchResult) -> None:
     """Refuse a result with no games, identical players, an inconsistent histogram, or a model of another config."""
     games = total_games(result.tally)
     if games == 0:

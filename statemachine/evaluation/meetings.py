@@ -82,7 +82,7 @@ class PlanState(Struct, frozen=True):
     winner: str = ""
 
 
-def sole_leader(table: Iterable[StandingsRow]) -> str:
+def find_sole_leader(table: Iterable[StandingsRow]) -> str:
     """Return the sole player in first place, or "" if first place is shared."""
     leaders = [line.player for line in table if line.place == 1]
     return leaders[0] if len(leaders) == 1 else ""
@@ -128,13 +128,13 @@ class PlanScoreboard:
         self._withdrawn = {row.player: row.reason or NOT_PLAYED for row in plan.forfeits if row.player}
         self._unplayed = {row.meeting: row.reason or NOT_PLAYED for row in plan.forfeits if not row.player}
 
-    def meeting(self, name: str, number: int, a: str | None, b: str | None) -> MatchState:
+    def compute_match_state(self, name: str, number: int, a: str | None, b: str | None) -> MatchState:
         """Return the state of a match in round `number`. In a bracket, a finished match always has a winner."""
         if a is None or b is None:
             return MatchState(name, number, a, b)
         if NOBODY in (a, b):
             return MatchState(name, number, a, b, over=True, winner=a or b, note="no opponent")
-        won, drawn, lost = self.score(name, a, b)
+        won, drawn, lost = self.count_wins_draws_losses(name, a, b)
         points_a = 2 * won + drawn
         points_b = 2 * lost + drawn
         games = won + lost + drawn
@@ -164,24 +164,24 @@ class PlanScoreboard:
             return finish_match(choose_default_winner(), self._unplayed[name])
         return MatchState(name, number, a, b, points_a, points_b, games, required_games - games)
 
-    def sums(self, name: str, a: str, b: str) -> PairStanding | None:
+    def find_recorded_totals(self, name: str, a: str, b: str) -> PairStanding | None:
         """Return the recorded totals of two players in the named match, if any."""
         return self.results.get((name, a, b) if a < b else (name, b, a))
 
     def has_required_games(self, name: str, a: str, b: str) -> bool:
-        """Return whether a match has all its required games. This is faster than calling `meeting`."""
-        standing = self.sums(name, a, b)
+        """Return whether a match has all its required games. This is faster than calling `compute_match_state`."""
+        standing = self.find_recorded_totals(name, a, b)
         return standing is not None and total_games(standing.tally) >= self.spec.games
 
-    def score(self, name: str, a: str, b: str) -> tuple[int, int, int]:
+    def count_wins_draws_losses(self, name: str, a: str, b: str) -> tuple[int, int, int]:
         """Return the numbers of wins for `a`, draws, and wins for `b` in the named match."""
-        standing = self.sums(name, a, b)
+        standing = self.find_recorded_totals(name, a, b)
         if standing is None:
             return 0, 0, 0
         score = wins_draws_losses(standing.tally)
         return score if a == standing.a else score[::-1]
 
-    def table(
+    def compute_standings(
         self, meetings: Iterable[MatchState], reached: Mapping[str, int] | None = None
     ) -> tuple[StandingsRow, ...]:
         """Return the standings, best first. In a bracket, `reached` (each player's last round) sets the places."""

@@ -42,13 +42,13 @@ MAX_FORFEITS = 512
 
 
 @handles(StartPlan2)
-def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
+def start_plan_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
     """Start a plan whose options are stored in its row, in addition to the plain `StartPlan`."""
     spec = StartPlan(*(getattr(cmd, name) for name in StartPlan.__struct_fields__))
     if unknown_players := cmd.options.keys() - set(cmd.players):
         raise Refused(Code.INVALID, f"{min(unknown_players)[:20]} has options but is not a player in plan {cmd.plan!r}")
     if cmd.sprt is None:
-        return start(txn, spec, options=cmd.options or UNSET)
+        return start_plan(txn, spec, options=cmd.options or UNSET)
     if cmd.format is not Format.SEQUENTIAL:
         raise Refused(Code.INVALID, f"SPRT bounds require a sequential test, but plan {cmd.plan!r} is {cmd.format}")
     if cmd.sprt.elo1_milli <= cmd.sprt.elo0_milli:
@@ -59,11 +59,11 @@ def start_with_options(txn: Txn, cmd: StartPlan2) -> dict[str, object]:
             f"invalid SPRT bounds for plan {cmd.plan!r}: normalized Elo must be between -{MAX_NORMALIZED_ELO} and "
             f"{MAX_NORMALIZED_ELO}; use logistic Elo for larger differences",
         )
-    return start(txn, spec, cmd.sprt, cmd.options or UNSET)
+    return start_plan(txn, spec, cmd.sprt, cmd.options or UNSET)
 
 
 @handles(StartPlan)
-def start(
+def start_plan(
     txn: Txn,
     cmd: StartPlan,
     sprt: OneSidedSprt | UnsetType = UNSET,
@@ -99,7 +99,7 @@ def _require_running_plan(txn: Txn, name: str) -> Plan:
     return plan
 
 
-def _validate_result(txn: Txn, plan: Plan, meeting: str, result: MatchResult) -> bool:
+def _validate_result_and_check_match_is_open(txn: Txn, plan: Plan, meeting: str, result: MatchResult) -> bool:
     """Refuse a result that is inconsistent with the plan. Return False if the match is already finished.
 
     A finished match must not change, because later pairings depend on its outcome.
@@ -118,7 +118,7 @@ def _validate_result(txn: Txn, plan: Plan, meeting: str, result: MatchResult) ->
             f"match {meeting} of plan {spec.plan!r} has a game group size of {len(existing.histogram) // 2}, "
             f"but this result has a group size of {len(result.histogram) // 2}",
         )
-    return not PlanScoreboard(plan, standings).meeting(meeting, 0, a, b).over
+    return not PlanScoreboard(plan, standings).compute_match_state(meeting, 0, a, b).over
 
 
 def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | UnsetType:
@@ -130,7 +130,7 @@ def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | Un
     meeting = spec.params.get(MEETING, "")
     if plan is None or plan.status is not PlanStatus.RUNNING or not meeting:
         return UNSET
-    is_match_open = _validate_result(txn, plan, meeting, result)
+    is_match_open = _validate_result_and_check_match_is_open(txn, plan, meeting, result)
     if not is_match_open:
         return UNSET
     return InPlan(spec.gauntlet, meeting)
@@ -142,7 +142,7 @@ def record_external_result(txn: Txn, cmd: RecordPlanGames) -> dict[str, object]:
     plan = txn.plans.require(cmd.plan)
     if cmd.match not in txn.matches.rows:
         _require_running_plan(txn, cmd.plan)
-        if not _validate_result(txn, plan, cmd.meeting, cmd.result):
+        if not _validate_result_and_check_match_is_open(txn, plan, cmd.meeting, cmd.result):
             raise Refused(Code.ILLEGAL_TRANSITION, f"match {cmd.meeting} of plan {cmd.plan!r} has already finished")
     in_plan = InPlan(cmd.plan, cmd.meeting)
     return matches.add_match(txn, cmd.match, plan.spec.config, cmd.result, peer=cmd.peer, counted=in_plan)

@@ -6,11 +6,18 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
 
-from statemachine.evaluation.meetings import NOBODY, MatchState, PlanScoreboard, PlanState, StandingsRow, sole_leader
+from statemachine.evaluation.meetings import (
+    NOBODY,
+    MatchState,
+    PlanScoreboard,
+    PlanState,
+    StandingsRow,
+    find_sole_leader,
+)
 from statemachine.evaluation.pairing import Pair, minimize_rematches
 
 
-def round_robin(players: tuple[str, ...]) -> Iterator[tuple[str, int, str, str]]:
+def iter_round_robin_pairings(players: tuple[str, ...]) -> Iterator[tuple[str, int, str, str]]:
     """Yield the name, round and players of each match, pairing all players in the fewest possible rounds.
 
     If the number of players is odd, one player has a bye in each round.
@@ -33,10 +40,10 @@ def playable_round_robin_matches(record: PlanScoreboard) -> Iterator[MatchState]
     """Yield the round-robin matches that can be played now. A player must finish one match before starting the next."""
     players = record.spec.players
     busy: set[str] = set()
-    for name, number, a, b in round_robin(players):
+    for name, number, a, b in iter_round_robin_pairings(players):
         if record.has_required_games(name, a, b):
             continue
-        meeting = record.meeting(name, number, a, b)
+        meeting = record.compute_match_state(name, number, a, b)
         if meeting.over:
             continue
         if a not in busy and b not in busy:
@@ -46,11 +53,11 @@ def playable_round_robin_matches(record: PlanScoreboard) -> Iterator[MatchState]
             return
 
 
-def read_round_robin(record: PlanScoreboard) -> PlanState:
-    meetings = tuple(record.meeting(*pairing) for pairing in round_robin(record.spec.players))
-    table = record.table(meetings)
+def compute_round_robin_state(record: PlanScoreboard) -> PlanState:
+    meetings = tuple(record.compute_match_state(*pairing) for pairing in iter_round_robin_pairings(record.spec.players))
+    table = record.compute_standings(meetings)
     over = all(meeting.over for meeting in meetings)
-    return PlanState(meetings, table, over, sole_leader(table) if over else "")
+    return PlanState(meetings, table, over, find_sole_leader(table) if over else "")
 
 
 def swiss_round_count(players: int) -> int:
@@ -67,24 +74,26 @@ def compute_swiss_state(record: PlanScoreboard) -> PlanState:
     meetings: list[MatchState] = []
     for number in range(1, rounds + 1):
         pairs = _pair_swiss_round(record, number, meetings)
-        meetings += [record.meeting(f"{number}.{table}", number, a, b) for table, (a, b) in enumerate(pairs, 1)]
+        meetings += [
+            record.compute_match_state(f"{number}.{table}", number, a, b) for table, (a, b) in enumerate(pairs, 1)
+        ]
         if not all(meeting.over for meeting in meetings[-len(pairs) :]):
-            return PlanState(tuple(meetings), record.table(meetings), over=False)
-    table = record.table(meetings)
-    return PlanState(tuple(meetings), table, over=True, winner=sole_leader(table))
+            return PlanState(tuple(meetings), record.compute_standings(meetings), over=False)
+    table = record.compute_standings(meetings)
+    return PlanState(tuple(meetings), table, over=True, winner=find_sole_leader(table))
 
 
 def _pair_swiss_round(record: PlanScoreboard, number: int, previous_meetings: list[MatchState]) -> list[Pair]:
     """Return the pairings for round `number`, avoiding rematches where possible."""
     pair_counts = Counter(frozenset((meeting.a, meeting.b)) for meeting in previous_meetings)
-    pairs = _pair_by_score(record.table(previous_meetings), pair_counts)
+    pairs = _pair_by_score(record.compute_standings(previous_meetings), pair_counts)
     if not any(pair_counts[frozenset(pair)] for pair in pairs):
         return pairs
     improved_pairs = minimize_rematches(pairs, lambda a, b: a == b or pair_counts[frozenset((a, b))] > 0)
     # Release 0.2.0 paired such rounds differently, so a round that has already started keeps its original pairings.
     for table, (a, b) in enumerate(pairs, 1):
         is_replaced = (a, b) not in improved_pairs
-        if is_replaced and record.sums(f"{number}.{table}", a, b) is not None:
+        if is_replaced and record.find_recorded_totals(f"{number}.{table}", a, b) is not None:
             return pairs
     return improved_pairs
 

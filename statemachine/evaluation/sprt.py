@@ -95,7 +95,7 @@ class SprtState(Struct, frozen=True):
     lower: float
     upper: float
 
-    def evidence(self, gauntlet: str) -> Evidence:
+    def to_verdict_evidence(self, gauntlet: str) -> Evidence:
         return Evidence(
             kind="gauntlet",
             gauntlet=gauntlet,
@@ -119,13 +119,13 @@ def log_likelihood_ratio(sample: ScoreSample, elo0: float, elo1: float) -> float
     return (s1 - s0) * (2 * mean - s0 - s1) / (2 * (variance / sample.count + sample.doubt))
 
 
-def gauntlet_sprt(gauntlet: Gauntlet) -> Sprt:
+def build_gauntlet_sprt(gauntlet: Gauntlet) -> Sprt:
     """Return the test that decides a gauntlet."""
     spec = gauntlet.spec
     return Sprt(spec.elo0, spec.elo1, spec.alpha_milli / 1000, spec.beta_milli / 1000, bool(gauntlet.exact_llr))
 
 
-def gauntlet_sample(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> ScoreSample:
+def build_gauntlet_score_sample(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> ScoreSample:
     """Return the candidate's results, calibrated against `equal` if that is given."""
     sample = build_sample(gauntlet.tally, gauntlet.histogram)
     return sample if equal is None else sample.calibrated_against(equal)
@@ -138,8 +138,8 @@ def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtS
     """
     spec = gauntlet.spec
     games = total_games(gauntlet.tally)
-    test = gauntlet_sprt(gauntlet)
-    sample = gauntlet_sample(gauntlet, equal)
+    test = build_gauntlet_sprt(gauntlet)
+    sample = build_gauntlet_score_sample(gauntlet, equal)
     ratio = test.llr(sample)
     lower, upper = test.bounds
     verdict = ""

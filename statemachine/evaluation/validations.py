@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from statemachine.models.registry import failed_tests_of, is_initial_champion
+from statemachine.models.registry import get_failed_gauntlets_of_candidate, is_initial_champion
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 
 
-def validation_items(state: State, config: str, digest: str) -> tuple[list[Work], str]:
+def list_validation_items_and_next_name(state: State, config: str, digest: str) -> tuple[list[Work], str]:
     """Return a model's validation work items, oldest first, and the ID for the next validation."""
     prefix = name = f"validation-{config}-{digest[:16]}"
     items: list[Work] = []
@@ -46,11 +46,11 @@ def candidates_with_failed_evaluation(state: State, config: str, limit: int) -> 
             continue
         if model.status is not ModelStatus.CANDIDATE:
             break
-        failure = failed_tests_of(model)
+        failure = get_failed_gauntlets_of_candidate(model)
         if failure is not None:
             yield UntestedCandidate(failure.at_ms, digest, failure.reason)
             continue
-        validation = failed_validation(state, config, digest)
+        validation = find_failed_validation_item(state, config, digest)
         if validation is not None and not _has_gauntlet_games(state, digest):
             yield UntestedCandidate(validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}")
 
@@ -60,11 +60,11 @@ def _has_gauntlet_games(state: State, digest: str) -> bool:
     return any(state.gauntlets[name].tally for name in state.index.tests.get(digest, ()))
 
 
-def failed_validation(state: State, config: str, digest: str) -> Work | None:
+def find_failed_validation_item(state: State, config: str, digest: str) -> Work | None:
     """Return a candidate model's last finished validation if it failed. A retry may already be in progress."""
     if state.models[digest].status is not ModelStatus.CANDIDATE:
         return None
-    items, _ = validation_items(state, config, digest)
+    items, _ = list_validation_items_and_next_name(state, config, digest)
     finished = [item for item in items if item.finished_at_ms]
     if finished and finished[-1].status is WorkStatus.FAILED:
         return finished[-1]

@@ -54,7 +54,7 @@ FINAL_STATUSES = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, Bran
 
 
 @handles(StartBranches)
-def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
+def start_branches(txn: Txn, cmd: StartBranches) -> dict[str, object]:
     """Start all the given branches atomically. Repeating the same command has no effect."""
     names = [spec.branch for spec in cmd.branches]
     existing = [branch for name in names if (branch := txn.branches.get(name)) is not None]
@@ -233,7 +233,7 @@ def _move_champion_to_parent(txn: Txn, digest: str, previous_champion: str, pare
     txn.totals.put(parent, replace(totals, generations=generation))
     txn.models.change(digest, config=parent, generation=generation, seq=txn.next_seq(), status=ModelStatus.CANDIDATE)
     # Keep the promoting gauntlet in the evidence, so that the ratings can correct for the bias of its games.
-    model_registry.promote(
+    model_registry.promote_model(
         txn, PromoteModel(parent, digest, previous_champion, replace(evidence, kind="operator", note=note))
     )
 
@@ -264,7 +264,9 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
         if is_checked:
             champion_to_restore = _choose_champion_to_restore(txn, parent, takeover.before)
     if champion_to_restore:
-        model_registry.rollback(txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason))
+        model_registry.roll_back_champion(
+            txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason)
+        )
 
     champion_deleted = is_checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
     is_still_parent_champion = previous == takeover.champion and not champion_to_restore

@@ -16,7 +16,7 @@ from statemachine.transitions import handles
 
 
 @handles(StartPopulation)
-def start(txn: Txn, cmd: StartPopulation) -> dict[str, object]:
+def start_population(txn: Txn, cmd: StartPopulation) -> dict[str, object]:
     """Start all members of a population. Repeating the same command has no effect."""
     name, parent, group = cmd.population, cmd.parent, cmd.group
     members = [spec.branch for spec in cmd.members]
@@ -35,7 +35,7 @@ def start(txn: Txn, cmd: StartPopulation) -> dict[str, object]:
                 Code.INVALID,
                 f"branch {spec.branch!r} must set every varied parameter and must not have its own machine time budget",
             )
-    branches.start(txn, StartBranches(cmd.members))
+    branches.start_branches(txn, StartBranches(cmd.members))
     txn.populations.put(name, Population(cmd))
     txn.emit("PopulationStarted", name, config=parent, members=str(len(members)), vary=", ".join(cmd.vary))
     return {"population": name, "members": members}

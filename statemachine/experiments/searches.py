@@ -61,7 +61,7 @@ def is_confirmation_due(search: Search) -> bool:
     return search.best is not None and search.confirmation is not UNSET and search.confirmation.values is None
 
 
-def confirmation_names(search: Search) -> list[str]:
+def list_confirmation_item_names(search: Search) -> list[str]:
     """Return the IDs of the work items that evaluate a search's best candidate again."""
     return [f"search/{search.spec.search}/confirm/{number}" for number in range(confirmation_count(search))]
 
@@ -73,7 +73,7 @@ def is_search_evaluation(txn: Txn, item: str) -> bool:
 
 
 @handles(StartSearch2)
-def start_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
+def start_search_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
     """Start a search whose options are stored in its row, in addition to the plain `StartSearch`."""
     if len(cmd.names) not in (0, len(cmd.space)):
         raise Refused(Code.INVALID, f"search {cmd.search!r} has {len(cmd.names)} names for {len(cmd.space)} parameters")
@@ -84,11 +84,11 @@ def start_with_options(txn: Txn, cmd: StartSearch2) -> dict[str, object]:
             "search has an evaluation template",
         )
     spec = StartSearch(*(getattr(cmd, name) for name in StartSearch.__struct_fields__))
-    return start(txn, spec, cmd.names, cmd.confirmations)
+    return start_search(txn, spec, cmd.names, cmd.confirmations)
 
 
 @handles(StartSearch)
-def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations: int = 0) -> dict[str, object]:
+def start_search(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations: int = 0) -> dict[str, object]:
     existing = txn.searches.get(cmd.search)
     if existing is not None:
         # A search that started below feature level 4 has no confirmations, although the same request now has.
@@ -99,7 +99,7 @@ def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations
         raise Refused(
             Code.CONFLICT, f"search {cmd.search!r} already exists with different parameters; choose another ID"
         )
-    for problem in search_spec_errors(cmd, names):
+    for problem in iter_search_spec_errors(cmd, names):
         raise Refused(Code.INVALID, f"search {cmd.search!r}: {problem}")
     template = cmd.evaluation.template if cmd.evaluation else ""
     if template and txn.state.template(template) is None:
@@ -118,7 +118,7 @@ def start(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confirmations
     return {"search": cmd.search, "status": SearchStatus.RUNNING}
 
 
-def search_spec_errors(cmd: StartSearch, names: tuple[str, ...] = ()) -> Iterator[str]:
+def iter_search_spec_errors(cmd: StartSearch, names: tuple[str, ...] = ()) -> Iterator[str]:
     """Yield an error message for each problem in a search definition."""
     names = names or tuple(dimension.name for dimension in cmd.space)
     if len(set(names)) < len(names):
@@ -219,7 +219,7 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
         txn.searches.change(cmd.search, values=values, failures=search.failures + 1, reason=cmd.failure)
         return {"search": cmd.search, "best": _get_best_value(search)}
     best = search.best
-    if best is None or is_better(search.spec, value, best.value):
+    if best is None or is_better_objective_value(search.spec, value, best.value):
         best = BestSearchCandidate(value, search.candidates[cmd.candidate], cmd.generation, cmd.source)
     txn.searches.change(cmd.search, values=values, evaluations=search.evaluations + 1, best=best)
     return {"search": cmd.search, "best": best.value}
@@ -234,13 +234,13 @@ def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
     txn.searches.change(cmd.search, confirmation=Confirmation(confirmation_count(search), cmd.values))
 
 
-def parameters_by_name(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:
+def map_parameter_names_to_values(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:
     """Return a candidate's parameter values, keyed by parameter name."""
     names = search.names or [dimension.name for dimension in search.spec.space]
     return dict(zip(names, candidate, strict=True))
 
 
-def is_better(spec: StartSearch, value: str, than: str) -> bool:
+def is_better_objective_value(spec: StartSearch, value: str, than: str) -> bool:
     """Return whether `value` is better than `than`, given whether the search maximizes or minimizes."""
     a, b = Decimal(value), Decimal(than)
     return a > b if spec.maximize else a < b
@@ -270,7 +270,7 @@ def _get_best_value(search: Search) -> str:
 
 def _cancel_evaluations(txn: Txn, search: Search, reason: str) -> None:
     names = [evaluation_name(search.spec.search, search.generation, number) for number in range(len(search.values))]
-    for name in (*names, *confirmation_names(search)):
+    for name in (*names, *list_confirmation_item_names(search)):
         item = txn.work.get(name)
         if item is not None and item.status in OPEN_WORK:
             work_queue.cancel_work_item(txn, CancelWork(work=item.work, reason=reason))

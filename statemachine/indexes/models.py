@@ -29,7 +29,8 @@ class ModelIndexes:
         self.candidates: dict[str, SortedTuples[tuple[int, str]]] = {}
         #: Pairwise totals, by config and then by pair key.
         self.standings: dict[str, dict[str, PairStanding]] = {}
-        #: The cached result of `elo.config_results` for each game config. A write to any underlying row invalidates it.
+        #: The cached result of `elo.get_config_match_results` for each game config. A write to any underlying
+        #: row invalidates it.
         self.rated: dict[str, ConfigResults] = {}
         #: The running and inconclusive gauntlets of each config, in the order in which they started.
         self.open_tests: dict[str, dict[str, None]] = {}

@@ -35,20 +35,20 @@ def record_lineage(txn: Txn, digest: str, work: Work, job: Job) -> None:
         txn.derivations.put(digest, build_lineage_record(txn.state, work, job, digest))
 
 
-def model_lineage(state: State, digest: str) -> Derivation | None:
+def get_model_lineage(state: State, digest: str) -> Derivation | None:
     """Return a model's lineage. If none is stored, derive it from the model's work item if that still exists."""
     if (stored := state.derivations.get(digest)) is not None:
         return stored
-    producer = find_producer(state, state.models[digest])
+    producer = find_training_job_of_model(state, state.models[digest])
     return build_lineage_record(state, *producer, digest) if producer is not None else None
 
 
-def find_producer(state: State, model: Model) -> tuple[Work, Job] | None:
+def find_training_job_of_model(state: State, model: Model) -> tuple[Work, Job] | None:
     """Return the work item and job that produced a model, or None if they were deleted or the model was imported."""
-    return next(iter(find_producers(state, model)), None)
+    return next(iter(find_jobs_that_produced_model(state, model)), None)
 
 
-def find_producers(state: State, model: Model) -> list[tuple[Work, Job]]:
+def find_jobs_that_produced_model(state: State, model: Model) -> list[tuple[Work, Job]]:
     """Return a model's training item and the stages after it, with their jobs. Return [] if any has been deleted."""
     work = state.work.get(model.work)
     if work is None:

@@ -95,7 +95,7 @@ def _accept_model_from_related_config(txn: Txn, model: Model, config: str) -> bo
 
 
 @handles(PromoteModel)
-def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
+def promote_model(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
     model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
     if model.status is ModelStatus.CHAMPION:
@@ -195,7 +195,7 @@ def _check_promotion_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> Non
 
 
 @handles(RollbackModel)
-def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
+def roll_back_champion(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
     model = _require_model_in_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
     if champion == cmd.model:
@@ -254,7 +254,7 @@ def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
         txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)
 
 
-def note_failed_test(txn: Txn, digest: str, reason: str) -> None:
+def record_abandoned_gauntlet(txn: Txn, digest: str, reason: str) -> None:
     """Record that a candidate model's gauntlet failed to run. This is not a verdict, so the model stays a candidate."""
     model = txn.models.require(digest)
     if model.status is ModelStatus.CANDIDATE:
@@ -263,14 +263,14 @@ def note_failed_test(txn: Txn, digest: str, reason: str) -> None:
         txn.emit("CandidateNotTested", digest, config=model.config, generation=str(model.generation), reason=reason)
 
 
-def failed_tests_of(model: Model) -> FailedTests | None:
+def get_failed_gauntlets_of_candidate(model: Model) -> FailedTests | None:
     """Return the record of failed gauntlets for a model that is still a candidate, if any."""
     if model.status is not ModelStatus.CANDIDATE:
         return None
     return model.failed_tests or None
 
 
-def promoting_gauntlet(state: State, model: Model) -> Gauntlet | None:
+def find_gauntlet_that_promoted_model(state: State, model: Model) -> Gauntlet | None:
     """Return the gauntlet that promoted a model, or None if no gauntlet did."""
     if not model.promoted_at_ms or model.evidence is None:
         return None
@@ -282,7 +282,7 @@ def is_initial_champion(model: Model) -> bool:
     return model.evidence is not None and model.evidence.kind == "initial"
 
 
-def deletable_models(state: State, config: str) -> list[Model]:
+def list_deletable_models(state: State, config: str) -> list[Model]:
     """Return the models of a config whose files may be deleted.
 
     Rejected models and candidates that could not be tested come first, followed by former champions that are too old
@@ -298,7 +298,7 @@ def deletable_models(state: State, config: str) -> list[Model]:
             continue
         if model.status is ModelStatus.FORMER:
             former.append(model)
-        elif model.status is ModelStatus.REJECTED or failed_tests_of(model):
+        elif model.status is ModelStatus.REJECTED or get_failed_gauntlets_of_candidate(model):
             never_promoted.append(model)
     former.sort(key=lambda model: (model.promoted_at_ms, model.seq))
     return never_promoted + former[: -state.retention.former_models]

@@ -36,7 +36,7 @@ class ChampionHeadToHead(NamedTuple):
         return self.lost > self.won and (self.lost - self.won) ** 2 >= STANDARD_ERRORS**2 * (self.won + self.lost)
 
 
-def review_ungated_champions(
+def check_ungated_champions_for_regression(
     state: State, key: str, config: GameConfig
 ) -> tuple[ChampionHeadToHead | None, ChampionHeadToHead | None]:
     """Return the comparison that the current champion has to play, and the regression that is still unresolved.

@@ -14,7 +14,7 @@ from msgspec.structs import asdict, replace
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.errors import Code, Refused
-from statemachine.models.lineage import find_producer, find_producers
+from statemachine.models.lineage import find_jobs_that_produced_model, find_training_job_of_model
 from statemachine.schema.models import Model
 from statemachine.schema.work import Reproduces, Work
 from statemachine.state import State, Txn
@@ -42,7 +42,7 @@ def set_deletion_protection(txn: Txn, cmd: KeepModel) -> bool:
     if cmd.keep and cmd.model not in txn.artifacts.rows:
         raise Refused(Code.CONFLICT, f"cannot keep model {cmd.model[:12]}: its file has already been deleted")
     txn.models.change(cmd.model, kept=cmd.keep)
-    for item, job in find_producers(txn.state, model):
+    for item, job in find_jobs_that_produced_model(txn.state, model):
         # One work item may have produced several models.
         retained = Counter(item.kept or ())
         needed = Counter((cmd.model, job.version) if job.version else (cmd.model,))
@@ -55,9 +55,9 @@ def set_deletion_protection(txn: Txn, cmd: KeepModel) -> bool:
     return True
 
 
-def reproduction_obstacle(state: State, model: Model) -> str:
+def explain_why_not_reproducible(state: State, model: Model) -> str:
     """Explain why a model cannot be reproduced, or return "" if everything required still exists."""
-    producer = find_producer(state, model)
+    producer = find_training_job_of_model(state, model)
     if producer is None:
         if not model.work:
             return "it was not produced by a work item in this cluster"
@@ -78,9 +78,9 @@ def reproduction_obstacle(state: State, model: Model) -> str:
 def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
     """Queue a work item that repeats a model's training job."""
     model = txn.models.require(cmd.model)
-    if reason := reproduction_obstacle(txn.state, model):
+    if reason := explain_why_not_reproducible(txn.state, model):
         raise Refused(Code.CONFLICT, f"model {cmd.model[:12]} cannot be reproduced: {reason}")
-    producers = find_producers(txn.state, model)
+    producers = find_jobs_that_produced_model(txn.state, model)
     # The last stage has the requested ID, because it produces the model.
     names = [*(f"{cmd.work[:MAX_STEM_CHARS]}-stage{number}" for number in range(1, len(producers))), cmd.work]
     response: dict[str, object] = {}

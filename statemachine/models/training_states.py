@@ -22,7 +22,7 @@ _TRAINING_JOB_PATTERN = r"training-{key}-g\d+-\d+\.\d+"
 MAX_NAMED = 8
 
 
-class StoredState(NamedTuple):
+class StoredTrainingState(NamedTuple):
     """A registered training state, which may have no copy left."""
 
     #: The sequence number at which the state became the newest of its config.
@@ -34,14 +34,14 @@ class StoredState(NamedTuple):
     is_forked: bool = False
 
 
-class Wait(NamedTuple):
+class TrainingWaitReason(NamedTuple):
     """The reason why a config's training cannot start, and what an operator can do about it."""
 
     cause: str
     advice: str
 
 
-def state_of_model(state: State, model: Model) -> str:
+def get_training_state_digest(state: State, model: Model) -> str:
     """Return the digest of a model's state, or "". A stopped job leaves none, so its model inherits the input state."""
     if model.state:
         return model.state
@@ -51,7 +51,7 @@ def state_of_model(state: State, model: Model) -> str:
     return derivation.state or ""
 
 
-def stored_states(state: State, key: str) -> list[StoredState]:
+def list_stored_training_states(state: State, key: str) -> list[StoredTrainingState]:
     """Return a config's registered states, newest first. A branch has only those since its latest restart."""
     if all(kind != TRAINING_STATE for kind, _ in state.index.artifacts):
         return []
@@ -59,17 +59,17 @@ def stored_states(state: State, key: str) -> list[StoredState]:
     since = branch.since if branch is not None else 0
     # A state has no model of its own while a stage after training is running, and after that stage has failed.
     states = {
-        row.digest: StoredState(row.seq, row.digest, row.parent)
+        row.digest: StoredTrainingState(row.seq, row.digest, row.parent)
         for row in _iter_pipeline_state_files(state, key, since)
     }
     for seq, digest in state.index.models.get(key, ()):
         model = state.models[digest]
-        row = state.artifacts.get(state_of_model(state, model))
+        row = state.artifacts.get(get_training_state_digest(state, model))
         if row is None or seq <= since or _is_reproduction(state, model):
             continue
         # A model can be much newer than its state, because a failed stage after training can be retried at any time.
         is_from_this_config = row.config == key and row.seq > since
-        states[row.digest] = StoredState(row.seq if is_from_this_config else seq, row.digest, digest)
+        states[row.digest] = StoredTrainingState(row.seq if is_from_this_config else seq, row.digest, digest)
     return sorted(states.values(), reverse=True)
 
 
@@ -86,19 +86,19 @@ def _is_reproduction(state: State, model: Model) -> bool:
     return work is not None and bool(work.reproduces)
 
 
-def _list_continuable_states(state: State, key: str) -> list[StoredState]:
+def _list_continuable_states(state: State, key: str) -> list[StoredTrainingState]:
     """Return the states from which a config's training may continue, best first.
 
     A champion without state, such as an imported model, starts a new line of training, which excludes earlier states.
     """
-    states = stored_states(state, key)
+    states = list_stored_training_states(state, key)
     champion = state.models.get(state.index.champions.get(key, ""))
-    if champion is not None and champion.config == key and not state_of_model(state, champion):
+    if champion is not None and champion.config == key and not get_training_state_digest(state, champion):
         return [stored for stored in states if stored.seq > champion.seq]
     return states + _list_forked_states(state, key)
 
 
-def _list_forked_states(state: State, key: str) -> list[StoredState]:
+def _list_forked_states(state: State, key: str) -> list[StoredTrainingState]:
     """Return the state of the model from which a branch started, then the states of that model's config.
 
     The latter are needed if the model's state has expired, for example because the parent rolled back a long way.
@@ -107,15 +107,15 @@ def _list_forked_states(state: State, key: str) -> list[StoredState]:
     origin = state.models.get(branch.model) if branch is not None else None
     if origin is None:
         return []
-    digest = state_of_model(state, origin)
+    digest = get_training_state_digest(state, origin)
     if not digest:
         return []
-    digests = [digest, *(stored.digest for stored in stored_states(state, origin.config))]
+    digests = [digest, *(stored.digest for stored in list_stored_training_states(state, origin.config))]
     registered = (digest for digest in dict.fromkeys(digests) if digest in state.artifacts)
-    return [StoredState(0, digest, origin.digest, is_forked=True) for digest in registered]
+    return [StoredTrainingState(0, digest, origin.digest, is_forked=True) for digest in registered]
 
 
-def state_to_continue(state: State, key: str) -> StoredState | None:
+def find_training_state_to_continue(state: State, key: str) -> StoredTrainingState | None:
     """Return the newest state of a config that has a copy, even on an unreachable node, or None if there is none."""
     for stored in _list_continuable_states(state, key):
         if state.artifacts[stored.digest].holders:
@@ -132,19 +132,19 @@ def trains_with_state(state: State, key: str) -> bool:
     return template is not None and template.state
 
 
-def find_reason_to_wait(state: State, key: str) -> Wait | None:
+def find_reason_to_wait(state: State, key: str) -> TrainingWaitReason | None:
     """Return why a config's next training job must wait for its state, or None if the job can start."""
     if not trains_with_state(state, key):
         return None
-    if (wait := find_awaited_orphans(state, key)) is not None:
+    if (wait := find_reason_to_wait_for_orphans(state, key)) is not None:
         return wait
-    continued = state_to_continue(state, key)
+    continued = find_training_state_to_continue(state, key)
     if continued is None:
         return _describe_lost_states(state, key)
     name = f"the newest training state ({continued.digest[:12]})"
     for digest, subject in ((continued.digest, name), (continued.model, f"the model of {name}")):
         if is_artifact_unavailable(state, digest) and (holders := state.artifacts[digest].holders):
-            return Wait(
+            return TrainingWaitReason(
                 f"{subject} is stored only on {_format_node_names(holders)}, which cannot be reached",
                 "start a node that has the file; or, to continue without the file, run `ringrift-node retire NODE` if "
                 f"the node is gone for good, or `ringrift-node artifacts remove {continued.digest[:12]}`",
@@ -152,7 +152,7 @@ def find_reason_to_wait(state: State, key: str) -> Wait | None:
     return None
 
 
-def find_awaited_orphans(state: State, key: str) -> Wait | None:
+def find_reason_to_wait_for_orphans(state: State, key: str) -> TrainingWaitReason | None:
     """Return why a config may have newer states than the cluster lists, such as after a restore, or None.
 
     A config and its branches wait together, because a branch forks a state and a promotion brings one back.
@@ -167,14 +167,14 @@ def find_awaited_orphans(state: State, key: str) -> Wait | None:
             related.update(related_keys)
             holders.append(name)
     if holders:
-        return Wait(
+        return TrainingWaitReason(
             f"training states from another cluster ID are kept as orphans on {_format_node_names(holders)}",
             "run `ringrift-node artifacts register` to continue from the newest state, or "
             f"`ringrift-node artifacts purge --kind {TRAINING_STATE} --config {min(related)}` to discard those states",
         )
     unreported_nodes = [name for name, keys in reports if not keys]
     if unreported_nodes:
-        return Wait(
+        return TrainingWaitReason(
             f"a newer training state may be on a node that has not reported its files since the restore "
             f"({_format_node_names(unreported_nodes)})",
             "start each node, or run `ringrift-node retire NODE` if it is gone for good; if the node is running, check "
@@ -187,7 +187,7 @@ def _format_node_names(names: Sequence[str]) -> str:
     return ", ".join(names[:MAX_NAMED]) + (", ..." if len(names) > MAX_NAMED else "")
 
 
-def _describe_lost_states(state: State, key: str) -> Wait | None:
+def _describe_lost_states(state: State, key: str) -> TrainingWaitReason | None:
     """Return a reason to wait if states are registered but none has a copy, and otherwise None.
 
     A lost state stays registered and a removed state does not, so only a removal starts a new line of training.
@@ -195,7 +195,7 @@ def _describe_lost_states(state: State, key: str) -> Wait | None:
     lost = " ".join(stored.digest[:12] for stored in _list_continuable_states(state, key))
     if not lost:
         return None
-    return Wait(
+    return TrainingWaitReason(
         "no node has a copy of any training state",
         f"start a node that has one; or, to train from an empty state, run `ringrift-node artifacts remove {lost}` or "
         "promote an imported model",

@@ -12,7 +12,7 @@ from executors.workloads.engines import PolicyOnly
 from executors.workloads.evaluation import Openings, play_out, score, seatings
 from executors.workloads.search import Network
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES
-from statemachine.evaluation.elo import rankings
+from statemachine.evaluation.elo import compute_rankings
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
 from statemachine.tallies import ConfigResults
@@ -38,4 +38,4 @@ def play(names: tuple[str, str], nets: tuple[Network, Network], groups: int, see
 
 def rated(matches: Iterable[PairStanding]) -> list[Ranking]:
     """Return the players ranked by strength."""
-    return rankings(ConfigResults("", tuple(matches), {}))
+    return compute_rankings(ConfigResults("", tuple(matches), {}))

@@ -22,7 +22,7 @@ from executors.workloads.shards import Positions
 from ringrift_cluster.controllers.experiments.population_rules import (
     choose_member_replacement,
     count_round_games_per_member,
-    initial_values,
+    draw_initial_setting_values,
     mutate_setting_value,
     parse_setting_range,
 )
@@ -44,7 +44,7 @@ def main() -> None:
     rates, rng = parse_setting_range(RATE, chosen.rates), Random(chosen.seed)
     members = {
         str(n): Learner(strength.CONFIG, 1_000 * (1 + chosen.seed) + n, {RATE: value})
-        for n, value in enumerate(initial_values(rates, SIZE, rng))
+        for n, value in enumerate(draw_initial_setting_values(rates, SIZE, rng))
     }
     chosen.out.mkdir(parents=True, exist_ok=True)
     played: list[Positions] = []

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import UnsetType
 from msgspec.structs import replace
 
-from statemachine.evaluation.elo import config_results
+from statemachine.evaluation.elo import get_config_match_results
 from statemachine.indexes import Indexes, deadlines
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema import Row
@@ -240,7 +240,7 @@ def check_indexes(state: State) -> None:
     playing = Counter(w.spec.gauntlet for w in open_work if w.spec.gauntlet)
     assert {name: len(items) for name, items in index.gauntlet_work.items()} == playing
     for config, table in index.rated.items():
-        assert table == config_results(fresh, config), "ratings are computed from old rows"
+        assert table == get_config_match_results(fresh, config), "ratings are computed from old rows"
     assert index.tokens == {row.sha256: row for row in state.tokens.values()}
     counted = [m for m in state.matches.values() if not m.voided and not isinstance(m.counted, UnsetType)]
     played = Counter((m.counted.plan, m.counted.meeting, *sorted((m.result.a, m.result.b))) for m in counted)

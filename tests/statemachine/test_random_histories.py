@@ -46,7 +46,7 @@ from statemachine.commands.searches import BeginGeneration, EndSearch, StartSear
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
-from statemachine.evaluation.elo import config_results, rankings
+from statemachine.evaluation.elo import compute_rankings, get_config_match_results
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.tallies import total_games
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Needs, Output, Scope, Take
@@ -565,7 +565,7 @@ class Histories(RuleBasedStateMachine):
         view = queries.cluster_overview(state)
         assert view.work_by_status["pending"] == len(waiting)
         for config in CONFIGS:
-            rows = rankings(config_results(state, config))
+            rows = compute_rankings(get_config_match_results(state, config))
             assert sum(r.wins for r in rows) == sum(r.losses for r in rows)
 
     def teardown(self) -> None:

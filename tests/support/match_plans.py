@@ -7,7 +7,7 @@ from random import Random
 
 from statemachine.commands.plans import StartPlan
 from statemachine.evaluation.meetings import MatchState, PlanState
-from statemachine.evaluation.progress import playable_matches, read
+from statemachine.evaluation.progress import compute_plan_state, list_playable_matches
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.plans import ForfeitedMatch, Plan, PlanStatus
 from statemachine.tallies import add_match_to_standing
@@ -60,9 +60,9 @@ def by_strength(meeting: MatchState) -> MatchResult:
 def play_out(row: Plan, play: Callable[[MatchState], MatchResult], sums: Sums | None = None) -> tuple[PlanState, Sums]:
     """Play all matches of a plan, and check that no player is in two matches at once."""
     sums = {} if sums is None else sums
-    while found := playable_matches(row, sums):
+    while found := list_playable_matches(row, sums):
         players = [player for meeting in found for player in (meeting.a, meeting.b)]
         assert len(set(players)) == len(players), "somebody plays twice at a time"
         for meeting in found:
             count(sums, meeting.name, play(meeting))
-    return read(row, sums), sums
+    return compute_plan_state(row, sums), sums

@@ -15,7 +15,7 @@ from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.reads import unknown_config_error
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
-from ringrift_cluster.controllers.experiments.population_rules import initial_values, parse_setting_range
+from ringrift_cluster.controllers.experiments.population_rules import draw_initial_setting_values, parse_setting_range
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.branches import MIN_GPU_HOURS, BranchStart, PopulationStart
 from ringrift_cluster.protocol.decoding import decode_setting
@@ -112,7 +112,7 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
             raise Problem(Code.INVALID, str(error)) from None
         for bound in dimension.choices or (dimension.low, dimension.high):
             _validate_changes(state, config, BranchStart(parent=body.parent, name=body.name, changes={path: bound}))
-        values[path] = initial_values(dimension, body.size, rng)
+        values[path] = draw_initial_setting_values(dimension, body.size, rng)
     members = []
     for number, name in enumerate(names):
         member_values = {path: path_values[number] for path, path_values in values.items()}

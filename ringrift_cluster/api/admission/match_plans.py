@@ -22,7 +22,7 @@ from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, 
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.plans import TESTS
-from statemachine.evaluation.progress import plan_results, playable_matches
+from statemachine.evaluation.progress import list_playable_matches, plan_results
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import LIVE_WORK
@@ -159,7 +159,7 @@ async def record_external_games(
     meeting = match
     if not is_retry and plan_rows.plan.status is PlanStatus.RUNNING:
         # The state machine validates the result, so this code only has to identify the match.
-        open_matches = await asyncio.to_thread(playable_matches, plan_rows.plan, plan_rows.results)
+        open_matches = await asyncio.to_thread(list_playable_matches, plan_rows.plan, plan_rows.results)
         matching_names = (
             open_match.name
             for open_match in open_matches

@@ -44,9 +44,13 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.sprt import SprtHistory
 from statemachine.commands.plans import OneSidedSprt
 from statemachine.errors import Code
-from statemachine.evaluation.abtests import estimate_elo_difference, first_player_sample, plan_sprt
+from statemachine.evaluation.abtests import (
+    build_first_player_score_sample,
+    build_sprt_for_plan,
+    estimate_elo_difference,
+)
 from statemachine.evaluation.meetings import PlanScoreboard
-from statemachine.evaluation.progress import TEST, read
+from statemachine.evaluation.progress import TEST, compute_plan_state
 from statemachine.schema.matches import Match
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import WorkStatus
@@ -98,7 +102,7 @@ def _build_one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:
 
 def _describe_winner(plan: Plan, winner: str, names: dict[str, str]) -> str:
     """Describe the outcome. The winner of a one-sided test has not necessarily been shown to be stronger."""
-    test = plan_sprt(plan)
+    test = build_sprt_for_plan(plan)
     if test is None or test.two_sided or plan.forfeits:
         return f"{names[winner]} {'wins by forfeit' if plan.forfeits else 'is stronger'}"
     a, b = plan.spec.players
@@ -112,11 +116,11 @@ def _build_abtest_view(plan_rows: PlanDisplayData) -> AbTest:
     plan, spec, names = plan_rows.plan, plan_rows.plan.spec, plan_rows.names
     record = PlanScoreboard(plan, plan_rows.results)
     error_rate = spec.error_milli / 1000
-    (meeting,) = read(plan, plan_rows.results).meetings
+    (meeting,) = compute_plan_state(plan, plan_rows.results).meetings
     a, b = spec.players
-    test, sample = plan_sprt(plan), first_player_sample(record, TEST)
+    test, sample = build_sprt_for_plan(plan), build_first_player_score_sample(record, TEST)
     elo_difference = estimate_elo_difference(sample, error_rate)
-    won, drawn, lost = record.score(TEST, a, b)
+    won, drawn, lost = record.count_wins_draws_losses(TEST, a, b)
     winner = plan.winner if plan.status is not PlanStatus.RUNNING else meeting.winner
     winner_message = _describe_winner(plan, winner, names) if winner else ""
     return AbTest(
@@ -182,7 +186,7 @@ async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> Sp
     plan_rows, matches = await read_state(call, read_plan_and_matches, query)
     view, plan = _build_abtest_view(plan_rows), plan_rows.plan
     points = await asyncio.to_thread(
-        compute_llr_history, matches, view.b, plan_sprt(plan), plan.spec.error_milli / 1000
+        compute_llr_history, matches, view.b, build_sprt_for_plan(plan), plan.spec.error_milli / 1000
     )
     return SprtHistory(view.test_id, view.sprt, view.pairs, points)
 

@@ -15,7 +15,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.bill import JobCharge, compute_job_charge, compute_node_bill
 from ringrift_cluster.protocol.costs import ConfigCost, CostQuery, CostRow, CostTable, NodeCost
 from statemachine.accounting import costs
-from statemachine.evaluation.elo import best_ranking_per_model, config_results
+from statemachine.evaluation.elo import best_ranking_per_model, get_config_match_results
 from statemachine.feature_levels import PRICE_HISTORY
 from statemachine.schema.models import Cost
 from statemachine.state import State
@@ -125,7 +125,9 @@ async def _compute_elo_gains(call: RequestContext, since_ms: int) -> dict[str, f
     If a config had no rated champion at that time, the gain is measured from its first rated champion.
     """
     gains = {}
-    for results in await read_state_per_key(call, lambda state: sorted(state.index.champions), config_results):
+    for results in await read_state_per_key(
+        call, lambda state: sorted(state.index.champions), get_config_match_results
+    ):
         rankings = best_ranking_per_model(await call.services.ratings.get_rankings(results))
         ratings = {row.model: row.elo for row in rankings if row.anchored}
         promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)

@@ -15,7 +15,7 @@ from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
 from ringrift_cluster.protocol.matches import Voiding
 from statemachine.commands.matches import RecordMatch, VoidMatch
-from statemachine.evaluation.elo import config_results
+from statemachine.evaluation.elo import get_config_match_results
 from statemachine.query_results import Ranking
 from statemachine.schema.figures import Spent
 
@@ -31,7 +31,7 @@ async def list_elo_rankings(call: CurrentCall, query: Query[RankingQuery]) -> Ra
     """
 
     tables = await read_state_per_key(
-        call, lambda state: resolve_config_filter(state, query.config), config_results, query
+        call, lambda state: resolve_config_filter(state, query.config), get_config_match_results, query
     )
     return RankingTable({results.config: await call.services.ratings.get_rankings(results) for results in tables})
 
@@ -46,7 +46,7 @@ async def get_elo_history(call: CurrentCall, query: Query[GenerationsQuery]) -> 
 
     generations: dict[str, list[Generation]] = {}
     for results in await read_state_per_key(
-        call, lambda state: resolve_config_filter(state, query.config), config_results, query
+        call, lambda state: resolve_config_filter(state, query.config), get_config_match_results, query
     ):
         fit = await call.services.ratings.get_or_fit_ratings(results)
         rankings = fit.champions if query.champions else fit.models

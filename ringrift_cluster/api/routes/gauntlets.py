@@ -58,8 +58,8 @@ def _read_calibration_sample(state: State, gauntlet: Gauntlet) -> ScoreSample | 
 
 def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
     test, sample = (
-        sprt.gauntlet_sprt(gauntlet),
-        sprt.gauntlet_sample(gauntlet, _read_calibration_sample(state, gauntlet)),
+        sprt.build_gauntlet_sprt(gauntlet),
+        sprt.build_gauntlet_score_sample(gauntlet, _read_calibration_sample(state, gauntlet)),
     )
     estimate = estimate_elo_difference(sample, INTERVAL_ERROR)
     llr, lower, upper = (round(x, 3) for x in (test.llr(sample), *test.bounds))
@@ -159,7 +159,7 @@ async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -
         return gauntlet, _read_calibration_sample(state, gauntlet), list_recorded_matches(state, gauntlet.spec.gauntlet)
 
     gauntlet, equal, matches = await read_state(call, read_gauntlet_and_matches, query)
-    test, sample = sprt.gauntlet_sprt(gauntlet), sprt.gauntlet_sample(gauntlet, equal)
+    test, sample = sprt.build_gauntlet_sprt(gauntlet), sprt.build_gauntlet_score_sample(gauntlet, equal)
     points = await asyncio.to_thread(compute_llr_history, matches, gauntlet.spec.opponent, test, INTERVAL_ERROR, equal)
     return SprtHistory(
         gauntlet.spec.gauntlet, build_sprt_status(test, sample), count_game_groups_by_score(sample), points

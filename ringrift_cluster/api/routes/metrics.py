@@ -34,7 +34,7 @@ from ringrift_cluster.monitoring.process_metrics import PROCESS_METRICS
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
 from statemachine.alarms.learning import latest_training_metrics
-from statemachine.evaluation.elo import config_results, find_champion_ranking
+from statemachine.evaluation.elo import find_champion_ranking, get_config_match_results
 from statemachine.queries import ClusterOverview
 from statemachine.query_results import Alarm, Ranking
 from statemachine.replica import ReplicaError
@@ -346,7 +346,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
         return (
             overview,
             collect_active_alarms(state),
-            [config_results(state, name) for name in rated_configs],
+            [get_config_match_results(state, name) for name in rated_configs],
             training_metrics,
         )
 

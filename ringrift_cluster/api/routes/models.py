@@ -63,7 +63,7 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
     even after the code and games are deleted.
     """
     model = state.models[resolve_model(state, digest, query.config)]
-    derivation = lineage.model_lineage(state, model.digest)
+    derivation = lineage.get_model_lineage(state, model.digest)
     gauntlets = [state.gauntlets[name] for name in state.index.tests.get(model.digest, ())]
     opponents = (participant_model_digest(test.spec.opponent) for test in gauntlets)
     opponent_results = _summarize_results_by_opponent(state, model)
@@ -77,7 +77,7 @@ def get_model(state: CurrentState, digest: str, query: Query[ModelQuery]) -> Mod
         ),
         derivation,
     )
-    obstacle = reproductions.reproduction_obstacle(state, model)
+    obstacle = reproductions.explain_why_not_reproducible(state, model)
     return ModelView(model, gauntlets, derivation, names, obstacle, opponent_results, state.billing.currency)
 
 
@@ -132,7 +132,7 @@ async def reproduce_model(call: CurrentCall, body: Body[Remaking]) -> Remade:
 
 def describe_reproduction_differences(state: State, model: Model) -> list[str]:
     """Return one message for each way in which retraining a model would differ from the original training job."""
-    origin = lineage.find_producer(state, model)
+    origin = lineage.find_training_job_of_model(state, model)
     if origin is None:
         return []
     work, job = origin

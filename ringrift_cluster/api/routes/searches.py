@@ -47,7 +47,7 @@ from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2,
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.experiments import heuristics
-from statemachine.experiments.searches import FAILED, confirmation_count, evaluation_name, parameters_by_name
+from statemachine.experiments.searches import FAILED, confirmation_count, evaluation_name, map_parameter_names_to_values
 from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
@@ -184,13 +184,15 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
             fitness = float(value) if has_fitness else None
             status = "told" if has_fitness else value or unreported_status
             work_id = evaluation_name(search.search, row.generation, number) if search.evaluation else ""
-            candidates.append(Candidate(number, parameters_by_name(row, parameters), fitness, status, work_id))
+            candidates.append(
+                Candidate(number, map_parameter_names_to_values(row, parameters), fitness, status, work_id)
+            )
     return build_response(
         SearchState,
         row,
         search,
         search_id=search.search,
-        best=Best(float(best.value), parameters_by_name(row, best.candidate), best.generation, best.source)
+        best=Best(float(best.value), map_parameter_names_to_values(row, best.candidate), best.generation, best.source)
         if best
         else None,
         candidates=candidates,
@@ -274,6 +276,6 @@ def _build_apply_best_command(state: State, body: SearchApply) -> ChangeSetting:
         target = target.setdefault(key, {}) if isinstance(target, dict) else None
     if not isinstance(target, dict):
         raise Problem(Code.INVALID, f"setting {body.setting!r} has no object at {body.path!r}")
-    target |= parameters_by_name(search, search.best.candidate)
+    target |= map_parameter_names_to_values(search, search.best.candidate)
     text = msgspec.json.encode(value).decode()
     return ChangeSetting(body.setting, text, expected_version=setting.version, by=f"search {body.search_id}")

@@ -42,7 +42,7 @@ from statemachine.errors import Code
 from statemachine.evaluation.abtests import critical_z_value
 from statemachine.evaluation.elo import UNANCHORED_ELO
 from statemachine.evaluation.meetings import NOBODY, MatchState, Results, StandingsRow
-from statemachine.evaluation.progress import read
+from statemachine.evaluation.progress import compute_plan_state
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
@@ -88,7 +88,7 @@ async def get_tournament_bracket(call: CurrentCall, query: Query[TournamentQuery
 
 def _build_tournament_view(plan_rows: PlanDisplayData, elo: dict[str, tuple[float, float]]) -> Tournament:
     plan, spec = plan_rows.plan, plan_rows.plan.spec
-    reading = read(plan, plan_rows.results)
+    reading = compute_plan_state(plan, plan_rows.results)
     return Tournament(
         tournament_id=spec.plan,
         config=spec.config,

@@ -34,7 +34,7 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client.operations.outputs import format_suffix
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
-from statemachine.models.registry import failed_tests_of, participant_model_digest
+from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.tallies import wins_draws_losses
@@ -70,7 +70,7 @@ def list_models(call: CliContext, config: OfConfig = "", status: OfStatus = "", 
 
 def _explain_model_status(row: Model) -> str:
     """Explain why a model has its status, or why a candidate was not tested."""
-    if (failed := failed_tests_of(row)) is not None:
+    if (failed := get_failed_gauntlets_of_candidate(row)) is not None:
         return f"not tested: {failed.reason}"
     if row.evidence is None:
         return ""

@@ -32,7 +32,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.work import AddWork
 from statemachine.evaluation import sprt
 from statemachine.feature_levels import STRICT_DEPENDENCIES
-from statemachine.models.registry import failed_tests_of, participant_model_digest
+from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig, Gate
@@ -69,7 +69,9 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
         return [*calibration.build_calibration_evaluations(state, test, seat_calibration)]
     if sprt_result.verdict:
         name = test.spec.gauntlet
-        return [ConcludeGauntlet(gauntlet=name, verdict=sprt_result.verdict, evidence=sprt_result.evidence(name))]
+        return [
+            ConcludeGauntlet(gauntlet=name, verdict=sprt_result.verdict, evidence=sprt_result.to_verdict_evidence(name))
+        ]
     return _queue_evaluations(state, config, test, urgent=urgent)
 
 
@@ -113,7 +115,7 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     spec = test.spec
     items = list_evaluations_of_match(state, spec.gauntlet)
     tolerated_count = concurrency.count_tolerated_failures(items, MAX_FAILED_EVALUATIONS)
-    if failed_tests_of(state.models[spec.candidate]):
+    if get_failed_gauntlets_of_candidate(state.models[spec.candidate]):
         tolerated_count = 0
     failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled_early(item)]
     if len(failed) > tolerated_count:
@@ -134,7 +136,9 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
 def compute_gating_max_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
     """Return how many games of a gating match may be queued or running."""
     job_games = concurrency.count_games_in_full_job(config)
-    sprt_limit = concurrency.compute_sprt_max_games_in_flight(sprt.gauntlet_sprt(test), sprt.gauntlet_sample(test))
+    sprt_limit = concurrency.compute_sprt_max_games_in_flight(
+        sprt.build_gauntlet_sprt(test), sprt.build_gauntlet_score_sample(test)
+    )
     jobs_for_min_games = math.ceil(test.spec.floor_games / job_games)
     guaranteed_jobs = max(MIN_GATING_JOBS, jobs_for_min_games)
     return max(sprt_limit, guaranteed_jobs * job_games)

@@ -30,10 +30,10 @@ from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import EndPlan, ForfeitMatch
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.abtests import first_player_sample, plan_sprt
+from statemachine.evaluation.abtests import build_first_player_score_sample, build_sprt_for_plan
 from statemachine.evaluation.meetings import MatchState, PlanScoreboard, Results
 from statemachine.evaluation.plans import MEETING
-from statemachine.evaluation.progress import TEST, plan_results, playable_matches, read
+from statemachine.evaluation.progress import TEST, compute_plan_state, list_playable_matches, plan_results
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -90,7 +90,7 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
     unplayed = [forfeit.reason for forfeit in plan.forfeits if not forfeit.player]
     if not results and len(unplayed) >= MAX_UNPLAYED:
         return [EndPlan(plan=name, status=PlanStatus.ABANDONED, reason=unplayed[-1])]
-    meetings = playable_matches(plan, results)
+    meetings = list_playable_matches(plan, results)
     if not meetings:
         return _complete_plan(plan, results)
     free_slots, groups = _compute_next_job_count_and_size(state, config, plan, results, len(meetings))
@@ -105,17 +105,17 @@ def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]
 
 
 def _compute_max_games_in_flight(config: GameConfig, plan: Plan, results: Results, match_count: int) -> int:
-    test = plan_sprt(plan)
+    test = build_sprt_for_plan(plan)
     if test is None:
         return match_count * plan.spec.games // JOBS_PER_SLOT
-    sample = first_player_sample(PlanScoreboard(plan, results), TEST)
+    sample = build_first_player_score_sample(PlanScoreboard(plan, results), TEST)
     min_games = concurrency.MIN_FULL_JOBS * concurrency.count_games_in_full_job(config)
     return max(concurrency.compute_sprt_max_games_in_flight(test, sample), min_games)
 
 
 def get_in_flight_game_limit_if_reached(state: State, config: GameConfig, plan: Plan) -> int:
     """Return a sequential test's limit of games in flight if that keeps it from queuing a job, and otherwise 0."""
-    if plan_sprt(plan) is None:
+    if build_sprt_for_plan(plan) is None:
         return 0
     results = plan_results(state, plan.spec.plan)
     job_count, _ = _compute_next_job_count_and_size(state, config, plan, results, 1)
@@ -138,7 +138,7 @@ def _compute_next_job_count_and_size(
             state, spec.config, config, min(games_in_flight, match_count * spec.games)
         )
     job_count = concurrency.count_free_queue_places(items)
-    if plan_sprt(plan) is not None:
+    if build_sprt_for_plan(plan) is not None:
         addable_jobs = concurrency.count_jobs_addable_within_limit(config, items, games_in_flight, groups)
         # A test without evaluations always gets one, even if a single job exceeds the limit.
         min_jobs = 0 if items else 1
@@ -147,7 +147,7 @@ def _compute_next_job_count_and_size(
 
 
 def _complete_plan(plan: Plan, results: Results) -> list[Command]:
-    summary = read(plan, results)
+    summary = compute_plan_state(plan, results)
     games = sum(total_games(standing.tally) for standing in results.values())
     if not games:
         reason = plan.forfeits[-1].reason if plan.forfeits else "no games were played"

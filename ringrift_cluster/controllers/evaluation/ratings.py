@@ -32,9 +32,9 @@ from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
 from statemachine.evaluation.elo import (
     IMPARTIAL_GAMES,
-    most_informative_pair,
-    promotion_match_results,
-    without_promoting_games,
+    choose_most_informative_pair,
+    collect_promotion_match_results,
+    exclude_promotion_match_games,
 )
 from statemachine.feature_levels import RATING_GAMES
 from statemachine.models.registry import participant_model_digest
@@ -129,13 +129,13 @@ def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tupl
     champions = [digest for digest in reversed(recent_champions) if digest in available]
     players = list(config.gate.baselines)
     players += [rated_player_name(digest, config) for digest in champions]
-    promotion_results = promotion_match_results(state, [state.models[digest] for digest in champions])
+    promotion_results = collect_promotion_match_results(state, [state.models[digest] for digest in champions])
     unbiased_standings = []
     for a, b in combinations(players, 2):
         standing = state.standings.get(pair_key(key, a, b))
         if standing is None:
             continue
-        unbiased_standing = without_promoting_games(standing, promotion_results)
+        unbiased_standing = exclude_promotion_match_games(standing, promotion_results)
         promotion_result = promotion_results.get(pair_key(key, standing.a, standing.b))
         # The games of a gating match stay in the standing until the pair has played enough other games.
         if promotion_result and unbiased_standing is standing:
@@ -145,7 +145,9 @@ def _choose_next_player_pair(state: State, key: str, config: GameConfig) -> tupl
     played_games = sum(total_games(standing.tally) for standing in unbiased_standings)
     if len(champions) < 2 or played_games >= config.gate.rating_games * len(champions):
         return None
-    a, b = most_informative_pair(unbiased_standings, players, config.gate.groups_per_job * games_per_group(config))
+    a, b = choose_most_informative_pair(
+        unbiased_standings, players, config.gate.groups_per_job * games_per_group(config)
+    )
     if participant_model_digest(a):
         return a, b
     return b, a

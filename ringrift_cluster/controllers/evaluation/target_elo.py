@@ -11,7 +11,11 @@ from typing import NamedTuple
 
 from statemachine.commands import Command
 from statemachine.commands.models import RecordRating
-from statemachine.evaluation.elo import anchored_rating, config_results, recorded_rating
+from statemachine.evaluation.elo import (
+    fit_rating_anchored_to_baseline,
+    get_config_match_results,
+    get_recorded_champion_rating,
+)
 from statemachine.feature_levels import RECORDED_RATINGS
 from statemachine.state import State
 from statemachine.tallies import ConfigResults
@@ -33,7 +37,9 @@ def collect_rating_inputs(state: State) -> list[RatingFitInput]:
     for key, config in state.configs().items():
         champion = state.index.champions.get(key)
         if config.target_elo and champion:
-            inputs.append(RatingFitInput(champion, config_results(state, key), recorded_rating(state, key)))
+            inputs.append(
+                RatingFitInput(champion, get_config_match_results(state, key), get_recorded_champion_rating(state, key))
+            )
     return inputs
 
 
@@ -41,7 +47,7 @@ def fit_ratings(inputs: Iterable[RatingFitInput]) -> list[Command]:
     """Fit the ratings, and return a command for each champion whose rating has changed."""
     commands: list[Command] = []
     for champion, results, recorded_elo in inputs:
-        elo = anchored_rating(champion, results)
+        elo = fit_rating_anchored_to_baseline(champion, results)
         if elo != recorded_elo:
             commands.append(RecordRating(results.config, champion, elo))
     return commands

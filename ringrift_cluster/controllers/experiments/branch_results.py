@@ -31,7 +31,7 @@ from ringrift_cluster.controllers.experiments.comparison import (
 from ringrift_cluster.protocol.branches import OwnSetting
 from statemachine.accounting import costs, spending
 from statemachine.evaluation.abtests import critical_z_value
-from statemachine.evaluation.elo import SCALE, config_results, rankings
+from statemachine.evaluation.elo import SCALE, compute_rankings, get_config_match_results
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import Model
@@ -139,7 +139,7 @@ def snapshot_family(state: State, parent: str) -> ConfigFamily:
             populations[population.spec.group] = population
 
     is_priced = bool(spent[parent].cent_ms) and _are_all_alive_nodes_priced(state)
-    results = config_results(state, parent)
+    results = get_config_match_results(state, parent)
     return ConfigFamily(
         parent, config, tuple(branches.values()), standings, differences, results, is_priced, populations, stall_reasons
     )
@@ -155,7 +155,7 @@ class RatingPool:
     """The joint Elo ratings of a config and its branches. Ratings are fitted on first use and then cached."""
 
     def __init__(self, table: ConfigResults) -> None:
-        #: The config's match results, as returned by `config_results`.
+        #: The config's match results, as returned by `get_config_match_results`.
         self.table = table
         self._all_results = replace(table, config="")
         self._differences: dict[tuple[str, str], tuple[float, float] | None] = {}
@@ -163,14 +163,14 @@ class RatingPool:
     @cached_property
     def elo_by_player(self) -> dict[str, float]:
         """The Elo rating of every player that is connected to a baseline through games."""
-        return {rating.participant: rating.elo for rating in rankings(self._all_results) if rating.anchored}
+        return {rating.participant: rating.elo for rating in compute_rankings(self._all_results) if rating.anchored}
 
     def estimate_elo_difference(self, player: str, opponent: str) -> tuple[float, float] | None:
         """Return a player's Elo advantage and its standard error, or None if no games connect it to `opponent`."""
         pair = player, opponent
         if pair not in self._differences:
             difference = None
-            for rating in rankings(self._all_results, {opponent: 0.0}):
+            for rating in compute_rankings(self._all_results, {opponent: 0.0}):
                 if rating.participant == player and rating.anchored:
                     difference = rating.elo, rating.stderr
                     break

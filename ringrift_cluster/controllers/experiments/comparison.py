@@ -99,8 +99,8 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> E
     """Compare two single runs by testing whether the branch's champion is stronger than the other champion.
 
     `elo` is the rating difference and `stderr` is its standard error. Both come from the entry for `champion` when
-    `rankings` in `evaluation/elo.py` anchors the other champion at 0. Do not derive `stderr` from the errors of two
-    separate ratings, which largely reflect their shared distance from the baseline.
+    `compute_rankings` in `evaluation/elo.py` anchors the other champion at 0. Do not derive `stderr` from the errors
+    of two separate ratings, which largely reflect their shared distance from the baseline.
     """
     half_width = critical_z_value(SIGNIFICANCE_LEVEL) * stderr
     low, high = math.floor(elo - half_width), math.ceil(elo + half_width)

@@ -123,7 +123,7 @@ def parse_setting_range(name: str, text: str) -> Dimension:
     return setting
 
 
-def initial_values(setting: Dimension, members: int, rng: Random) -> tuple[str, ...]:
+def draw_initial_setting_values(setting: Dimension, members: int, rng: Random) -> tuple[str, ...]:
     """Return an initial value for each member, drawing one value from each equal part of the range."""
     if setting.choices:
         choices = rng.sample(setting.choices, len(setting.choices))
@@ -148,7 +148,7 @@ def mutate_setting_value(setting: Dimension, value: str, rng: Random) -> str:
     try:
         number = float(numbers.parse_finite_number(value))
     except ValueError:
-        return initial_values(setting, 1, rng)[0]
+        return draw_initial_setting_values(setting, 1, rng)[0]
     return _RangeScale(setting).move_value_by_one_step(number, rng.random() < 0.5)
 
 

@@ -27,11 +27,11 @@ from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSe
 from statemachine.commands.work import AddWork
 from statemachine.experiments.searches import (
     FAILED,
-    confirmation_names,
     evaluation_name,
-    is_better,
+    is_better_objective_value,
     is_confirmation_due,
-    parameters_by_name,
+    list_confirmation_item_names,
+    map_parameter_names_to_values,
 )
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -82,7 +82,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     name = weights_export_item_name(search.spec.search)
     item = state.work.get(name)
     if item is None:
-        text = heuristic_weights.encode_weights(parameters_by_name(search, search.best.candidate))
+        text = heuristic_weights.encode_weights(map_parameter_names_to_values(search, search.best.candidate))
         params = {heuristic_weights.FILE: text}
         return [AddWork(name, "search", evaluation.config, OPTIMIZER_PRIORITY, TEMPLATE, params)]
     if item.status in OPEN_WORK:
@@ -95,7 +95,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
 def _confirm_best_candidate(state: State, search: Search) -> list[Command]:
     """Queue new evaluations of the best candidate, and record their values when all have finished."""
     assert search.best is not None
-    names = confirmation_names(search)
+    names = list_confirmation_item_names(search)
     missing_names = [name for name in names if name not in state.work]
     if missing_names:
         return [_build_evaluation(state, search, name, search.best.candidate) for name in missing_names]
@@ -109,7 +109,7 @@ def _confirm_best_candidate(state: State, search: Search) -> list[Command]:
 def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[str, ...]) -> Command:
     evaluation = search.spec.evaluation
     assert evaluation is not None
-    params = build_candidate_evaluation_params(evaluation, parameters_by_name(search, candidate))
+    params = build_candidate_evaluation_params(evaluation, map_parameter_names_to_values(search, candidate))
     return apply_work_defaults(state, replace(evaluation, work=name, params=params))
 
 
@@ -259,7 +259,7 @@ def decide_whether_search_ends(search: Search) -> tuple[SearchStatus, str] | Non
 
 
 def _is_target_reached(spec: StartSearch, value: str) -> bool:
-    return bool(spec.target) and not is_better(spec, spec.target, value)
+    return bool(spec.target) and not is_better_objective_value(spec, spec.target, value)
 
 
 def _build_optimizer_template_command() -> ChangeSetting:

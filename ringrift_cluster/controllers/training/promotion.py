@@ -29,9 +29,9 @@ from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.gauntlets import regression_check_for
+from statemachine.evaluation.gauntlets import identify_regression_check
 from statemachine.feature_levels import REPEATABLE_GATING
-from statemachine.models.registry import UNGATED, failed_tests_of, participant_model_digest
+from statemachine.models.registry import UNGATED, get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -85,7 +85,7 @@ def _get_regression_check_name(state: State, key: str) -> str:
     champion = state.models.get(queries.champion_digest(state, key))
     if champion is None:
         return ""
-    regression_check = regression_check_for(state, champion)
+    regression_check = identify_regression_check(state, champion)
     if regression_check is None:
         return ""
     name, _ = regression_check
@@ -94,7 +94,11 @@ def _get_regression_check_name(state: State, key: str) -> str:
 
 def list_untested_candidates(state: State, key: str) -> list[str]:
     """Return a config's candidate models that have not had a gating match yet, oldest first."""
-    waiting = [digest for digest in queries.candidate_digests(state, key) if not failed_tests_of(state.models[digest])]
+    waiting = [
+        digest
+        for digest in queries.candidate_digests(state, key)
+        if not get_failed_gauntlets_of_candidate(state.models[digest])
+    ]
     if not state.cluster.supports(REPEATABLE_GATING) or not waiting:
         return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
     undecided = _find_inconclusive_gating_matches(state, key)
@@ -117,7 +121,7 @@ def _list_candidates_to_retest(state: State, key: str, config: GameConfig) -> li
     settings_changed_at_ms = get_evaluation_settings_change_time_ms(state, key, config)
     due_candidates = []
     for digest in reversed(queries.candidate_digests(state, key)):
-        failures = failed_tests_of(state.models[digest])
+        failures = get_failed_gauntlets_of_candidate(state.models[digest])
         if failures is None or not is_available(state, digest):
             continue
         delay_ms = RETEST_AFTER_MS << (min(failures.count, MAX_TESTS) - 1)

@@ -24,10 +24,10 @@ from ringrift_cluster.controllers.work_items import choose_next_item_name, is_av
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
-from statemachine.evaluation.gauntlets import regression_check_for
+from statemachine.evaluation.gauntlets import identify_regression_check
 from statemachine.feature_levels import REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
-from statemachine.models.regressions import review_ungated_champions
+from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig
@@ -52,7 +52,7 @@ def _check_champion_for_regression(state: State, key: str, config: GameConfig) -
     champion = state.models.get(queries.champion_digest(state, key))
     if champion is None or champion.config != key:
         return []
-    regression_check = regression_check_for(state, champion)
+    regression_check = identify_regression_check(state, champion)
     if regression_check is None:
         return []
     name, predecessor = regression_check
@@ -74,7 +74,7 @@ def _check_champion_for_regression(state: State, key: str, config: GameConfig) -
 
 def _queue_ungated_games(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next games from which the regression alert of a champion without a gating match is computed."""
-    comparison, _ = review_ungated_champions(state, key, config)
+    comparison, _ = check_ungated_champions_for_regression(state, key, config)
     unique = f"watch/{key}"
     if comparison is None or comparison.is_regression or unique in state.index.unique:
         return []

@@ -7,7 +7,11 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from statemachine import queries
-from statemachine.models.training_states import state_of_model, state_to_continue, stored_states
+from statemachine.models.training_states import (
+    find_training_state_to_continue,
+    get_training_state_digest,
+    list_stored_training_states,
+)
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import Model
 from statemachine.state import State
@@ -19,7 +23,7 @@ NEWEST_RETAINED = 2
 
 def find_model_to_continue_training(state: State, key: str) -> Model | None:
     """Return the model that a config's training continues, with the state that it continues as `state`, or None."""
-    continued = state_to_continue(state, key)
+    continued = find_training_state_to_continue(state, key)
     if continued is None:
         return None
     model = state.models.get(continued.model) or state.models.get(queries.champion_digest(state, key))
@@ -33,7 +37,7 @@ def map_training_states_to_models(state: State, key: str) -> dict[str, str]:
 
     If a training job produced several models, that model is the last one.
     """
-    return {stored.digest: stored.model for stored in stored_states(state, key)}
+    return {stored.digest: stored.model for stored in list_stored_training_states(state, key)}
 
 
 def collect_training_states_to_retain(state: State) -> set[str]:
@@ -58,7 +62,7 @@ def collect_training_states_to_retain(state: State) -> set[str]:
                 retained.add(derivation.state or "")
     for digest in models:
         if digest in state.models:
-            retained.add(state_of_model(state, state.models[digest]))
+            retained.add(get_training_state_digest(state, state.models[digest]))
     return retained
 
 
@@ -73,7 +77,7 @@ def _may_train_again(state: State, key: str) -> bool:
 def _iter_newest_states(state: State, key: str) -> Iterator[str]:
     """Yield a config's states, newest first, until enough are reachable. Only a reachable state supersedes another."""
     reachable_count = 0
-    for stored in stored_states(state, key):
+    for stored in list_stored_training_states(state, key):
         yield stored.digest
         if not is_artifact_unavailable(state, stored.digest):
             reachable_count += 1

@@ -41,12 +41,12 @@ from statemachine import queries
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
-from statemachine.evaluation.validations import failed_validation
+from statemachine.evaluation.validations import find_failed_validation_item
 from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS
 from statemachine.models.training_states import (
-    find_awaited_orphans,
     find_reason_to_wait,
-    state_to_continue,
+    find_reason_to_wait_for_orphans,
+    find_training_state_to_continue,
     trains_with_state,
 )
 from statemachine.schema.figures import Totals
@@ -154,7 +154,7 @@ def _build_training_items(state: State, key: str, config: GameConfig, totals: To
 
 
 def _choose_model_and_state_inputs(state: State, key: str, parent: str) -> tuple[Input, ...]:
-    continued = state_to_continue(state, key) if trains_with_state(state, key) else None
+    continued = find_training_state_to_continue(state, key) if trains_with_state(state, key) else None
     if continued is None:
         return (Input(name="init", digest=parent),)
     # The state, such as an optimizer's, belongs to the weights of the same training job.
@@ -253,9 +253,9 @@ def _has_outdated_state(state: State, training: Work) -> bool:
     key = training.spec.config
     if not trains_with_state(state, key):
         return False
-    if find_awaited_orphans(state, key) is not None:
+    if find_reason_to_wait_for_orphans(state, key) is not None:
         return True
-    continued = state_to_continue(state, key)
+    continued = find_training_state_to_continue(state, key)
     if continued is None or continued.is_forked:
         return False
     input_state = next((file.digest for file in training.spec.inputs if file.name == "state"), "")
@@ -296,7 +296,7 @@ def _is_weaker_than_champion(state: State, key: str, config: GameConfig, digest:
     if games:
         return half_points < games
     # A model that lost to an earlier champion is assumed to be weaker, and one that failed validation may be invalid.
-    return model.status is ModelStatus.REJECTED or failed_validation(state, key, digest) is not None
+    return model.status is ModelStatus.REJECTED or find_failed_validation_item(state, key, digest) is not None
 
 
 def scheduled_training_params(rules: Training, totals: Totals) -> dict[str, str]:

@@ -32,7 +32,7 @@ from statemachine.alarms.failing import next_retry_ms
 from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.validations import failed_validation, validation_items
+from statemachine.evaluation.validations import find_failed_validation_item, list_validation_items_and_next_name
 from statemachine.feature_levels import BASELINE_CHECKS
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -84,7 +84,7 @@ def _validate_candidates(state: State, key: str, config: GameConfig) -> list[Com
     if champion:
         models.append(champion)
     for digest in models:
-        items, next_name = validation_items(state, key, digest)
+        items, next_name = list_validation_items_and_next_name(state, key, digest)
         commands += [CancelWork(item.work, LOST_INPUT_REASON) for item in items if has_lost_input(state, item)]
         commands += [CancelWork(item.work, REPLACED) for item in items[:-1] if item.status in OPEN_WORK]
         if digest in next_players and is_available(state, digest):
@@ -103,7 +103,7 @@ def may_become_first_champion(state: State, key: str, digest: str) -> bool:
     """Return whether a candidate is likely to become the first champion of its config."""
     if not state.cluster.supports(BASELINE_CHECKS):
         return True
-    return is_available(state, digest) and failed_validation(state, key, digest) is None
+    return is_available(state, digest) and find_failed_validation_item(state, key, digest) is None
 
 
 def _check_candidate(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
@@ -121,7 +121,7 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
     if games:
         return _judge_baseline_score(state, key, config, half_points, games)
 
-    items, _ = validation_items(state, key, digest)
+    items, _ = list_validation_items_and_next_name(state, key, digest)
     if not items:
         return BaselineCheckResult(None, digest)
     last_item = items[-1]
@@ -171,7 +171,7 @@ def _compare_with_champion(
     state: State, key: str, digest: str, failed: list[Work], champion: str
 ) -> BaselineCheckResult:
     """Determine whether a candidate caused its own failures, using the champion's matches since the first failure."""
-    items, _ = validation_items(state, key, champion)
+    items, _ = list_validation_items_and_next_name(state, key, champion)
     first_failure_ms = failed[0].finished_at_ms
     later_items = [item for item in items if item.status in OPEN_WORK or item.finished_at_ms >= first_failure_ms]
     completed_items = [item for item in later_items if item.status is WorkStatus.COMPLETED]

@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Any
 from unittest import mock
 
-from ringrift_cluster.autoscaler.costs import RentalCosts, rental_costs
+from ringrift_cluster.autoscaler.costs import RentalCosts, compute_rental_costs
 from ringrift_cluster.autoscaler.execution import ClusterAccess
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, ProviderFailed, ProviderInstance
@@ -170,7 +170,7 @@ class Voter:
             self,  # type: ignore[arg-type]
             ClusterAccess(lambda: ("a=h:1/2",), guarded=True),
             provider=lambda _: self._site.cloud,  # type: ignore[arg-type, return-value]
-            look_s=STEP_S,
+            poll_interval_s=STEP_S,
             monotonic_s=clock,
             wall_s=clock,
             fresh_name=lambda: f"{world.rng.getrandbits(32):08x}",
@@ -311,7 +311,7 @@ class Site:
         if len(running) > self.policy.max_nodes + len(unknown):
             raise Broken(f"{len(running)} machines run, and {self.policy.max_nodes} are allowed")
         if self.world.rng.random() < 0.05:
-            self._check_costs(rental_costs(state.rentals, state.now_ms))
+            self._check_costs(compute_rental_costs(state.rentals, state.now_ms))
         names = [one.name for one in running]
         if len(set(names)) < len(names):
             raise Broken("a machine was made twice")

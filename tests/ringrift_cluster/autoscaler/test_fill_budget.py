@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.budget import is_short_of_money, sustainable_rate
+from ringrift_cluster.autoscaler.budget import compute_sustainable_hourly_cost, is_short_of_money
 from ringrift_cluster.autoscaler.costs import HOUR_MS
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
@@ -117,7 +117,7 @@ def test_new_machines_get_selfplay_and_scaling_continues():
 @pytest.mark.parametrize("offset_ms", [1, HOUR_MS - 1])
 def test_machines_at_the_sustainable_rate_never_exhaust_a_budget(budget, offset_ms):
     policy = Autoscaling(fill_budget=True, budget_cents=1_000, **budget)
-    rate, _ = sustainable_rate(policy)
+    rate, _ = compute_sustainable_hourly_cost(policy)
     state: Any = SimpleNamespace(now_ms=800 * HOUR_MS + offset_ms)
     rentals = Rentals({"r": Rental("big", rate, 800 * HOUR_MS)}, dict.fromkeys(range(800), rate * HOUR_MS))
     assert rate == 100

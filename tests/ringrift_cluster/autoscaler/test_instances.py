@@ -7,17 +7,24 @@ import pytest
 from hypothesis import strategies
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.costs import DAY_MS, HOUR_MS, ProviderReport, RentalCosts, rental_costs, update_rentals
+from ringrift_cluster.autoscaler.costs import (
+    DAY_MS,
+    HOUR_MS,
+    ProviderReport,
+    RentalCosts,
+    compute_rental_costs,
+    update_rentals,
+)
 from ringrift_cluster.autoscaler.instances import (
     DRAIN_DEADLINE_MS,
-    DrainNode,
+    DrainNodeStep,
     ProviderCall,
     ProviderInstance,
-    RemoveMachine,
-    TerminateMachine,
-    UpdateMachine,
-    group_by_name,
-    next_machine_step,
+    RemoveFromInventoryStep,
+    TerminateMachineStep,
+    UpdateInventoryEntryStep,
+    choose_next_machine_step,
+    group_instances_by_machine_name,
     termination_blocked_reason,
 )
 from statemachine.artifacts.last_copies import COPY_MS
@@ -46,17 +53,17 @@ def step(
     cluster: StateMachineCluster, machine: Machine = ENDING, there=HERE, call: ProviderCall | None = None, **more: bool
 ):
     told = {"gone": False, "hurry": False, **more}
-    return next_machine_step(cluster.state, "r", machine, there, call, late_ms=60_000, **told)
+    return choose_next_machine_step(cluster.state, "r", machine, there, call, late_ms=60_000, **told)
 
 
 def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
     cluster = given(join_node("r"), add_work("w"), assign_work("w", "r"))
     reason = termination_blocked_reason(cluster.state, "r")
     assert numbers_in(reason) == {1}, "the number of jobs"
-    assert step(cluster) == DrainNode(reason, 0)
+    assert step(cluster) == DrainNodeStep(reason, 0)
     cluster.apply_steps(DrainPeer("r", True))
     assert step(cluster) is None
-    assert step(cluster, hurry=True) == DrainNode(reason, DRAIN_DEADLINE_MS)
+    assert step(cluster, hurry=True) == DrainNodeStep(reason, DRAIN_DEADLINE_MS)
     cluster.apply_steps(DrainPeer("r", True, deadline_ms=DRAIN_DEADLINE_MS))
     assert step(cluster, hurry=True) is None
 
@@ -65,13 +72,16 @@ def test_voter_is_not_terminated_even_on_operator_request():
     cluster = given(join_node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).advance_time(600_000)
     reason = termination_blocked_reason(cluster.state, "r")
     assert "ringrift-node voters remove r" in reason
-    assert step(cluster) == DrainNode(reason, 0)
+    assert step(cluster) == DrainNodeStep(reason, 0)
 
 
 def test_terminating_machine_is_destroyed_before_it_counts_as_gone():
     cluster = given().advance_time(HOUR_MS)
-    assert step(cluster, there=(), gone=True) == TerminateMachine((ProviderInstance("r", "i-1"),))
-    assert step(cluster, there=(), gone=True, call=ProviderCall("destroy", 1, "no such machine")) == RemoveMachine()
+    assert step(cluster, there=(), gone=True) == TerminateMachineStep((ProviderInstance("r", "i-1"),))
+    assert (
+        step(cluster, there=(), gone=True, call=ProviderCall("destroy", 1, "no such machine"))
+        == RemoveFromInventoryStep()
+    )
     assert step(cluster, there=(), gone=True, call=ProviderCall("destroy")) is None, "it still runs"
 
 
@@ -91,12 +101,12 @@ def test_a_machine_that_its_provider_renames_is_known_by_its_id():
         ProviderInstance("r2", "i-1"),
         ProviderInstance("r", "i-9"),
     ]
-    found = group_by_name(listed, {"r": MACHINE, "r2": Machine()})
+    found = group_instances_by_machine_name(listed, {"r": MACHINE, "r2": Machine()})
     assert found == {
         "r": (ProviderInstance("RENTED_R", "i-1"), ProviderInstance("r", "i-9")),
         "r2": (ProviderInstance("r2", "i-1"),),
     }
-    assert step(given(), MACHINE, (ProviderInstance("r", "i-9", "10.0.0.9"),)) == UpdateMachine(
+    assert step(given(), MACHINE, (ProviderInstance("r", "i-9", "10.0.0.9"),)) == UpdateInventoryEntryStep(
         replace(MACHINE, provider_id="i-9", address="10.0.0.9")
     )
 
@@ -113,9 +123,9 @@ def test_cost_is_independent_of_polling_frequency(minutes, cents):
     gone = update_rentals(rentals, state, Autoscaling(), "c", ProviderReport({}, {"r"}, {}))
     exact = -(-cents * sum(minutes) // 60)
     assert gone.machines["r"].gone
-    assert rental_costs(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
-    assert rental_costs(gone, state.now_ms) == RentalCosts(0, exact, exact)
-    assert rental_costs(gone, state.now_ms + 2 * DAY_MS) == RentalCosts(0, 0, exact)
+    assert compute_rental_costs(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
+    assert compute_rental_costs(gone, state.now_ms) == RentalCosts(0, exact, exact)
+    assert compute_rental_costs(gone, state.now_ms + 2 * DAY_MS) == RentalCosts(0, 0, exact)
 
 
 def test_a_price_that_rises_counts_from_then_on():
@@ -129,7 +139,7 @@ def test_a_price_that_rises_counts_from_then_on():
             rentals, cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": price})
         )
     cluster.advance_time(HOUR_MS)
-    assert rental_costs(rentals, cluster.now_ms).day == 40
+    assert compute_rental_costs(rentals, cluster.now_ms).day == 40
     assert rentals.machines["r"] == Rental("small", 30, HOUR_MS + 1_000, "failed")
 
 
@@ -156,7 +166,7 @@ def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
     cluster.apply_steps(change_setting("artifacts", Artifacts(copies={"default": 0})))
     assert step(cluster) is None
     cluster.apply_steps(AddHolder(FILE, "other"))
-    assert step(cluster) == TerminateMachine(HERE)
+    assert step(cluster) == TerminateMachineStep(HERE)
 
 
 @pytest.mark.parametrize(
@@ -175,7 +185,7 @@ def test_only_games_are_given_up_for_the_budget_and_only_after_time_to_copy_them
     assert step(cluster, **{budget: True}) is None
     cluster.advance_time(COPY_MS, beating=["r"])
     assert step(cluster) is None
-    assert (step(cluster, **{budget: True}) == TerminateMachine(HERE)) == destroyed
+    assert (step(cluster, **{budget: True}) == TerminateMachineStep(HERE)) == destroyed
 
 
 def test_a_free_machine_keeps_its_games_whatever_the_budget():
@@ -189,10 +199,10 @@ def test_unreachable_terminating_node_is_kept_until_retired_or_gone():
     cluster = holding().advance_time(2_000, beating=["r"])
     assert step(cluster.advance_time(60_000)) is None
     assert step(cluster.advance_time(180_000)) is None
-    assert step(cluster, there=(), gone=True) == TerminateMachine(HERE)
+    assert step(cluster, there=(), gone=True) == TerminateMachineStep(HERE)
     cluster.apply_steps(RemovePeer("r"))
-    assert step(cluster) == TerminateMachine(HERE)
+    assert step(cluster) == TerminateMachineStep(HERE)
 
 
 def test_a_dead_machine_that_an_operator_gives_back_is_destroyed():
-    assert step(holding().advance_time(240_000)) == TerminateMachine(HERE)
+    assert step(holding().advance_time(240_000)) == TerminateMachineStep(HERE)

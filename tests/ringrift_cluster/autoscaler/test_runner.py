@@ -89,10 +89,10 @@ class Site:
         self.up = {"n"}
         self.scaler = self.another()
 
-    def another(self, *, look_s: float = 15.0, **place: Any) -> Autoscaler:
+    def another(self, *, poll_interval_s: float = 15.0, **place: Any) -> Autoscaler:
         """Create the autoscaler of the next leader."""
         access = ClusterAccess(lambda: ("a=h:1/2",), **place)
-        return Autoscaler(self.replica, access, provider=lambda command: self.cloud, look_s=look_s)  # type: ignore[arg-type, return-value]
+        return Autoscaler(self.replica, access, provider=lambda command: self.cloud, poll_interval_s=poll_interval_s)  # type: ignore[arg-type, return-value]
 
     async def poll(self, scaler: Autoscaler | None = None, *, times: int = 1, each_ms: int = 0) -> None:
         """Poll `times` times, sending heartbeats from the live nodes between polls."""
@@ -192,7 +192,7 @@ async def test_a_provider_that_answers_nonsense_or_fails_is_quoted(tmp_path: Pat
 async def test_a_changed_setting_is_looked_at_without_delay(monkeypatch):
     monkeypatch.setattr(scaling_runner, "CHECK_INTERVAL_S", 0.0)
     site = Site(enabled=False)
-    running = asyncio.create_task(site.another(look_s=3600.0).run(site.report))
+    running = asyncio.create_task(site.another(poll_interval_s=3600.0).run(site.report))
     while not site.report.rounds:
         await asyncio.sleep(0)
     for _ in range(20):

@@ -36,12 +36,16 @@ class Revert(NamedTuple):
     patches: Mapping[str, object]
 
 
-def _list_reachable_states(state: State, key: str) -> list[training_states.StoredState]:
-    return [one for one in training_states.stored_states(state, key) if work_items.is_available(state, one.digest)]
+def _list_reachable_states(state: State, key: str) -> list[training_states.StoredTrainingState]:
+    return [
+        one
+        for one in training_states.list_stored_training_states(state, key)
+        if work_items.is_available(state, one.digest)
+    ]
 
 
-def _continue_from_reachable_state(state: State, key: str) -> training_states.StoredState | None:
-    newest = training_states.state_to_continue(state, key)
+def _continue_from_reachable_state(state: State, key: str) -> training_states.StoredTrainingState | None:
+    newest = training_states.find_training_state_to_continue(state, key)
     if newest is None or work_items.is_available(state, newest.digest):
         return newest
     return next(iter(_list_reachable_states(state, key)), None)
@@ -63,18 +67,19 @@ REVERTS = {
     "outage-restarts-training": Revert(
         Rule.TRAINING,
         {
-            f"{_CONTROLLERS}.training.train.find_reason_to_wait": training_states.find_awaited_orphans,
-            f"{_CONTROLLERS}.training.train.state_to_continue": _continue_from_reachable_state,
+            f"{_CONTROLLERS}.training.train.find_reason_to_wait": training_states.find_reason_to_wait_for_orphans,
+            f"{_CONTROLLERS}.training.train.find_training_state_to_continue": _continue_from_reachable_state,
         },
     ),
     "stopped-job-restarts-training": Revert(
-        Rule.TRAINING, {"statemachine.models.training_states.state_of_model": lambda state, model: model.state or ""}
+        Rule.TRAINING,
+        {"statemachine.models.training_states.get_training_state_digest": lambda state, model: model.state or ""},
     ),
     "restore-restarts-training": Revert(
         Rule.TRAINING,
         {
-            "statemachine.models.training_states.find_awaited_orphans": lambda state, key: None,
-            f"{_CONTROLLERS}.training.train.find_awaited_orphans": lambda state, key: None,
+            "statemachine.models.training_states.find_reason_to_wait_for_orphans": lambda state, key: None,
+            f"{_CONTROLLERS}.training.train.find_reason_to_wait_for_orphans": lambda state, key: None,
             "ringrift_cluster.cli.commands.orphan_survey._build_origin": lambda *arguments: Origin(),
         },
     ),
@@ -83,7 +88,7 @@ REVERTS = {
         Rule.PROGRESS, {f"{_CONTROLLERS}.garbage_collection.MIN_RECOVERED_LIFETIME_MS": 0}
     ),
     "outage-deletes-state": Revert(
-        Rule.FILES, {f"{_CONTROLLERS}.training.state.stored_states": _list_reachable_states}
+        Rule.FILES, {f"{_CONTROLLERS}.training.state.list_stored_training_states": _list_reachable_states}
     ),
     "refusal-reorders-rows": Revert(
         Rule.REPLICAS,
@@ -111,7 +116,7 @@ REVERTS = {
         },
     ),
     "reclaimed-token-stays": Revert(
-        Rule.LEFTOVERS, {"ringrift_cluster.autoscaler.reconcile._vanished_nodes": lambda *arguments: set()}
+        Rule.LEFTOVERS, {"ringrift_cluster.autoscaler.reconcile._find_vanished_nodes": lambda *arguments: set()}
     ),
     "obsolete-retry-blocks-training": Revert(
         Rule.PROGRESS,

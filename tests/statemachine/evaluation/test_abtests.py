@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from statemachine.evaluation.abtests import estimate_elo_difference, first_player_sample, score_to_elo
+from statemachine.evaluation.abtests import build_first_player_score_sample, estimate_elo_difference, score_to_elo
 from statemachine.evaluation.elo import expected_score
 from statemachine.evaluation.meetings import PlanScoreboard
-from statemachine.evaluation.progress import playable_matches, read
+from statemachine.evaluation.progress import compute_plan_state, list_playable_matches
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.schema.plans import ForfeitedMatch
 from statemachine.types import Format, MatchResult, Tally
@@ -58,7 +58,7 @@ def test_results_count_from_the_side_of_the_first_player_with_and_without_groups
     sums = {}
 
     def counts(*players: str) -> list[int]:
-        sample = first_player_sample(PlanScoreboard(plan(Format.FIXED, players), sums), "test")
+        sample = build_first_player_score_sample(PlanScoreboard(plan(Format.FIXED, players), sums), "test")
         return [number for _, number in sample.scores]
 
     assert counts("z", "a") == [0, 0]
@@ -73,17 +73,17 @@ def test_a_fixed_test_plays_its_games_and_names_a_winner_when_the_interval_allow
     row = plan(Format.FIXED, 2, games=100)
     sums = {}
     count(sums, "test", result("p000", "p001", 20, 30))
-    assert [m.missing for m in playable_matches(row, sums)] == [50]
-    assert not read(row, sums).over
+    assert [m.missing for m in list_playable_matches(row, sums)] == [50]
+    assert not compute_plan_state(row, sums).over
     count(sums, "test", result("p000", "p001", 10, 40))
-    assert (read(row, sums).over, read(row, sums).winner) == (True, "p001")
-    assert playable_matches(row, sums) == []
+    assert (compute_plan_state(row, sums).over, compute_plan_state(row, sums).winner) == (True, "p001")
+    assert list_playable_matches(row, sums) == []
     even, even_sums = plan(Format.FIXED, 2, games=100), {}
     count(even_sums, "test", result("p000", "p001", 52, 48))
-    assert (read(even, even_sums).over, read(even, even_sums).winner) == (True, "")
-    assert read(even, even_sums).meetings[0].note
+    assert (compute_plan_state(even, even_sums).over, compute_plan_state(even, even_sums).winner) == (True, "")
+    assert compute_plan_state(even, even_sums).meetings[0].note
     count(even_sums, "test", result("p000", "p001", 80, 10))
-    assert read(even, even_sums).winner == "p000"
+    assert compute_plan_state(even, even_sums).winner == "p000"
 
 
 @pytest.mark.parametrize(
@@ -100,10 +100,10 @@ def test_a_fixed_test_plays_its_games_and_names_a_winner_when_the_interval_allow
 def test_a_sequential_test_ends_when_it_knows(won: int, lost: int, over: bool, winner: str, figures: list[int]):
     sums = {}
     count(sums, "test", result("p000", "p001", won, lost))
-    reading = read(SEQUENTIAL, sums)
+    reading = compute_plan_state(SEQUENTIAL, sums)
     assert (reading.over, reading.winner) == (over, winner)
     assert mentions(reading.meetings[0].note, *figures)
-    assert bool(playable_matches(SEQUENTIAL, sums)) is not over
+    assert bool(list_playable_matches(SEQUENTIAL, sums)) is not over
 
 
 @pytest.mark.many_cases
@@ -112,7 +112,7 @@ def test_equal_players_are_seldom_told_apart():
     wrong = 0
     for _ in range(200):
         sums = {}
-        while not (reading := read(SEQUENTIAL, sums)).over:
+        while not (reading := compute_plan_state(SEQUENTIAL, sums)).over:
             won = sum(rng.random() < 0.5 for _ in range(20))
             count(sums, "test", result("p000", "p001", won, 20 - won))
         wrong += bool(reading.winner)
@@ -121,5 +121,5 @@ def test_equal_players_are_seldom_told_apart():
 
 def test_a_test_of_somebody_who_cannot_play_is_over_with_the_reason():
     row = plan(Format.FIXED, 2, ForfeitedMatch("test", "p001", "its file is broken"), games=10)
-    reading = read(row, {})
+    reading = compute_plan_state(row, {})
     assert (reading.over, reading.winner, reading.meetings[0].note) == (True, "p000", "its file is broken")

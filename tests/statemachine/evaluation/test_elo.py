@@ -28,13 +28,13 @@ from statemachine.evaluation.elo import (
     VIRTUAL_DRAWS,
     ConfigResults,
     best_ranking_per_model,
-    config_results,
+    choose_most_informative_pair,
+    compute_rankings,
+    exclude_promotion_match_games,
     expected_score,
     find_champion_ranking,
-    most_informative_pair,
-    rankings,
+    get_config_match_results,
     target_reached_reason,
-    without_promoting_games,
 )
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
@@ -64,7 +64,7 @@ def table(*results: tuple[str, str, int, int, int]) -> ConfigResults:
 
 
 def rated(made: ConfigResults, pinned=None) -> dict[str, float]:
-    return {r.participant: r.elo for r in rankings(made, {} if pinned is None else pinned)}
+    return {r.participant: r.elo for r in compute_rankings(made, {} if pinned is None else pinned)}
 
 
 @pytest.mark.parametrize(("wins", "losses", "draws"), [(30, 10, 0), (7, 7, 3), (100, 0, 0), (1, 90, 9)])
@@ -77,20 +77,20 @@ def test_two_players_differ_by_the_closed_form_with_two_virtual_draws(wins, loss
 @pytest.mark.parametrize("games", [1, 2**30, 2**40])
 def test_a_clean_sheet_stays_finite_even_after_a_million_million_games(games):
     """Newton's method stops at floating-point precision or at the iteration limit, whichever comes first."""
-    rows = rankings(table(("a", "b", games, 0, 0)))
+    rows = compute_rankings(table(("a", "b", games, 0, 0)))
     assert rows[0].elo - rows[1].elo == pytest.approx(400 * math.log10(games + 1), rel=1e-6)
     assert all(math.isfinite(r.elo) and math.isfinite(r.stderr) for r in rows)
 
 
 def test_players_without_a_pinned_baseline_are_centred_and_flagged():
-    rows = rankings(table(("a", "b", 3, 1, 0), ("b", "c", 3, 1, 0)))
+    rows = compute_rankings(table(("a", "b", 3, 1, 0), ("b", "c", 3, 1, 0)))
     assert sum(r.elo for r in rows) / 3 == pytest.approx(UNANCHORED_ELO)
     assert not any(r.anchored for r in rows)
     assert [r.participant for r in rows] == ["a", "b", "c"]
 
 
 def test_a_pinned_baseline_never_drifts_whatever_is_played_against_it():
-    rows = {r.participant: r for r in rankings(table(("a", "random", 500, 3, 0), ("random", "z", 0, 40, 1)))}
+    rows = {r.participant: r for r in compute_rankings(table(("a", "random", 500, 3, 0), ("random", "z", 0, 40, 1)))}
     assert (rows["random"].elo, rows["random"].stderr) == (PINNED["random"], 0.0)
     assert all(r.anchored for r in rows.values())
     assert rows["a"].elo - PINNED["random"] == pytest.approx(400 * math.log10(501 / 4), abs=1e-6)
@@ -158,7 +158,7 @@ def log_likelihood(theta: np.ndarray, results: list[tuple[int, int, float, float
 
 def test_standard_errors_are_those_of_a_numerical_hessian():
     played = table(("a", "b", 30, 12, 4), ("b", "random", 25, 5, 0), ("a", "random", 40, 2, 2))
-    rows = {r.participant: r for r in rankings(played)}
+    rows = {r.participant: r for r in compute_rankings(played)}
     names = ["a", "b"]
     place = {"a": 0, "b": 1, "random": 2}
     results = [
@@ -184,13 +184,13 @@ def test_standard_errors_are_those_of_a_numerical_hessian():
 
 
 def test_more_games_make_smaller_errors_by_the_square_root():
-    few = rankings(table(("a", "random", 300, 100, 0)))[0].stderr
-    many = rankings(table(("a", "random", 30_000, 10_000, 0)))[0].stderr
+    few = compute_rankings(table(("a", "random", 300, 100, 0)))[0].stderr
+    many = compute_rankings(table(("a", "random", 30_000, 10_000, 0)))[0].stderr
     assert few / many == pytest.approx(10, rel=0.01)
 
 
 def test_wins_and_losses_add_up_over_the_table():
-    rows = rankings(table(("a", "b", 30, 12, 4), ("b", "c", 25, 5, 0), ("a", "c", 40, 2, 2)))
+    rows = compute_rankings(table(("a", "b", 30, 12, 4), ("b", "c", 25, 5, 0), ("a", "c", 40, 2, 2)))
     assert sum(r.wins for r in rows) == sum(r.losses for r in rows) == 114
     assert [(r.participant, r.games, r.draws) for r in rows] == [("a", 90, 6), ("b", 76, 4), ("c", 74, 2)]
 
@@ -202,7 +202,7 @@ def test_the_same_counts_give_the_same_table_in_any_order_of_matches():
         RecordMatch("m3", CONFIG, build_pair_result("random", "b", losses=9)),
     ]
     tables = [
-        rankings(config_results(given(*(matches[n] for n in order)).state, CONFIG))
+        compute_rankings(get_config_match_results(given(*(matches[n] for n in order)).state, CONFIG))
         for order in ((0, 1, 2), (2, 1, 0), (1, 2, 0))
     ]
     for other in tables[1:]:
@@ -213,13 +213,13 @@ def test_the_same_counts_give_the_same_table_in_any_order_of_matches():
 
 def test_a_voided_match_is_gone_from_the_ratings():
     cluster = given(RecordMatch("m1", CONFIG, build_pair_result("a", "random", wins=5)))
-    before = rankings(config_results(cluster.state, CONFIG))
+    before = compute_rankings(get_config_match_results(cluster.state, CONFIG))
     cluster.apply_steps(
         RecordMatch("m2", CONFIG, build_pair_result("a", "random", losses=90)), VoidMatch("m2", "broken")
     )
-    assert rankings(config_results(cluster.state, CONFIG)) == before
+    assert compute_rankings(get_config_match_results(cluster.state, CONFIG)) == before
     cluster.apply_steps(VoidMatch("m1", "broken too"))
-    assert rankings(config_results(cluster.state, CONFIG)) == []
+    assert compute_rankings(get_config_match_results(cluster.state, CONFIG)) == []
 
 
 def test_a_table_holds_one_config_and_knows_its_models():
@@ -227,7 +227,7 @@ def test_a_table_holds_one_config_and_knows_its_models():
         *train_candidate("m"), RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=5))
     )
     cluster.apply_steps(RecordMatch("m2", "hex8_3p", build_pair_result("a", "b", wins=5)))
-    best, worst = rankings(config_results(cluster.state, CONFIG))
+    best, worst = compute_rankings(get_config_match_results(cluster.state, CONFIG))
     assert (best.participant, best.generation, best.status) == (participant("m"), 1, "candidate")
     assert (worst.participant, worst.model, worst.generation, worst.status) == ("random", "", -1, "baseline")
 
@@ -253,13 +253,13 @@ def test_an_equal_with_one_seat_of_many_is_rated_as_an_equal_however_many_games_
         won = 100 - draws
         tally = Tally(1, others, won, others * won, draws * (others + 1))
         row = PairStanding(CONFIG, "a", "random", (tally,), (), 1)
-        best, worst = rankings(ConfigResults(CONFIG, (row,), {}))
+        best, worst = compute_rankings(ConfigResults(CONFIG, (row,), {}))
         assert best.elo - worst.elo == pytest.approx(0, abs=1)
 
 
 def test_absurd_counts_that_contradict_each_other_still_end_in_a_finite_table():
     huge = 2**40
-    rows = rankings(
+    rows = compute_rankings(
         table(("a", "b", huge // 1024, 1, 1), ("a", "c", 1, huge, huge), ("a", "d", 2, 2, 2), ("b", "c", huge, 1, 0))
     )
     assert {r.participant for r in rows} == set("abcd")
@@ -270,7 +270,7 @@ def test_ratings_that_take_more_steps_than_are_allowed_are_finite(monkeypatch):
     monkeypatch.setattr(elo, "MAX_STEPS", 1)
     one_seat_of_three = PairStanding(CONFIG, "d", "e", (Tally(seats_a=1, seats_b=2, wins_a=50, wins_b=3, draws=0),))
     circle = table(("a", "b", 90, 1, 0), ("b", "c", 1, 90, 0), ("a", "c", 50, 1, 0))
-    rows = [*rankings(circle), *rankings(ConfigResults(CONFIG, (one_seat_of_three,), {}))]
+    rows = [*compute_rankings(circle), *compute_rankings(ConfigResults(CONFIG, (one_seat_of_three,), {}))]
     assert all(math.isfinite(r.elo) and math.isfinite(r.stderr) for r in rows)
 
 
@@ -298,14 +298,14 @@ def test_the_work_of_a_rating_grows_no_faster_than_the_models():
         tests = [(f"m{n:04}", f"m{(n - 1) // 4 * 4:04}", 60, 40, 0) for n in range(1, models)]
         return table(*tests, *((f"m{n:04}", "random", 90, 10, 0) for n in range(0, models, 40)))
 
-    few, many = (lines_run(lambda n=n: rankings(history(n))) for n in (200, 800))
+    few, many = (lines_run(lambda n=n: compute_rankings(history(n))) for n in (200, 800))
     assert many < 5 * few
 
 
 def test_hundreds_of_champions_one_after_the_other_are_rated_exactly_and_at_once():
     names = ["random", *(f"model{n:04d}" for n in range(500))]
     beaten = table(*((new, old, 60, 40, 0) for old, new in pairwise(names)))
-    found = {row.participant: row for row in rankings(beaten)}
+    found = {row.participant: row for row in compute_rankings(beaten)}
     gain, variance = 400 * math.log10(61 / 41), (400 / math.log(10)) ** 2 / (102 * (61 / 102) * (41 / 102))
     for number, name in enumerate(names):
         assert found[name].elo == pytest.approx(400 + number * gain, abs=1e-3)
@@ -329,7 +329,7 @@ def test_ratings_and_errors_are_the_same_under_any_names_and_in_any_order(games,
             w, v, d = played[i, j]
             a, b, w, v = (called[i], called[j], w, v) if called[i] < called[j] else (called[j], called[i], v, w)
             rows.append((a, b, w, v, d))
-        found = rankings(table(*rows), {called[k]: 400.0 for k in pinned})
+        found = compute_rankings(table(*rows), {called[k]: 400.0 for k in pinned})
         return {called.index(r.participant): (r.elo, r.stderr) for r in found}
 
     order = list(played)
@@ -343,7 +343,7 @@ def test_ratings_and_errors_are_the_same_under_any_names_and_in_any_order(games,
 
 
 def test_two_players_who_never_met_a_baseline_share_the_error_of_their_difference():
-    rows = rankings(table(("a", "b", 30, 30, 38)), {})
+    rows = compute_rankings(table(("a", "b", 30, 30, 38)), {})
     assert [r.stderr for r in rows] == pytest.approx([SCALE / math.sqrt(100 / 4) / 2] * 2)
 
 
@@ -364,10 +364,10 @@ def promoted_by_test(fresh: int) -> StateMachineCluster:
 
 
 def test_a_promoted_model_is_rated_by_games_that_did_not_promote_it_once_it_has_enough():
-    few, enough = (config_results(promoted_by_test(fresh).state, CONFIG) for fresh in (48, 50))
-    assert rankings(few)[0].games == 200 + 96
-    assert rankings(enough)[0].games == 100
-    assert {round(row.elo) for row in rankings(enough)} == {1500}
+    few, enough = (get_config_match_results(promoted_by_test(fresh).state, CONFIG) for fresh in (48, 50))
+    assert compute_rankings(few)[0].games == 200 + 96
+    assert compute_rankings(enough)[0].games == 100
+    assert {round(row.elo) for row in compute_rankings(enough)} == {1500}
 
 
 def test_a_promoting_test_whose_match_was_voided_at_level_1_is_left_in_the_ratings():
@@ -375,7 +375,9 @@ def test_a_promoting_test_whose_match_was_voided_at_level_1_is_left_in_the_ratin
     (row,) = cluster.state.standings.values()
     tally = (Tally(1, 1, 60, 60, 0),)
     assert (
-        without_promoting_games(replace(row, tally=tally), config_results(cluster.state, CONFIG).promoting).tally
+        exclude_promotion_match_games(
+            replace(row, tally=tally), get_config_match_results(cluster.state, CONFIG).promoting
+        ).tally
         == tally
     )
 
@@ -383,10 +385,16 @@ def test_a_promoting_test_whose_match_was_voided_at_level_1_is_left_in_the_ratin
 def test_the_next_games_are_the_most_informative():
     ladder = ["random", *(f"{n:064x}@search" for n in range(4))]
     met = [(ladder[n], ladder[n + 1], 40, 160, 0) for n in range(4)]
-    assert most_informative_pair(table(*met[:3]).standings, ladder, 40) == (ladder[3], ladder[4]), "one has not played"
+    assert choose_most_informative_pair(table(*met[:3]).standings, ladder, 40) == (ladder[3], ladder[4]), (
+        "one has not played"
+    )
     uneven = table(*met[:1], (ladder[1], ladder[2], 2, 6, 0), *met[2:])
-    assert most_informative_pair(uneven.standings, ladder, 40) == (ladder[1], ladder[2]), "all later ones hang on it"
-    assert most_informative_pair(table(*met[1:]).standings, ladder[1:3], 40) == (ladder[1], ladder[2]), "none is pinned"
+    assert choose_most_informative_pair(uneven.standings, ladder, 40) == (ladder[1], ladder[2]), (
+        "all later ones hang on it"
+    )
+    assert choose_most_informative_pair(table(*met[1:]).standings, ladder[1:3], 40) == (ladder[1], ladder[2]), (
+        "none is pinned"
+    )
 
 
 @pytest.mark.many_cases
@@ -409,8 +417,8 @@ def test_games_that_tell_most_make_a_ladder_more_certain_than_games_of_the_newes
             play(new, ladder[-1], 200)
             for _ in range(5):
                 rows = table(*((a, b, won, lost, 0) for (a, b), (won, lost) in sums.items())).standings
-                play(*(most_informative_pair(rows, [*elo], 40) if chosen else (new, ladder[-1])), 40)
-        rows = rankings(table(*((a, b, won, lost, 0) for (a, b), (won, lost) in sums.items())))
+                play(*(choose_most_informative_pair(rows, [*elo], 40) if chosen else (new, ladder[-1])), 40)
+        rows = compute_rankings(table(*((a, b, won, lost, 0) for (a, b), (won, lost) in sums.items())))
         return sum(row.stderr for row in rows)
 
     assert errors(chosen=True) < 0.75 * errors(chosen=False)
@@ -420,11 +428,11 @@ def test_the_sums_of_a_config_are_read_again_only_after_one_of_them_was_written(
     cluster = given(
         *train_candidate("m"), RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=5))
     )
-    table = config_results(cluster.state, CONFIG)
+    table = get_config_match_results(cluster.state, CONFIG)
     cluster.apply_steps(RecordMatch("m2", "hex8_2p", build_pair_result("heuristic", "random", wins=5)))
-    assert config_results(cluster.state, CONFIG) is table
+    assert get_config_match_results(cluster.state, CONFIG) is table
     cluster.apply_steps(RecordMatch("m3", CONFIG, build_pair_result(participant("m"), "random", wins=1)))
-    assert [row.matches for row in config_results(cluster.state, CONFIG).standings] == [2]
+    assert [row.matches for row in get_config_match_results(cluster.state, CONFIG).standings] == [2]
 
 
 def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
@@ -460,7 +468,7 @@ def test_a_model_is_ranked_by_its_most_played_mode():
 
 def test_weights_of_a_heuristic_are_rated_and_are_no_model():
     weights = f"{digest_of('weights')}@heuristic"
-    ranks = rankings(table((weights, "heuristic", 30, 10, 0)))
+    ranks = compute_rankings(table((weights, "heuristic", 30, 10, 0)))
     assert [(row.participant, row.model, row.status) for row in ranks] == [
         (weights, "", "baseline"),
         ("heuristic", "", "baseline"),

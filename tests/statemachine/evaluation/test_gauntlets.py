@@ -11,8 +11,8 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.commands.matches import VoidMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.errors import Code
-from statemachine.evaluation.gauntlets import regression_check_for
-from statemachine.models.registry import promoting_gauntlet
+from statemachine.evaluation.gauntlets import identify_regression_check
+from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
 from statemachine.types import Evidence, MatchResult, Tally
@@ -265,7 +265,7 @@ def test_a_rejected_candidate_is_kept_with_the_score_that_rejected_it(level):
     why = f"it won 2, drew 0 and lost 18 of 20 games against {OLD[:12]}"
     assert new(cluster).evidence == replace(verdict("rejected", 20, 10).evidence, note=why)
     assert (event.detail["reason"], event.detail["games"]) == (why, "20")
-    assert promoting_gauntlet(cluster.state, new(cluster)) is None
+    assert find_gauntlet_that_promoted_model(cluster.state, new(cluster)) is None
 
 
 def test_a_test_against_somebody_else_than_the_champion_rejects_nobody():
@@ -309,10 +309,10 @@ def test_a_champion_that_a_test_promoted_is_watched_under_a_name_of_its_own():
     cluster.apply_steps(verdict("accepted", 20, 10))
     evidence = Evidence("gauntlet", "g", 20)
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
-    assert regression_check_for(cluster.state, new(cluster)) == (
+    assert identify_regression_check(cluster.state, new(cluster)) == (
         f"watch-{CONFIG}-g2-{digest_of('new')[:8]}-{digest_of('old')[:8]}",
         OLD,
     )
-    assert regression_check_for(cluster.state, cluster.state.models[digest_of("old")]) is None
+    assert identify_regression_check(cluster.state, cluster.state.models[digest_of("old")]) is None
     cluster.apply_steps(*train_candidate("fresh"))
-    assert regression_check_for(cluster.state, cluster.state.models[digest_of("fresh")]) is None
+    assert identify_regression_check(cluster.state, cluster.state.models[digest_of("fresh")]) is None

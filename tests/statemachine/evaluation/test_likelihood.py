@@ -13,9 +13,9 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.plans import OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
 from statemachine.errors import Code
-from statemachine.evaluation.abtests import plan_sprt
+from statemachine.evaluation.abtests import build_sprt_for_plan
 from statemachine.evaluation.likelihood import logistic_llr, normalized_llr
-from statemachine.evaluation.progress import plan_results, read
+from statemachine.evaluation.progress import compute_plan_state, plan_results
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.evaluation.sprt import Sprt, evaluate_sprt
 from statemachine.types import Format, Tally
@@ -88,7 +88,7 @@ def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, 
     state = cluster.copy_via_snapshot().state
     gauntlet = replace(state.gauntlets["g"], tally=(Tally(1, 1, 199, 1, 0),), histogram=(1, 0, 199))
     assert evaluate_sprt(gauntlet).llr == pytest.approx(gauntlet_llr, rel=0.001)
-    assert plan_sprt(state.plans["t"]) == Sprt(0, 35, 0.025, 0.05, exact=exact, two_sided=True)
+    assert build_sprt_for_plan(state.plans["t"]) == Sprt(0, 35, 0.025, 0.05, exact=exact, two_sided=True)
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, 
 def test_a_one_sided_test_names_the_player_to_keep(wins, losses, over, winner):
     cluster = given(RaiseFeatureLevel(4), ONE_SIDED)
     cluster.apply_steps(RecordPlanGames("m", "t", "test", build_pair_result("new", "base", wins, losses)))
-    outcome = read(cluster.state.plans["t"], plan_results(cluster.state, "t"))
+    outcome = compute_plan_state(cluster.state.plans["t"], plan_results(cluster.state, "t"))
     assert (outcome.over, outcome.winner) == (over, winner)
 
 

@@ -11,7 +11,7 @@ from statemachine.commands.matches import VoidMatch
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordPlanGames, StartPlan
 from statemachine.errors import Code
 from statemachine.evaluation.plans import MAX_FORFEITS
-from statemachine.evaluation.progress import plan_results, read
+from statemachine.evaluation.progress import compute_plan_state, plan_results
 from statemachine.schema.matches import InPlan
 from statemachine.types import Format, MatchResult, Tally
 from tests.statemachine.invariants import check_indexes
@@ -175,6 +175,6 @@ def test_a_plan_is_the_same_after_a_snapshot():
     twin = cluster.copy_via_snapshot()
     for one in (cluster, twin):
         played(one, "e2", "2.1", build_pair_result(A, "random", wins=1, losses=1))
-    readings = [read(one.state.plans["cup"], plan_results(one.state, "cup")) for one in (cluster, twin)]
+    readings = [compute_plan_state(one.state.plans["cup"], plan_results(one.state, "cup")) for one in (cluster, twin)]
     assert readings[0] == readings[1]
     assert readings[0].meetings[0].over

@@ -10,7 +10,7 @@ import pytest
 
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.evaluation.samples import build_sample
-from statemachine.evaluation.sprt import MIN_VARIANCE, evaluate_sprt, gauntlet_sprt, log_likelihood_ratio
+from statemachine.evaluation.sprt import MIN_VARIANCE, build_gauntlet_sprt, evaluate_sprt, log_likelihood_ratio
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.types import Tally
 from tests.support.state_machine import digest_of
@@ -77,7 +77,7 @@ def test_identical_groups_use_a_minimum_variance():
 
 
 def test_bounds_are_walds():
-    lower, upper = gauntlet_sprt(gauntlet((0, 0, 1, 0, 0))).bounds
+    lower, upper = build_gauntlet_sprt(gauntlet((0, 0, 1, 0, 0))).bounds
     assert (lower, upper) == (pytest.approx(math.log(0.05 / 0.95)), pytest.approx(math.log(0.95 / 0.05)))
 
 
@@ -111,7 +111,7 @@ def test_at_the_cap_an_undecided_test_is_inconclusive():
 def test_a_readings_evidence_passes_the_bound_exactly_when_the_reading_did():
     for wins in range(20, 60):
         reading = evaluate_sprt(gauntlet((10, 0, 0, 10, wins)))
-        evidence = reading.evidence("g")
+        evidence = reading.to_verdict_evidence("g")
         assert (evidence.llr_milli >= evidence.upper_milli) == (reading.llr >= reading.upper)
         assert (evidence.games, evidence.groups, evidence.gauntlet) == (reading.games, reading.groups, "g")
 

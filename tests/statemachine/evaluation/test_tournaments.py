@@ -10,9 +10,9 @@ from random import Random
 import pytest
 
 from statemachine.evaluation import rounds
-from statemachine.evaluation.elo import UNANCHORED_ELO, expected_score, rankings
-from statemachine.evaluation.progress import playable_matches, read
-from statemachine.evaluation.rounds import round_robin, swiss_round_count
+from statemachine.evaluation.elo import UNANCHORED_ELO, compute_rankings, expected_score
+from statemachine.evaluation.progress import compute_plan_state, list_playable_matches
+from statemachine.evaluation.rounds import iter_round_robin_pairings, swiss_round_count
 from statemachine.schema.plans import ForfeitedMatch
 from statemachine.tallies import ConfigResults
 from statemachine.types import Format
@@ -82,7 +82,7 @@ def test_the_order_of_results_does_not_matter(form: Format):
         reading, sums = play_out(row, by_chance(rng))
         shuffled = [*sums.items()]
         rng.shuffle(shuffled)
-        assert read(row, dict(shuffled)) == reading
+        assert compute_plan_state(row, dict(shuffled)) == reading
 
 
 @pytest.mark.many_cases
@@ -91,7 +91,7 @@ def test_two_hundred_and_fifty_six_players_are_read_quickly(form: Format):
     row = plan(form, 256)
     _, sums = play_out(row, by_strength) if form is not Format.ROUND_ROBIN else (None, {})
     began = time.process_time()
-    reading = read(row, sums)
+    reading = compute_plan_state(row, sums)
     assert time.process_time() - began < 1.0
     assert len(reading.table) == 256
 
@@ -111,25 +111,25 @@ def test_the_confidence_interval_has_its_stated_coverage():
         mean = sum(true.values()) / 6
         held += [
             abs(row.elo - UNANCHORED_ELO - true[row.participant] + mean) <= 1.96 * row.stderr
-            for row in rankings(ConfigResults(CONFIG, tuple(sums.values()), {}), pinned={})
+            for row in compute_rankings(ConfigResults(CONFIG, tuple(sums.values()), {}), pinned={})
         ]
     assert sum(held) / len(held) > 0.9
 
 
 def test_a_round_robin_begins_a_match_as_soon_as_both_players_are_free():
     row = plan(Format.ROUND_ROBIN, 6)
-    first, *_ = playable_matches(row, {})
+    first, *_ = list_playable_matches(row, {})
     sums = {}
     count(sums, first.name, by_strength(first))
-    assert len(playable_matches(row, sums)) == 2, "both wait for players of the same round"
-    for meeting in playable_matches(row, sums)[:1]:
+    assert len(list_playable_matches(row, sums)) == 2, "both wait for players of the same round"
+    for meeting in list_playable_matches(row, sums)[:1]:
         count(sums, meeting.name, by_strength(meeting))
-    assert {meeting.round for meeting in playable_matches(row, sums)} == {1, 2}
+    assert {meeting.round for meeting in list_playable_matches(row, sums)} == {1, 2}
 
 
 def test_everybody_meets_everybody_once_in_a_round_robin_and_plays_once_in_a_round():
     for players in SIZES:
-        found = [*round_robin(names(players))]
+        found = [*iter_round_robin_pairings(names(players))]
         assert sorted(tuple(sorted(pair)) for _, _, *pair in found) == [*combinations(names(players), 2)]
         busy = Counter((number, player) for _, number, *pair in found for player in pair)
         assert set(busy.values()) == {1}
@@ -155,7 +155,7 @@ def test_a_swiss_tournament_of_many_rounds_repeats_no_match_while_half_of_the_pl
 
 def test_a_round_that_was_drawn_with_old_opponents_and_has_begun_is_played_to_its_end():
     def drawn(sums):
-        return [(m.name, m.a, m.b) for m in read(row, sums).meetings if m.round == 7]
+        return [(m.name, m.a, m.b) for m in compute_plan_state(row, sums).meetings if m.round == 7]
 
     for seed in range(500):
         row = plan(Format.SWISS, 9, rounds=7)
@@ -180,7 +180,7 @@ def test_a_swiss_tournament_has_as_many_rounds_as_asked_for_and_nobody_rests_twi
 
 
 def test_in_an_elimination_the_ones_named_first_have_no_opponent_and_meet_late():
-    reading = read(plan(Format.SINGLE_ELIMINATION, 5), {})
+    reading = compute_plan_state(plan(Format.SINGLE_ELIMINATION, 5), {})
     free = [m.winner for m in reading.meetings if m.note]
     assert free == ["p000", "p001", "p002"]
     assert {line.won for line in reading.table} == {0}, "to have no opponent is no win here"
@@ -202,12 +202,12 @@ def test_a_tie_adds_games_and_finally_advances_the_first_player():
     row = plan(Format.SINGLE_ELIMINATION, 2, games=4)
     sums = {}
     count(sums, "1", result("p001", "p000", 1, 1, 2))
-    (meeting,) = playable_matches(row, sums)
+    (meeting,) = list_playable_matches(row, sums)
     assert (meeting.games, meeting.missing) == (4, 2)
     count(sums, "1", result("p000", "p001", 1, 1))
-    assert playable_matches(row, sums)[0].missing == 2
+    assert list_playable_matches(row, sums)[0].missing == 2
     count(sums, "1", result("p000", "p001", 0, 0, 2))
-    reading = read(row, sums)
+    reading = compute_plan_state(row, sums)
     assert (reading.winner, "first" in reading.meetings[0].note) == ("p000", True)
 
 
@@ -225,7 +225,7 @@ def test_games_that_were_played_count_although_a_player_forfeits_later():
     row = plan(Format.ROUND_ROBIN, 3)
     _, sums = play_out(row, by_strength)
     late = plan(Format.ROUND_ROBIN, 3, ForfeitedMatch("9", "p000", "gone"))
-    assert read(late, sums).winner == "p000"
+    assert compute_plan_state(late, sums).winner == "p000"
 
 
 def test_a_match_that_nobody_can_play_gives_no_points_and_a_bracket_goes_on():
@@ -243,4 +243,4 @@ def test_two_who_cannot_play_both_lose():
     reading, _ = play_out(row, by_strength)
     assert (reading.winner, reading.over) == ("p001", True)
     everybody = [ForfeitedMatch(player, player, "no program") for player in names(4)]
-    assert all(read(plan(form, 4, *everybody), {}).over for form in TOURNAMENTS)
+    assert all(compute_plan_state(plan(form, 4, *everybody), {}).over for form in TOURNAMENTS)

@@ -2,7 +2,11 @@
 
 from statemachine.alarms.failing import MIN_BACKOFF_MS, next_retry_ms
 from statemachine.commands.models import PromoteModel
-from statemachine.evaluation.validations import candidates_with_failed_evaluation, failed_validation, validation_items
+from statemachine.evaluation.validations import (
+    candidates_with_failed_evaluation,
+    find_failed_validation_item,
+    list_validation_items_and_next_name,
+)
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
@@ -25,7 +29,7 @@ MODEL = digest_of("m1")
 
 def play(cluster: StateMachineCluster, outcome: object) -> None:
     """Run the model's next baseline check with the given outcome."""
-    name = validation_items(cluster.state, CONFIG, MODEL)[1]
+    name = list_validation_items_and_next_name(cluster.state, CONFIG, MODEL)[1]
     cluster.apply_steps(
         add_work(name, "evaluation", max_attempts=1), claim_work(f"c-{name}", work_types=("evaluation",))
     )
@@ -35,10 +39,10 @@ def play(cluster: StateMachineCluster, outcome: object) -> None:
 def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> None:
     cluster = given(define_template(), define_game_config(), *train_candidate("m0"), *train_candidate("m1"))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m0"), "", Evidence("initial")))
-    assert failed_validation(cluster.state, CONFIG, MODEL) is None
-    assert failed_validation(cluster.state, CONFIG, digest_of("m0")) is None, "a champion is no candidate"
+    assert find_failed_validation_item(cluster.state, CONFIG, MODEL) is None
+    assert find_failed_validation_item(cluster.state, CONFIG, digest_of("m0")) is None, "a champion is no candidate"
     play(cluster, fail_job)
-    rows, following = validation_items(cluster.state, CONFIG, MODEL)
+    rows, following = list_validation_items_and_next_name(cluster.state, CONFIG, MODEL)
     assert ([row.work for row in rows], following) == ([rows[0].work], f"{rows[0].work}-1")
     assert next_retry_ms(rows) == rows[0].finished_at_ms + MIN_BACKOFF_MS
     (found,) = candidates_with_failed_evaluation(cluster.state, CONFIG, 5)
@@ -48,5 +52,5 @@ def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> Non
         cluster,
         lambda name: complete_job(name, counts={}, match=build_pair_result(participant("m1"), "random", wins=1)),
     )
-    assert failed_validation(cluster.state, CONFIG, MODEL) is None
+    assert find_failed_validation_item(cluster.state, CONFIG, MODEL) is None
     assert [*candidates_with_failed_evaluation(cluster.state, CONFIG, 5)] == []

@@ -19,7 +19,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.errors import Code
-from statemachine.evaluation.elo import config_results, rankings
+from statemachine.evaluation.elo import compute_rankings, get_config_match_results
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import ModelStatus
@@ -161,11 +161,13 @@ def test_its_models_are_rated_together_with_those_of_its_parent():
     cluster.apply_steps(
         RecordMatch("m", SLOW, build_pair_result(participant("second"), participant("first"), wins=20, losses=10))
     )
-    table = config_results(cluster.state, SLOW)
-    assert table.standings == config_results(cluster.state, CONFIG).standings
-    assert [row.participant for row in rankings(table)] == [participant("second")]
-    assert [row.participant for row in rankings(config_results(cluster.state, CONFIG))] == [participant("first")]
-    everyone = rankings(msgspec.structs.replace(table, config=""))
+    table = get_config_match_results(cluster.state, SLOW)
+    assert table.standings == get_config_match_results(cluster.state, CONFIG).standings
+    assert [row.participant for row in compute_rankings(table)] == [participant("second")]
+    assert [row.participant for row in compute_rankings(get_config_match_results(cluster.state, CONFIG))] == [
+        participant("first")
+    ]
+    everyone = compute_rankings(msgspec.structs.replace(table, config=""))
     assert [row.participant for row in everyone] == [participant("second"), participant("first")]
 
 

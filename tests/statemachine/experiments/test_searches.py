@@ -6,7 +6,7 @@ import pytest
 
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.errors import Code
-from statemachine.experiments.searches import FAILED, evaluation_name, parameters_by_name
+from statemachine.experiments.searches import FAILED, evaluation_name, map_parameter_names_to_values
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.types import Dimension
 from tests.support.state_machine import (
@@ -165,7 +165,7 @@ def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: StateMachi
 
 
 def test_a_candidate_has_its_parameters_by_name() -> None:
-    assert parameters_by_name(Search(search(), SearchStatus.RUNNING, 1, 0), ("0.1", "a")) == {
+    assert map_parameter_names_to_values(Search(search(), SearchStatus.RUNNING, 1, 0), ("0.1", "a")) == {
         "rate": "0.1",
         "engine": "a",
     }

@@ -68,10 +68,10 @@ def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_ma
 def test_it_is_kept_when_the_item_and_its_jobs_are_deleted():
     cluster = fleet()
     cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), *play_games("g", 10), *learns("m", "g"))
-    before = lineage.model_lineage(cluster.state, digest_of("m"))
+    before = lineage.get_model_lineage(cluster.state, digest_of("m"))
     cluster.advance_time(120_000)
     assert not cluster.state.work
-    assert lineage.model_lineage(cluster.copy_via_snapshot().state, digest_of("m")) == before
+    assert lineage.get_model_lineage(cluster.copy_via_snapshot().state, digest_of("m")) == before
 
 
 def test_games_are_followed_through_the_steps_before_a_training_and_so_is_their_machine_time():
@@ -133,7 +133,7 @@ def test_an_older_level_stores_no_lineage_but_reports_existing_records():
     cluster.apply_steps(*play_games("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
     assert not cluster.state.derivations
     assert cluster.state.artifacts[digest_of("g")].version is msgspec.UNSET
-    assert lineage.model_lineage(cluster.state, digest_of("m")).window.games == 10
+    assert lineage.get_model_lineage(cluster.state, digest_of("m")).window.games == 10
 
 
 @pytest.mark.parametrize("again", [False, True])
@@ -144,5 +144,5 @@ def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_s
     if again:
         cluster.apply_steps(add_work("train-m", "training"), assign_work("train-m", "a"))
     cluster.apply_steps(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"))
-    assert lineage.model_lineage(cluster.state, digest_of("m")) is None
-    assert lineage.model_lineage(cluster.state, digest_of("brought")) is None
+    assert lineage.get_model_lineage(cluster.state, digest_of("m")) is None
+    assert lineage.get_model_lineage(cluster.state, digest_of("brought")) is None

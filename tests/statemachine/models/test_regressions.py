@@ -9,7 +9,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.errors import Code
-from statemachine.models.regressions import review_ungated_champions
+from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,
@@ -71,7 +71,7 @@ def test_a_clear_regression_alerts_until_a_champion_catches_up() -> None:
     assert has_alert(cluster)
 
     cluster.apply_steps(promotion("c", "b"))
-    comparison, _ = review_ungated_champions(cluster.state, CONFIG, cluster.state.configs()[CONFIG])
+    comparison, _ = check_ungated_champions_for_regression(cluster.state, CONFIG, cluster.state.configs()[CONFIG])
     assert comparison is not None
     assert (comparison.model.digest, comparison.reference.digest) == (digest_of("c"), digest_of("a"))
     record(cluster, "c", "a", wins=4, losses=5)

@@ -10,7 +10,7 @@ from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.errors import Code
-from statemachine.models.registry import deletable_models
+from statemachine.models.registry import list_deletable_models
 from statemachine.settings import Retention
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
@@ -87,7 +87,7 @@ def test_a_model_from_elsewhere_is_kept_alone():
     cluster.apply_steps(
         RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"), KeepModel(digest_of("brought"), True)
     )
-    assert digest_of("brought") not in [row.digest for row in deletable_models(cluster.state, CONFIG)]
+    assert digest_of("brought") not in [row.digest for row in list_deletable_models(cluster.state, CONFIG)]
     cluster.assert_refused(ForgetArtifact(digest_of("brought")), Code.CONFLICT)
     cluster.assert_refused(ReproduceModel(digest_of("brought"), "again", 1), Code.CONFLICT, digest_of("brought")[:12])
 

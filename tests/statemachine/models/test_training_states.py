@@ -17,7 +17,7 @@ from statemachine.commands.orphans import Origin, RegisterOrphan2, ReportOrphane
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.errors import Code
-from statemachine.models.training_states import find_reason_to_wait, state_to_continue
+from statemachine.models.training_states import find_reason_to_wait, find_training_state_to_continue
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH
@@ -73,7 +73,7 @@ def promotion(number: int, config: str = CONFIG) -> Step:
 
 
 def continued(cluster: StateMachineCluster, config: str = CONFIG) -> tuple[str, str] | None:
-    stored = state_to_continue(cluster.state, config)
+    stored = find_training_state_to_continue(cluster.state, config)
     return (stored.digest, stored.model) if stored is not None else None
 
 

@@ -156,7 +156,7 @@ def test_links_to_items_without_a_result_are_ignored() -> None:
         *run_work(add_work("orphan", "training", params={NEXT_ITEM: "missing"}), outputs=(model_file("n"),))
     )
     orphan = replace(cluster.state.models[digest_of("m")], work="orphan")
-    assert lineage.find_producers(cluster.state, orphan) == []
+    assert lineage.find_jobs_that_produced_model(cluster.state, orphan) == []
 
 
 @pytest.mark.parametrize("candidate", [False, True])

@@ -11,7 +11,7 @@ from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.monitoring import ratings
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
-from statemachine.evaluation.elo import rankings
+from statemachine.evaluation.elo import compute_rankings
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train
 from tests.support.memory_replica import MemoryReplica
@@ -97,7 +97,7 @@ async def test_the_history_of_champions_stays_short_and_keeps_the_first_and_the_
 
 async def test_concurrent_requests_fit_ratings_once(client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     fits = []
-    monkeypatch.setattr(ratings, "rankings", lambda *given: fits.append(given) or rankings(*given))
+    monkeypatch.setattr(ratings, "compute_rankings", lambda *given: fits.append(given) or compute_rankings(*given))
     paths = ("/elo/history", "/elo/history?champions=true", "/elo/rankings", "/elo/history?most=1")
     answers = await asyncio.gather(*(client.get(f"{path}") for path in paths))
     assert ([one.status_code for one in answers], len(fits)) == ([200] * 4, 1)

@@ -190,7 +190,7 @@ def test_every_gauntlet_mode_can_accept_and_reject(mode: Thoroughness) -> None:
     cluster = given(RaiseFeatureLevel(4), define_template(), define_game_config(), *train_candidate("new"))
     request = GauntletRun(config=CONFIG, mode=mode, model="g1", opponent="random")
     cluster.apply_steps(command := build_start_gauntlet_command(cluster.state, request, "t"))
-    test, decisive = sprt.gauntlet_sprt(cluster.state.gauntlets["t"]), command.cap_games // 2 - 2
+    test, decisive = sprt.build_gauntlet_sprt(cluster.state.gauntlets["t"]), command.cap_games // 2 - 2
     won, lost = (
         build_pair_result("a", "b", wins=decisive, draws=2),
         build_pair_result("a", "b", losses=decisive, draws=2),

@@ -10,7 +10,7 @@ import pytest
 from ringrift_cluster.api.routes.tournaments import build_match_view
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.protocol.tournaments import MatchView
-from statemachine.evaluation.progress import read
+from statemachine.evaluation.progress import compute_plan_state
 from statemachine.schema.plans import ForfeitedMatch
 from statemachine.types import Format
 from tests.support.match_plans import by_chance, by_strength, plan, play_out
@@ -28,7 +28,7 @@ def test_a_bracket_is_a_tree_whose_winners_stand_behind_their_matches() -> None:
 
 
 def test_what_is_not_played_yet_is_shown_as_open() -> None:
-    reading = read(plan(Format.SINGLE_ELIMINATION, 4, ForfeitedMatch("1.1", "p003", "gone")), {})
+    reading = compute_plan_state(plan(Format.SINGLE_ELIMINATION, 4, ForfeitedMatch("1.1", "p003", "gone")), {})
     text = drawn([build_match_view(one) for one in reading.meetings])
     assert re.search(r"├ p000 \D+ ─┐", text), "a forfeit has no score"
     assert re.search(r"├ \D+ 0-0", text)

@@ -50,8 +50,8 @@ def test_the_recorded_rating_is_the_published_one_and_stops_and_restarts_selfpla
     for name, wins, plays in (("strong", 90, False), ("weak", 10, True)):
         cluster.apply_steps(against_random(name, wins))
         cluster.apply_steps(*fit_ratings(collect_rating_inputs(cluster.state)))
-        published = elo.find_champion_ranking(elo.rankings(elo.config_results(cluster.state, CONFIG)))
-        assert elo.recorded_rating(cluster.state, CONFIG) == round(published.elo)
+        published = elo.find_champion_ranking(elo.compute_rankings(elo.get_config_match_results(cluster.state, CONFIG)))
+        assert elo.get_recorded_champion_rating(cluster.state, CONFIG) == round(published.elo)
         assert bool(queue_selfplay(cluster.state)) is plays
         assert fit_ratings(collect_rating_inputs(cluster.state)) == []
 

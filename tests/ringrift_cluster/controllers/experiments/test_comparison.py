@@ -21,7 +21,7 @@ from ringrift_cluster.controllers.experiments.comparison import (
     t_quantile,
     timeline_value_at,
 )
-from statemachine.evaluation.elo import expected_score, rankings
+from statemachine.evaluation.elo import compute_rankings, expected_score
 from statemachine.schema import PairStanding
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
@@ -97,7 +97,9 @@ def test_at_most_one_in_twenty_equal_champions_is_called_stronger() -> None:
             meeting(rng, old, theirs, 100, -200),
             meeting(rng, old, "random", 100, 300),
         )
-        row = next(row for row in rankings(ConfigResults("", rows, {}), {theirs: 0.0}) if row.participant == ours)
+        row = next(
+            row for row in compute_rankings(ConfigResults("", rows, {}), {theirs: 0.0}) if row.participant == ours
+        )
         assert 15 < row.stderr < 19
         return compare_champions("g31", "g28", row.elo, row.stderr)
 

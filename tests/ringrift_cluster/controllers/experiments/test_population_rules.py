@@ -15,11 +15,11 @@ from ringrift_cluster.controllers.experiments.population_rules import (
     choose_member_replacement,
     compute_significant_rating_gap,
     count_round_games_per_member,
-    initial_values,
+    draw_initial_setting_values,
     mutate_setting_value,
     parse_setting_range,
 )
-from statemachine.evaluation.elo import expected_score, rankings
+from statemachine.evaluation.elo import compute_rankings, expected_score
 from statemachine.schema import PairStanding
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
@@ -35,7 +35,7 @@ def round_of(strengths: list[float], rng: Random) -> dict[str, tuple[float, floa
         for b in range(a):
             won = sum(rng.random() < expected_score(strong - strengths[b]) for _ in range(games))
             rows.append(PairStanding("", f"m{a}", f"m{b}", (Tally(1, 1, won, games - won, 0),)))
-    return {row.participant: (row.elo, row.stderr) for row in rankings(ConfigResults("", tuple(rows), {}))}
+    return {row.participant: (row.elo, row.stderr) for row in compute_rankings(ConfigResults("", tuple(rows), {}))}
 
 
 def test_more_members_play_more_games() -> None:
@@ -72,7 +72,7 @@ def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
     assume(high > low * 1.001 and (high - low > 1 or not whole))
     rng = Random(seed)
     one = parse_setting_range("x", f"{low!r}..{high!r}{',log' * log}")
-    values = list(initial_values(one, members, rng))
+    values = list(draw_initial_setting_values(one, members, rng))
     assert len(values) == members
     for _ in range(6):
         values.append(mutate_setting_value(one, values[-1], rng))
@@ -91,7 +91,7 @@ def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
 )
 def test_initial_values_cover_every_part_of_a_range(text: str, ends: list[float]) -> None:
     for seed in range(20):
-        values = sorted(map(float, initial_values(parse_setting_range("x", text), 4, Random(seed))))
+        values = sorted(map(float, draw_initial_setting_values(parse_setting_range("x", text), 4, Random(seed))))
         assert all(
             low <= value * 1.005 and value <= high * 1.005
             for value, (low, high) in zip(values, pairwise(ends), strict=True)
@@ -101,8 +101,8 @@ def test_initial_values_cover_every_part_of_a_range(text: str, ends: list[float]
 def test_each_choice_is_taken_before_one_is_taken_again() -> None:
     one = parse_setting_range("net", "small|wide|deep")
     for seed in range(20):
-        assert sorted(Counter(initial_values(one, 5, Random(seed))).values()) == [1, 2, 2]
-        assert len(set(initial_values(one, 2, Random(seed)))) == 2
+        assert sorted(Counter(draw_initial_setting_values(one, 5, Random(seed))).values()) == [1, 2, 2]
+        assert len(set(draw_initial_setting_values(one, 2, Random(seed)))) == 2
     assert {mutate_setting_value(one, "wide", Random(seed)) for seed in range(20)} == {"small", "deep"}
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringrift_cluster.autoscaler.costs import rental_costs
+from ringrift_cluster.autoscaler.costs import compute_rental_costs
 from statemachine.query_results import Alarm
 from tests.simulation.cluster.cloud import OFFER, Invoice, Provider
 from tests.simulation.cluster.findings import Rule
@@ -84,7 +84,7 @@ class SpendingOracle:
         billed_cents = sum(invoice.cents for invoice in invoices.values())
         if policy.day_budget_cents is not None and billed_cents > policy.day_budget_cents:
             self._report(f"the bill is {billed_cents:.0f} cents, but the daily budget is {policy.day_budget_cents}")
-        counted_cents = rental_costs(state.rentals, state.now_ms).day
+        counted_cents = compute_rental_costs(state.rentals, state.now_ms).day
         launches = len(invoices.keys() | state.rentals.machines.keys())
         if not billed_cents - launches <= counted_cents <= billed_cents + LATE_CENTS * launches:
             self._report(f"the cluster counts {counted_cents} cents, but the bill is {billed_cents:.0f}")
