@@ -43,7 +43,7 @@ def compute_llr_history(
     points = []
     for at_ms, result in _sample_cumulative_results(matches, opponent):
         sample = build_sample(result.tally, result.histogram)
-        sample = sample if equal is None else sample.calibrated_against(equal)
+        sample = sample if equal is None else sample.calibrate_for_seat_bias(equal)
         estimate = estimate_elo_difference(sample, error_rate)
         elo_values = (round(elo, 2) for elo in (estimate.elo, estimate.low, estimate.high))
         points.append(LlrPoint(at_ms, total_games(result.tally), llr(sample), *elo_values))

@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ringrift_cluster.scheduler.gpu_sharing import count_selfplay_jobs_fitting_node, max_jobs_per_gpu
-from ringrift_cluster.scheduler.selfplay_limits import compute_selfplay_job_limit, mean_games_per_job
+from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
+from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
 from statemachine import queries
 from statemachine.alarms.failing import find_selfplay_failures
-from statemachine.evaluation.elo import target_reached_reason
+from statemachine.evaluation.elo import describe_reached_target_elo
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Autoscaling
 from statemachine.settings.game_configs import GameConfig
@@ -113,7 +113,7 @@ class SelfplayDemand:
         self.limits: list[str] = []
         if not policy.fill_budget:
             return
-        self._max_jobs_per_gpu = cache(max_jobs_per_gpu(state))
+        self._max_jobs_per_gpu = cache(build_max_jobs_per_gpu_function(state))
         self._add_demand_of_configs()
         for node in nodes:
             self.add_node(node)
@@ -139,7 +139,7 @@ class SelfplayDemand:
             return
         if not configs:
             self.limits.append("no config has self-play enabled")
-        games_per_job = mean_games_per_job(state)
+        games_per_job = compute_mean_games_per_job(state)
         reasons = []
         for key, config in configs.items():
             job_games = games_per_job.get(key, config.selfplay.games_per_job)
@@ -173,7 +173,7 @@ def _explain_selfplay_pause(state: State, key: str, config: GameConfig, job_limi
         return f"{key} has no model yet"
     if find_selfplay_failures(state, key) is not None:
         return f"self-play of {key} is failing"
-    if target_reached_reason(state, key):
+    if describe_reached_target_elo(state, key):
         return f"{key} has reached its target_elo"
     if not job_limit:
         return f"self-play of {key} is ahead of training (selfplay.ahead_games is {config.selfplay.ahead_games})"

@@ -53,7 +53,7 @@ class ClusterAccess:
     cluster: Callable[[], tuple[str, ...]]
     tls_ca: str = ""
     #: Whether nodes need a token to join.
-    guarded: bool = False
+    requires_join_token: bool = False
     min_nodes: int | None = None
     max_nodes: int | None = None
     dry_run: bool | None = None
@@ -99,7 +99,7 @@ class ScalingPlanExecutor:
     async def execute_plan(self, provider: Provider, policy: Autoscaling, plan: ScalingPlan, *, may_rent: bool) -> None:
         """Execute a plan. A change that loses to a concurrent update is planned again in the next poll."""
         writer = self._writer
-        for name, machine in plan.returned.items():
+        for name, machine in plan.reappeared.items():
             log.warning("event=machine_returned machine=%s type=%s", name, machine.rented and machine.rented.type)
             await writer.replace_inventory_entry(name, machine, None)
         for name, step in plan.steps.items():
@@ -181,7 +181,7 @@ class ScalingPlanExecutor:
     ) -> None:
         access = self._access
         token = ""
-        if access.guarded:
+        if access.requires_join_token:
             token = await self._create_join_token(name, policy, offer)
         try:
             instance = await provider.create(LaunchRequest(name, offer.type, access.cluster(), token, access.tls_ca))

@@ -124,13 +124,13 @@ def group_instances_by_machine_name(
 
 
 def record_absences(
-    previous: Mapping[str, AbsenceRecord], names: Iterable[str], asked_ms: int
+    previous: Mapping[str, AbsenceRecord], names: Iterable[str], requested_at_ms: int
 ) -> dict[str, AbsenceRecord]:
-    """Return the absence records of the named machines, counting one more listing that was requested at `asked_ms`."""
+    """Return the absence records of the named machines, counting one more listing."""
     absences = {}
     for name in names:
-        old = previous.get(name) or AbsenceRecord(0, asked_ms, asked_ms)
-        absences[name] = AbsenceRecord(old.lists + 1, old.first_ms, asked_ms)
+        old = previous.get(name) or AbsenceRecord(0, requested_at_ms, requested_at_ms)
+        absences[name] = AbsenceRecord(old.lists + 1, old.first_ms, requested_at_ms)
     return absences
 
 
@@ -180,7 +180,7 @@ def choose_next_machine_step(
     if is_ending:
         is_paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price(state, name))
         may_lose_games = is_paid and (hurry or over_budget)
-        reason = termination_blocked_reason(state, name, over_budget=may_lose_games, gone=gone)
+        reason = explain_why_termination_is_blocked(state, name, over_budget=may_lose_games, gone=gone)
         if reason:
             return _choose_drain_step(state, name, reason, hurry=hurry)
         if destroy_call is not None and not _is_destroy_retry_due(state, name, destroy_call, instances, late_ms):
@@ -227,7 +227,9 @@ def _is_destroy_retry_due(
     return still_exists and elapsed_ms >= late_ms
 
 
-def termination_blocked_reason(state: State, node: str, *, over_budget: bool = False, gone: bool = False) -> str:
+def explain_why_termination_is_blocked(
+    state: State, node: str, *, over_budget: bool = False, gone: bool = False
+) -> str:
     """Return the reason why a node's machine must not be terminated yet, or an empty string if it may be."""
     if any(voter.node == node for voter in state.voters.voters):
         return f"the node is a voter; run `ringrift-node voters remove {node}` first"
@@ -238,7 +240,7 @@ def termination_blocked_reason(state: State, node: str, *, over_budget: bool = F
     if is_alive and job_count:
         noun = "job" if job_count == 1 else "jobs"
         return f"the node is running {job_count} {noun}"
-    artifacts = scaling_policy.artifacts_blocking_termination(state, node, over_budget=over_budget)
+    artifacts = scaling_policy.list_artifacts_blocking_termination(state, node, over_budget=over_budget)
     if artifacts:
         summary = last_copies.summarize_last_copies(state, node, artifacts)
         return f"the node has the last copy of {last_copies.describe_last_copies(summary)}"
@@ -313,5 +315,5 @@ def iter_inventory_mismatch_warnings(
         if name not in rented or not rental.ending_ms:
             continue
         elapsed_ms = state.now_ms - rental.ending_ms
-        if elapsed_ms > late_ms and not termination_blocked_reason(state, name):
+        if elapsed_ms > late_ms and not explain_why_termination_is_blocked(state, name):
             yield f"{name} still exists {elapsed_ms // 60_000} min after its termination was requested"

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ringrift_cluster.autoscaler.costs import DAY_MS
 from ringrift_cluster.autoscaler.demand import JobProgramIdentity, WaitingDemand, can_idle_node_run_work
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_node_of_size, get_machine_size_from_facts
-from ringrift_cluster.autoscaler.trials import RentedMachineAssessment, list_unproven_machines, program_of_job
+from ringrift_cluster.autoscaler.trials import RentedMachineAssessment, identify_program_of_job, list_unproven_machines
 from statemachine.nodes.rental_use import useful_jobs
 from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, reset_machine_type_record, suspended_programs
 from statemachine.schema.peers import PeerStatus
@@ -97,7 +97,7 @@ def _select_current_failures(
         if name in failed_machines:
             continue
         for job in islice(useful_jobs(state, name), MAX_EXAMINED_JOBS):
-            program = str(program_of_job(state, job))
+            program = str(identify_program_of_job(state, job))
             newest_launch_ms[program] = max(newest_launch_ms.get(program, 0), trial.launched_ms)
     current, counts = [], Counter[str]()
     oldest_first = sorted(failures, key=attrgetter("launched_ms", "machine", "program"))
@@ -114,7 +114,7 @@ def _find_blocked_work(
     state: State, offer: MachineOffer, record: MachineTypeRecord, demands: Sequence[WaitingDemand]
 ) -> str:
     """Return a work type that no live node can run, and for which the type is offered but has proved too small."""
-    judged_node = limit_offer_to_reports(offer, record).build_hypothetical_idle_node()
+    judged_node = cap_offer_at_reported_resources(offer, record).build_hypothetical_idle_node()
     nodes = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE]
     work_types = []
     for demand in demands:
@@ -127,7 +127,7 @@ def _find_blocked_work(
     return min(work_types, default="")
 
 
-def limit_offer_to_reports(offer: MachineOffer, record: MachineTypeRecord | None) -> MachineOffer:
+def cap_offer_at_reported_resources(offer: MachineOffer, record: MachineTypeRecord | None) -> MachineOffer:
     """Return an offer with each resource reduced to the most that the latest nodes of the type reported."""
     if record is None or len(record.reports) < MAX_TRIAL_MACHINES:
         return offer

@@ -22,7 +22,7 @@ from ringrift_cluster.autoscaler.launches import (
     add_starting_machines_to_capacity,
     choose_launches,
 )
-from ringrift_cluster.autoscaler.machine_types import limit_offer_to_reports
+from ringrift_cluster.autoscaler.machine_types import cap_offer_at_reported_resources
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.trials import RentedMachineAssessment
 from statemachine.artifacts import last_copies
@@ -72,7 +72,7 @@ def decide_scaling(
 ) -> ScalingDecision:
     """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
-    offers = [limit_offer_to_reports(offer, memory.rentals.types.get(offer.type)) for offer in offers]
+    offers = [cap_offer_at_reported_resources(offer, memory.rentals.types.get(offer.type)) for offer in offers]
     nodes = [peer for peer in state.peers.values() if _counts_as_capacity(peer)]
     expected = find_machines_yet_to_join(memory.rentals, state, rented)
     own = {name: rental for name, rental in rented.items() if not name.startswith(memory.earlier_prefixes)}
@@ -187,7 +187,9 @@ def _must_keep_machine(state: State, name: str, *, over_budget: bool) -> bool:
     """Check whether a machine is a voter, or is unreachable and has the last copy of a file."""
     if any(voter.node == name for voter in state.voters.voters):
         return True
-    return not is_node_alive(state, name) and bool(artifacts_blocking_termination(state, name, over_budget=over_budget))
+    return not is_node_alive(state, name) and bool(
+        list_artifacts_blocking_termination(state, name, over_budget=over_budget)
+    )
 
 
 def compute_idle_start_times(
@@ -215,7 +217,7 @@ def compute_idle_start_times(
     return idle_since_ms
 
 
-def artifacts_blocking_termination(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
+def list_artifacts_blocking_termination(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
     """Return the artifacts that block a machine's termination because it has their last copy.
 
     If the budget is exceeded, game files block the termination only for one copying period.

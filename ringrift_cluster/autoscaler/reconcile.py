@@ -56,7 +56,7 @@ class ProviderView(Struct, frozen=True):
     prices: Mapping[str, int]
     #: The provider's machine list (None if there was no response), and the time at which it was requested.
     listed: Sequence[ProviderInstance] | None
-    asked_ms: int
+    requested_at_ms: int
     #: This leader's most recent provider call for each machine.
     calls: Mapping[str, ProviderCall]
     #: Time of the most recent termination, or the time at which this node became the leader.
@@ -71,10 +71,10 @@ class ScalingPlan(Struct, frozen=True):
     """The actions of one round. They are recorded in the cluster state before the provider is called."""
 
     decision: ScalingDecision
-    known: LeaderScalingState
+    leader_state: LeaderScalingState
     rented: Mapping[str, Machine]
     #: Inventory entries to restore for machines that were considered gone but have reappeared.
-    returned: Mapping[str, Machine]
+    reappeared: Mapping[str, Machine]
     steps: Mapping[str, Step]
     #: Warnings for the operator.
     warnings: tuple[str, ...]
@@ -84,30 +84,32 @@ class ScalingPlan(Struct, frozen=True):
     obsolete_nodes: tuple[str, ...]
 
 
-def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingState, view: ProviderView) -> ScalingPlan:
+def build_scaling_plan(
+    state: State, policy: Autoscaling, leader_state: LeaderScalingState, view: ProviderView
+) -> ScalingPlan:
     """Compute the actions of one round, and the leader's in-memory state for the next round."""
     machines = state.machines()
     rented = {name: machine for name, machine in machines.items() if machine.rented is not None}
     rental_terms = {name: machine.rented for name, machine in rented.items() if machine.rented is not None}
     present = instances.group_instances_by_machine_name(view.listed or (), rented)
-    pilots = {name for name, rental in known.rentals.machines.items() if rental.queued_ms}
+    pilots = {name for name, rental in leader_state.rentals.machines.items() if rental.queued_ms}
     pilots |= {name for name, terms in rental_terms.items() if terms.type in view.pilot_types}
     queued = {name for name in pilots if instances.is_queued(present.get(name, ()))}
     earlier_prefixes = earlier_name_prefixes(state, view.cluster_id)
     prefixes = (machine_name_prefix(view.cluster_id), *earlier_prefixes)
 
-    missing, hidden = known.missing, known.hidden
+    missing, hidden = leader_state.missing, leader_state.hidden
     gone = set()
     if view.listed is not None:
-        unlisted = {*rented, *untracked_machines(known.rentals, machines)} - present.keys()
+        unlisted = {*rented, *untracked_machines(leader_state.rentals, machines)} - present.keys()
         alive = {name for name in unlisted if rentals.is_node_alive(state, name)}
         lost = {
             name
             for name in unlisted - alive
-            if not instances.may_be_launching(rented.get(name), view.calls.get(name), view.asked_ms)
+            if not instances.may_be_launching(rented.get(name), view.calls.get(name), view.requested_at_ms)
         }
-        missing = instances.record_absences(missing, lost, view.asked_ms)
-        hidden = instances.record_absences(hidden, alive, view.asked_ms)
+        missing = instances.record_absences(missing, lost, view.requested_at_ms)
+        hidden = instances.record_absences(hidden, alive, view.requested_at_ms)
         for name in lost:
             # Unlike a cloud, a batch scheduler lists every job from the moment at which it has accepted the job.
             is_accepted_pilot = name in pilots and name in rented and bool(rented[name].provider_id)
@@ -115,8 +117,8 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
             if instances.is_machine_gone(missing[name], view.calls.get(name), late_ms):
                 gone.add(name)
 
-    is_short_of_money = budget.is_short_of_money(state, policy, rental_terms, known.rentals)
-    is_over_budget = budget.is_over_budget(state, policy, rental_terms, known.rentals)
+    is_short_of_money = budget.is_short_of_money(state, policy, rental_terms, leader_state.rentals)
+    is_over_budget = budget.is_over_budget(state, policy, rental_terms, leader_state.rentals)
     steps = {}
     for name, machine in rented.items():
         listed_instances = present.get(name, ())
@@ -140,15 +142,17 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
     removed = {name for name in gone if name not in rented or isinstance(steps.get(name), RemoveFromInventoryStep)}
     copies = {name: len(duplicates) for name, duplicates in present.items()}
     report = rentals.ProviderReport(copies, removed, view.prices, view.pilot_types, queued)
-    new_rentals = rentals.update_rentals(known.rentals, state, policy, view.cluster_id, report)
+    new_rentals = rentals.update_rentals(leader_state.rentals, state, policy, view.cluster_id, report)
     demands = [*group_pending_items_into_demands(state), *SelfplayDemand(state, policy, (), ()).demands]
     own_terms = {name: terms for name, terms in rental_terms.items() if not name.startswith(earlier_prefixes)}
-    trials = assess_machines(state, policy, view.all_offers, demands, own_terms, known.rentals, new_rentals)
+    trials = assess_machines(state, policy, view.all_offers, demands, own_terms, leader_state.rentals, new_rentals)
     type_records = update_type_records(state, new_rentals.types, view.all_offers, trials, demands)
     new_rentals = replace(new_rentals, types=type_records)
-    idle_since_ms = scaling_policy.compute_idle_start_times(state, known.idle_since_ms, rental_terms, new_rentals)
+    idle_since_ms = scaling_policy.compute_idle_start_times(
+        state, leader_state.idle_since_ms, rental_terms, new_rentals
+    )
     memory = ScalingMemory(
-        idle_since_ms, view.ended_at_ms, new_rentals, known.unneeded_since_ms, queued, trials, earlier_prefixes
+        idle_since_ms, view.ended_at_ms, new_rentals, leader_state.unneeded_since_ms, queued, trials, earlier_prefixes
     )
     decision = scaling_policy.decide_scaling(state, policy, view.offers, memory)
     vanished = set()
@@ -163,9 +167,9 @@ def build_scaling_plan(state: State, policy: Autoscaling, known: LeaderScalingSt
         )
     return ScalingPlan(
         decision=replace(decision, spent=rentals.compute_rental_costs(new_rentals, state.now_ms)),
-        known=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms, decision.unneeded_since_ms),
+        leader_state=LeaderScalingState(new_rentals, missing, hidden, idle_since_ms, decision.unneeded_since_ms),
         rented=rented,
-        returned=rentals.find_reappeared_machines(new_rentals, state, present),
+        reappeared=rentals.find_reappeared_machines(new_rentals, state, present),
         steps=steps,
         warnings=warnings,
         obsolete_tokens=(*_list_obsolete_pilot_tokens(state, prefixes), *_list_valid_node_tokens(state, vanished)),

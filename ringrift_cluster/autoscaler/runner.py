@@ -175,15 +175,15 @@ class Autoscaler:
             offers=[offer for offer in self._offers if offer.type not in unavailable_types],
             prices={offer.type: offer.cents for offer in self._offers},
             listed=listed,
-            asked_ms=listed_at_ms,
+            requested_at_ms=listed_at_ms,
             calls=executor.calls,
             ended_at_ms=executor.last_termination_ms,
             pilot_types=pilot_types,
             all_offers=self._offers,
         )
         plan = build_scaling_plan(state, policy, leader_state, view)
-        self._rentals_update = _compute_rentals_update(state, plan.known.rentals)
-        self._leader_state = plan.known
+        self._rentals_update = _compute_rentals_update(state, plan.leader_state.rentals)
+        self._leader_state = plan.leader_state
         executor.forget_calls_of_removed_machines(plan)
         return plan
 
@@ -211,7 +211,7 @@ class Autoscaler:
             yield f"rented machines keep running until autoscaling is enabled (machines: {len(plan.rented)})"
         for machine_type, error in self._executor.list_unavailable_types().items():
             yield f"machine type {machine_type} is temporarily unavailable: {error}"
-        yield from describe_unsuitable_types(plan.known.rentals).values()
+        yield from describe_unsuitable_types(plan.leader_state.rentals).values()
         yield from plan.warnings
         if failure is not None:
             yield f"no machines are launched because the provider failed: {failure}"

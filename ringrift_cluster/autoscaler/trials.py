@@ -222,7 +222,7 @@ class _RentedMachineAssessor:
         waiting_programs = {demand.program for demand in self._demands}
         programs = set()
         for job in jobs:
-            program = program_of_job(state, job)
+            program = identify_program_of_job(state, job)
             if program in waiting_programs or state.work[job.work].status in OPEN_WORK:
                 programs.add(program)
         return programs
@@ -233,7 +233,7 @@ class _RentedMachineAssessor:
         )
 
 
-def program_of_job(state: State, job: Job) -> JobProgramIdentity:
+def identify_program_of_job(state: State, job: Job) -> JobProgramIdentity:
     return JobProgramIdentity(job.work_type, state.work[job.work].spec.template, job.version or "")
 
 

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import cast
 
 from ringrift_cluster.controllers.training.state import collect_training_states_to_retain, map_training_states_to_models
-from ringrift_cluster.controllers.training.window import window_size_in_games
+from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from statemachine import queries
 from statemachine.artifacts.registry import models_in_running_match_plans
 from statemachine.commands import Command
@@ -157,7 +157,7 @@ def _collect_games_needed_for_rollback(state: State, game: str) -> set[str]:
 def _count_games_to_retain(state: State, key: str, training: Training) -> int:
     """Return the number of games in `window_multiple` training windows of a config."""
     totals = totals_with_shared_games(state, key)
-    window = window_size_in_games(training, totals.champion_game_count if totals else 0)
+    window = compute_window_size_in_games(training, totals.champion_game_count if totals else 0)
     return window * state.retention.window_multiple
 
 

@@ -59,7 +59,7 @@ def describe_missing_arguments(state: State, command: AddWork) -> str:
     template = state.template(command.template)
     if template is None:
         return f"the setting template/{command.template}"
-    names = input_names(command)
+    names = list_input_names(command)
     placeholders = templates.missing_placeholders(template, command, names)
     if placeholders:
         return " and ".join(f"{{{name}}}" for name in placeholders)
@@ -118,7 +118,7 @@ def list_typo_warnings(state: State, command: AddWork) -> list[str]:
     return []
 
 
-def input_names(command: AddWork) -> list[str]:
+def list_input_names(command: AddWork) -> list[str]:
     """Return the names of a work item's inputs, including those that other items produce."""
     names = [source.name for source in command.inputs]
     if isinstance(command, AddWork2):
@@ -126,7 +126,7 @@ def input_names(command: AddWork) -> list[str]:
     return names
 
 
-def unsupported_engine_reason(state: State, name: str, params: Mapping[str, str]) -> str:
+def explain_unsupported_engine(state: State, name: str, params: Mapping[str, str]) -> str:
     """Explain why a template's program does not support the `engine` in `params`, and list the templates that do.
 
     Return "" if the engine is supported.
@@ -135,7 +135,7 @@ def unsupported_engine_reason(state: State, name: str, params: Mapping[str, str]
     if template is None:
         return ""
     reason = engine_modes.unsupported_engine_error(
-        template.argv, params.get("engine", ""), lambda engine: templates_for_engine(state, engine, name)
+        template.argv, params.get("engine", ""), lambda engine: list_templates_supporting_engine(state, engine, name)
     )
     return f"template {name!r}: {reason}" if reason else ""
 
@@ -153,13 +153,13 @@ def describe_invalid_stage_params(state: State, config: GameConfig) -> str:
                 return (
                     f"{kind}: the template {stage.template!r} expects the parameter {PARAMETERS[old]} instead of {old}"
                 )
-            reason = unsupported_engine_reason(state, stage.template, params)
+            reason = explain_unsupported_engine(state, stage.template, params)
             if reason:
                 return f"{kind}: {reason}"
     return ""
 
 
-def templates_for_engine(state: State, engine: str, template: str) -> list[str]:
+def list_templates_supporting_engine(state: State, engine: str, template: str) -> list[str]:
     """Return the templates that support an engine, best first.
 
     If any of them share a project with `template`, return only those.
@@ -184,7 +184,9 @@ def _apply_stage_defaults(state: State, command: AddWork, stage: Stage) -> AddWo
     program = engine_modes.find_program(template.argv) if template is not None else None
     engine = params.get("engine", "")
     if engine and program is not None and program.engine_name_in_program(engine) is None:
-        alternatives = templates_for_engine(state, engine_modes.canonical_engine_name(engine), stage.template)
+        alternatives = list_templates_supporting_engine(
+            state, engine_modes.canonical_engine_name(engine), stage.template
+        )
         if alternatives and _are_from_same_project(state, alternatives[0], stage.template):
             return add_default_inputs(state, replace(command, template=alternatives[0], params=params))
     return add_default_inputs(state, replace(command, template=stage.template, params={**stage.params, **params}))
@@ -244,7 +246,7 @@ def add_default_inputs(state: State, command: AddWork) -> AddWork:
     template_params = templates.used_parameter_names(template)
     if engine_modes.get_heuristic_weight_arguments(template.argv, {**template.defaults, **command.params}):
         template_params.add(WEIGHTS)
-    missing_names = template_params.difference(command.params, template.defaults, input_names(command))
+    missing_names = template_params.difference(command.params, template.defaults, list_input_names(command))
     existing = state.work.get(command.work)
     if "model" in missing_names:
         producer = _find_first_model_producer(state, command.config, existing)

@@ -70,12 +70,12 @@ def select_models_in_use(state: State, key: str, predicate: Callable[[State, str
     return {digest for _, digest in entries if digest in state.index.readers and predicate(state, digest)}
 
 
-def transitive_dependencies(state: State, item: Work) -> list[Work]:
+def list_transitive_dependencies(state: State, item: Work) -> list[Work]:
     """Return the direct and transitive dependencies of a work item."""
     direct = [state.work[name] for name in item.spec.depends_on if name in state.work]
     indirect: list[Work] = []
     for dependency in direct:
-        indirect += transitive_dependencies(state, dependency)
+        indirect += list_transitive_dependencies(state, dependency)
     return direct + indirect
 
 

@@ -439,7 +439,7 @@ class Node:
         return ClusterAccess(
             cluster=lambda: format_voter_entries(replica.live_state().voters),
             tls_ca=ca_path.read_text(encoding="utf-8") if ca_path is not None else "",
-            guarded=config.auth_token is not None,
+            requires_join_token=config.auth_token is not None,
             min_nodes=config.min_nodes,
             max_nodes=config.max_nodes,
             dry_run=config.autoscale_dry_run,

@@ -140,7 +140,7 @@ MAX_MIG_SLICES = (("A30", 4), ("PRO 6000", 4), ("PRO 5000", 2))
 
 
 @lru_cache(4096)
-def relative_gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
+def estimate_relative_gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
     """Return the relative power of a GPU from its driver-reported name. Set `shared` if the GPU uses system memory."""
     name_words = re.findall(r"[A-Z0-9]+", name.upper())
     words = f" {' '.join(name_words)} "
@@ -182,14 +182,14 @@ def _rate_apple_gpu(words: str) -> int:
     return min(round(size_factor * generation_factor), MAX_APPLE_POWER)
 
 
-def node_gpu_ratings(peer: Peer) -> Mapping[str, int]:
+def rate_gpus_of_node(peer: Peer) -> Mapping[str, int]:
     """Return the power rating of each GPU of a node, by UUID."""
     return {gpu.uuid: _rate_gpu_or_partition(gpu, peer) for gpu in peer.facts.gpus}
 
 
 def _rate_gpu_or_partition(gpu: Gpu, peer: Peer) -> int:
     shared = bool(gpu.memory_bytes) and gpu.memory_bytes == peer.facts.ram_bytes
-    power = relative_gpu_power(gpu.name, gpu.memory_bytes, shared=shared)
+    power = estimate_relative_gpu_power(gpu.name, gpu.memory_bytes, shared=shared)
     if not gpu.part_of or " MIG " in gpu.name:
         return power
     # For a partitioned GPU, the name describes the whole device, but the memory size is that of the partition.

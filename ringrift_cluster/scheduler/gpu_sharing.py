@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import cache, lru_cache
 from statistics import median
 
-from ringrift_cluster.scheduler.gpu_performance import relative_gpu_power
+from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_power
 from statemachine.accounting import speeds
 from statemachine.feature_levels import SPEED_MEASUREMENT
 from statemachine.schema.figures import Speed
@@ -35,7 +35,7 @@ MEASUREMENT_TTL_MS = 86_400_000
 FIT_ITERATIONS = 3
 
 
-def max_jobs_per_gpu(state: State) -> Callable[[str], int]:
+def build_max_jobs_per_gpu_function(state: State) -> Callable[[str], int]:
     """Return a function that maps a GPU name to its maximum number of jobs. Memory and `limits` may allow fewer."""
     if not state.cluster.supports(SPEED_MEASUREMENT):
         bound = state.limits.jobs_per_gpu
@@ -99,7 +99,7 @@ def fit_relative_gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...
             by_config[config].append((gpu, speed))
             by_gpu[gpu].append((config, speed))
     # The fit is not sensitive to its starting point, and this estimate is close to the result.
-    rates = {(device, jobs): relative_gpu_power(device) ** 0.5 / jobs for device, jobs in by_gpu}
+    rates = {(device, jobs): estimate_relative_gpu_power(device) ** 0.5 / jobs for device, jobs in by_gpu}
     for _ in range(FIT_ITERATIONS):
         config_factors = {}
         for config, config_samples in by_config.items():
@@ -109,9 +109,9 @@ def fit_relative_gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...
     return rates
 
 
-def target_jobs_per_node(state: State, needs: Needs) -> dict[str, int]:
+def compute_selfplay_job_targets_by_node(state: State, needs: Needs) -> dict[str, int]:
     """Return how many self-play jobs with these resource needs each node should run if it has no other work."""
-    max_jobs = max_jobs_per_gpu(state)
+    max_jobs = build_max_jobs_per_gpu_function(state)
     targets = {}
     for peer in state.peers.values():
         job_count = count_selfplay_jobs_fitting_node(state, peer, needs, max_jobs)

@@ -22,8 +22,8 @@ from ringrift_cluster.scheduler.gpu_affinity import (
     assign_gpu_ranges_to_board_sizes,
     infer_board_size_class,
 )
-from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
-from ringrift_cluster.scheduler.gpu_sharing import count_selfplay_jobs_fitting_node, max_jobs_per_gpu
+from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
+from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.node_selection import (
     NodeRequirements,
     OfferCache,
@@ -131,7 +131,7 @@ class NodeCache:
         for job in entry.jobs:
             self._running_usage.add_job(job)
         if _is_schedulable(entry.peer):
-            self._gpu_count_by_power.update(node_gpu_ratings(entry.peer).values())
+            self._gpu_count_by_power.update(rate_gpus_of_node(entry.peer).values())
             self.for_work.store_node(name, entry.peer, entry.jobs)
             self.for_reservations.store_node(name, entry.peer, entry.jobs)
 
@@ -140,7 +140,7 @@ class NodeCache:
         for job in entry.jobs:
             self._running_usage.remove_job(job)
         if _is_schedulable(entry.peer):
-            self._gpu_count_by_power.subtract(node_gpu_ratings(entry.peer).values())
+            self._gpu_count_by_power.subtract(rate_gpus_of_node(entry.peer).values())
         for targets in self._job_targets.values():
             targets.pop(name, None)
         self.for_work.remove_node(name)
@@ -161,7 +161,7 @@ class NodeCache:
         self._gpu_ranges = gpu_ranges
         shares = compute_config_shares(compute_config_priorities(state))
         self.share = {key: share * self.get_relative_gpu_time(key) for key, share in shares.items()}
-        self._compute_sharing_limit = max_jobs_per_gpu(state)
+        self._compute_sharing_limit = build_max_jobs_per_gpu_function(state)
         sharing_limits = {gpu_name: self._compute_sharing_limit(gpu_name) for gpu_name in self._sharing_limits}
         if has_changed or sharing_limits != self._sharing_limits:
             self._sharing_limits = sharing_limits

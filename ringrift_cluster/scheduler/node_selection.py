@@ -16,7 +16,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from ringrift_cluster.scheduler.avoided_nodes import AvoidedNodes, find_avoided_nodes
 from ringrift_cluster.scheduler.gpu_affinity import GpuPowerRange, infer_board_size_class
-from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
+from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import GPU_SHARING_TYPES
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.jobs import quarantine
@@ -303,7 +303,7 @@ def build_work_offer_function(
         if len(free_gpus) < needs.gpus:
             return None
 
-        power = node_gpu_ratings(peer)
+        power = rate_gpus_of_node(peer)
         mismatch = dict.fromkeys(free_gpus, 0)
         gpu_range = get_gpu_range(demand.board_size)
         if gpu_range is not None:

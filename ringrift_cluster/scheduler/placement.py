@@ -81,7 +81,7 @@ def plan_scheduling_pass(state: State, *, everywhere: bool = False) -> Schedulin
     """
     plan = SchedulingPass(state, everywhere=everywhere)
     groups = list(state.index.groups())
-    scan_limits = split_budget([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
+    scan_limits = split_scan_budget_among_queues([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
     queues = [
         _QueueScan(plan, *group, limit).iter_items_in_placement_order()
         for group, limit in zip(groups, scan_limits, strict=True)
@@ -378,7 +378,7 @@ class _QueueScan:
                 yield item
 
 
-def split_budget(sizes: Sequence[int], budget: int) -> list[int]:
+def split_scan_budget_among_queues(sizes: Sequence[int], budget: int) -> list[int]:
     """Split a budget among queues. Small queues get all they need, and large queues get equal parts of at least 1."""
     limits = [0] * len(sizes)
     smallest_first = sorted(range(len(sizes)), key=sizes.__getitem__)

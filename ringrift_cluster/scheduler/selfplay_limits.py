@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 
 from statemachine.alarms.failing import find_selfplay_failures
-from statemachine.evaluation.elo import target_reached_reason
+from statemachine.evaluation.elo import describe_reached_target_elo
 from statemachine.settings.game_configs import Selfplay
 from statemachine.state import State
 from statemachine.work.window import select_training_window, totals_with_shared_games
 
 
-def mean_games_per_job(state: State) -> dict[str, float]:
+def compute_mean_games_per_job(state: State) -> dict[str, float]:
     """Return the mean number of games per running self-play job, for configs whose jobs are sized by node speed."""
     games: dict[str, list[int]] = {}
     for names in state.index.live_jobs.values():
@@ -30,7 +30,7 @@ def compute_selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games
     failing = find_selfplay_failures(state, key)
     if failing is not None:
         return int(state.now_ms >= failing.retry_at_ms)
-    if target_reached_reason(state, key):
+    if describe_reached_target_elo(state, key):
         return 0
     if not selfplay.ahead_games:
         return math.inf

@@ -22,7 +22,7 @@ from typing import NamedTuple
 from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.critical_path import BlockedResult, find_result_blocked_by_item
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
-from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings
+from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, build_placeholder_job
 from statemachine.feature_levels import GANGS
 from statemachine.indexes.work import WorkGroup
@@ -308,7 +308,7 @@ def _compute_offer_after_jobs_finish(
     jobs = tuple(awaited_jobs.values())
     if not jobs and needs.nodes == 1:
         return None
-    power = node_gpu_ratings(peer)
+    power = rate_gpus_of_node(peer)
     total_power = sum(power[uuid] for uuid in gpus)
     return NodeOffer(gpus, jobs, (*compute_waiting_cost(jobs), -total_power))
 
@@ -330,7 +330,7 @@ def _compute_offer_with_preemption(
 ) -> NodeOffer | None:
     """Choose the strongest of the `free_gpus` for a training job, and the self-play jobs that must finish first."""
     work_type, needs, limits = demand.work_type, demand.needs, state.limits
-    power = node_gpu_ratings(peer)
+    power = rate_gpus_of_node(peer)
 
     def compute_cost(gpu_power: int, jobs: Sequence[Job]) -> tuple[int, ...]:
         """Rank by GPU power, in buckets of a factor of 2, then by the jobs that must finish, preferring older jobs.

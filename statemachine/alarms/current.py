@@ -7,7 +7,7 @@ from itertools import islice
 
 from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines, training_states
 from statemachine.evaluation.gauntlets import identify_regression_check
-from statemachine.evaluation.validations import candidates_with_failed_evaluation
+from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.queries import champion_digest, champion_history
 from statemachine.query_results import Alarm
 from statemachine.schema.gauntlets import GauntletStatus
@@ -86,7 +86,7 @@ def _failed_gating_alarms(state: State) -> Iterator[Alarm]:
     undecided = [
         (failure, key)
         for key in state.configs()
-        for failure in candidates_with_failed_evaluation(state, key, MAX_ITEMS)
+        for failure in iter_candidates_with_failed_evaluation(state, key, MAX_ITEMS)
     ]
     if undecided:
         (_, digest, reason), key = max(undecided)

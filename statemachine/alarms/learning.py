@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 
-from statemachine.evaluation.elo import target_reached_reason
+from statemachine.evaluation.elo import describe_reached_target_elo
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
@@ -152,7 +152,9 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
     ]
     max_interval_ms = max((later - earlier for later, earlier in pairwise(created_times_ms)), default=0)
     idle_ms = state.now_ms - created_times_ms[0] if created_times_ms else 0
-    expects_models = len(created_times_ms) > 2 and not state.cluster.paused and not target_reached_reason(state, config)
+    expects_models = (
+        len(created_times_ms) > 2 and not state.cluster.paused and not describe_reached_target_elo(state, config)
+    )
     if expects_models and idle_ms >= max(IDLE_FACTOR * max_interval_ms, IDLE_ALARMS * state.timing.alarm_after_ms):
         text = (
             f"no model has been trained for {idle_ms // 60_000} min; check its self-play and training items with "

@@ -58,7 +58,7 @@ def build_first_player_score_sample(record: PlanScoreboard, name: str) -> ScoreS
     if standing is None:
         return ScoreSample()
     sample = build_sample(standing.tally, standing.histogram)
-    return sample if standing.a == a else sample.from_opponent_view()
+    return sample if standing.a == a else sample.flip_to_opponent_perspective()
 
 
 def critical_z_value(error: float) -> float:

@@ -145,7 +145,7 @@ def compute_rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED)
     return sorted(rows, key=lambda row: (-row.elo, row.participant))
 
 
-def target_reached_reason(state: State, key: str) -> str:
+def describe_reached_target_elo(state: State, key: str) -> str:
     """Explain why a config needs no more self-play; return "" while its champion is unrated or below the target."""
     config, champion = state.config(key), state.index.champions.get(key, "")
     if config is None or not config.target_elo or not champion:

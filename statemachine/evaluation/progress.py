@@ -41,7 +41,7 @@ def compute_plan_state(plan: Plan, results: Results) -> PlanState:
 def list_playable_matches(plan: Plan, results: Results) -> list[MatchState]:
     """Return the matches that can be played now. No player appears in more than one."""
     if plan.spec.format is Format.ROUND_ROBIN:
-        return [*rounds.playable_round_robin_matches(PlanScoreboard(plan, results))]
+        return [*rounds.iter_playable_round_robin_matches(PlanScoreboard(plan, results))]
     return [meeting for meeting in compute_plan_state(plan, results).meetings if meeting.missing]
 
 

@@ -36,7 +36,7 @@ def iter_round_robin_pairings(players: tuple[str, ...]) -> Iterator[tuple[str, i
         wheel.insert(1, wheel.pop())
 
 
-def playable_round_robin_matches(record: PlanScoreboard) -> Iterator[MatchState]:
+def iter_playable_round_robin_matches(record: PlanScoreboard) -> Iterator[MatchState]:
     """Yield the round-robin matches that can be played now. A player must finish one match before starting the next."""
     players = record.spec.players
     busy: set[str] = set()

@@ -41,12 +41,12 @@ class ScoreSample(Struct, frozen=True):
         """The mean score, or 0.5 if the sample is empty."""
         return sum(share * count for share, count in self.scores) / self.count if self.count else 0.5
 
-    def from_opponent_view(self) -> ScoreSample:
+    def flip_to_opponent_perspective(self) -> ScoreSample:
         """Return the same results from the opponent's perspective."""
         scores = tuple((1 - share, count) for share, count in reversed(self.scores))
         return replace(self, scores=scores, seats=tuple((1 - part, games) for part, games in self.seats))
 
-    def calibrated_against(self, equal: ScoreSample) -> ScoreSample:
+    def calibrate_for_seat_bias(self, equal: ScoreSample) -> ScoreSample:
         """Return this sample calibrated against `equal`, the results of an equally strong side."""
         mean = equal.mean
         variance = sum(count * (share - mean) ** 2 for share, count in equal.scores) / max(equal.count, 1)

@@ -64,10 +64,10 @@ class Sprt(Struct, frozen=True):
         """Return the LLR that is compared with the bounds."""
         ratio = self.one_sided_llr(sample)
         if self.two_sided:
-            ratio = max(ratio, self.one_sided_llr(sample.from_opponent_view()))
+            ratio = max(ratio, self.one_sided_llr(sample.flip_to_opponent_perspective()))
         return ratio
 
-    def expected_remaining_games(self, sample: ScoreSample) -> int:
+    def estimate_remaining_games(self, sample: ScoreSample) -> int:
         """Estimate the games until a decision, if the true difference lies midway between the hypotheses.
 
         The LLR is then a random walk without drift, whose expected duration is the product of its distances from the
@@ -128,7 +128,7 @@ def build_gauntlet_sprt(gauntlet: Gauntlet) -> Sprt:
 def build_gauntlet_score_sample(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> ScoreSample:
     """Return the candidate's results, calibrated against `equal` if that is given."""
     sample = build_sample(gauntlet.tally, gauntlet.histogram)
-    return sample if equal is None else sample.calibrated_against(equal)
+    return sample if equal is None else sample.calibrate_for_seat_bias(equal)
 
 
 def evaluate_sprt(gauntlet: Gauntlet, equal: ScoreSample | None = None) -> SprtState:

@@ -35,7 +35,7 @@ class UntestedCandidate(NamedTuple):
     reason: str
 
 
-def candidates_with_failed_evaluation(state: State, config: str, limit: int) -> Iterator[UntestedCandidate]:
+def iter_candidates_with_failed_evaluation(state: State, config: str, limit: int) -> Iterator[UntestedCandidate]:
     """Yield a config's candidate models whose evaluation failed, newest first.
 
     The search examines at most `limit` models and stops at the first model that has a verdict.

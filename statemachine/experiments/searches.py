@@ -52,7 +52,7 @@ def evaluation_name(search: str, generation: int, candidate: int) -> str:
     return f"search/{search}/{generation}/{candidate}"
 
 
-def confirmation_count(search: Search) -> int:
+def count_confirmation_evaluations(search: Search) -> int:
     return search.confirmation.evaluations if search.confirmation else 0
 
 
@@ -63,7 +63,7 @@ def is_confirmation_due(search: Search) -> bool:
 
 def list_confirmation_item_names(search: Search) -> list[str]:
     """Return the IDs of the work items that evaluate a search's best candidate again."""
-    return [f"search/{search.spec.search}/confirm/{number}" for number in range(confirmation_count(search))]
+    return [f"search/{search.spec.search}/confirm/{number}" for number in range(count_confirmation_evaluations(search))]
 
 
 def is_search_evaluation(txn: Txn, item: str) -> bool:
@@ -92,7 +92,7 @@ def start_search(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confir
     existing = txn.searches.get(cmd.search)
     if existing is not None:
         # A search that started below feature level 4 has no confirmations, although the same request now has.
-        existing_confirmations = confirmation_count(existing) or confirmations
+        existing_confirmations = count_confirmation_evaluations(existing) or confirmations
         existing_names = existing.names or ()
         if existing.spec == cmd and existing_names == names and existing_confirmations == confirmations:
             return {"search": cmd.search, "status": existing.status, "repeat": True}
@@ -231,7 +231,7 @@ def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
     search = _require_running_search(txn, cmd.search)
     if not is_confirmation_due(search):
         raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
-    txn.searches.change(cmd.search, confirmation=Confirmation(confirmation_count(search), cmd.values))
+    txn.searches.change(cmd.search, confirmation=Confirmation(count_confirmation_evaluations(search), cmd.values))
 
 
 def map_parameter_names_to_values(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:

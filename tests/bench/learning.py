@@ -27,8 +27,8 @@ from executors.workloads.nn.dataset import Window
 from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.shards import Positions
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES, PipelineHyperparameters, build_builtin_game_config
-from ringrift_cluster.controllers.training.train import scheduled_training_params
-from ringrift_cluster.controllers.training.window import window_size_in_games
+from ringrift_cluster.controllers.training.train import compute_scheduled_training_params
+from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from statemachine.schema.figures import Totals
 from statemachine.types import Needs
 from tests.bench import strength
@@ -82,10 +82,10 @@ class Learner:
         total = len(played) * count
         params = {
             **rules.stage.params,
-            **scheduled_training_params(rules, Totals(self.game.key, games=total, games_at_training=before)),
+            **compute_scheduled_training_params(rules, Totals(self.game.key, games=total, games_at_training=before)),
             **self.params,
         }
-        used = -(-window_size_in_games(rules, total) // count)
+        used = -(-compute_window_size_in_games(rules, total) // count)
         words = [f"--{name.replace('_', '-')}={value}" for name, value in params.items()]
         arguments = training.parser().parse_args(["--config", self.game.key, "--seed", str(self.seed), *words])
         positions, device = Positions.join(played[-used:]), net.prepare(1, "cpu")

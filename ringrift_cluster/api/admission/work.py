@@ -174,7 +174,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
     if template is None:
         return f"the setting template/{name} does not exist{known_names_hint(name, state.templates())}"
     parameter_names = ", ".join(sorted(templates.used_parameter_names(template)))
-    input_names, level = work_defaults.input_names(command), state.cluster.feature_level
+    input_names, level = work_defaults.list_input_names(command), state.cluster.feature_level
     missing = templates.missing_placeholders(template, command, input_names)
     if missing == ["model"] and state.config(command.config) is not None:
         advice = "add the item again when `ringrift-node models` shows a model"
@@ -188,7 +188,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
     if later := templates.find_placeholders_unsupported_at_level(template, {*command.params, *input_names}, level):
         subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
         return f"{subject} {level_required_message(AUTOMATIC_PLACEHOLDERS, level)}"
-    return work_defaults.unsupported_engine_reason(state, name, command.params)
+    return work_defaults.explain_unsupported_engine(state, name, command.params)
 
 
 class ItemWarningBuilder:

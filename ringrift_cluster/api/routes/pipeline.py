@@ -14,7 +14,7 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
 from statemachine import queries
-from statemachine.evaluation.validations import candidates_with_failed_evaluation
+from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
@@ -68,7 +68,7 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
         summary = explain_idle_stage(state, key, config, name)
     # Keep only the first line of a job's error output, which summarizes the failure.
     summary = summary.partition("\n")[0]
-    if name == "evaluation" and (failed := next(candidates_with_failed_evaluation(state, key, MAX_MODELS), None)):
+    if name == "evaluation" and (failed := next(iter_candidates_with_failed_evaluation(state, key, MAX_MODELS), None)):
         failure_reason = failed.reason.partition("\n")[0][:300]
         summary += f"; the last gating match of {failed.digest[:12]} failed and will be retried later: {failure_reason}"
     if name == "evaluation" and (warning := describe_too_small_gate_cap(state, key, config)):

@@ -33,11 +33,11 @@ from ringrift_cluster.scheduler.fair_share import (
     compute_config_priorities,
     compute_config_shares,
 )
-from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu, target_jobs_per_node
+from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, compute_selfplay_job_targets_by_node
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine.accounting import speeds
 from statemachine.alarms.failing import find_selfplay_failures
-from statemachine.evaluation.elo import target_reached_reason
+from statemachine.evaluation.elo import describe_reached_target_elo
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 
@@ -77,7 +77,7 @@ def build_schedule(state: State) -> Schedule:
     nodes = get_node_cache(state)
     nodes.refresh(state)
     balance = FairShareBalance(state, RunningJobUsage(jobs), compute_config_shares(priority_by_config))
-    max_jobs = max_jobs_per_gpu(state)
+    max_jobs = build_max_jobs_per_gpu_function(state)
     return Schedule(
         kinds=[
             KindShare(
@@ -131,7 +131,9 @@ def _build_config_shares(
     for key, priority in priority_by_config.items():
         progress = progress_by_config[key]
         failures = find_selfplay_failures(state, key)
-        held_back = failures.describe_with_last_error(state.now_ms) if failures else target_reached_reason(state, key)
+        held_back = (
+            failures.describe_with_last_error(state.now_ms) if failures else describe_reached_target_elo(state, key)
+        )
         share = ConfigShare(
             config=key,
             wanted=round(target_shares[key] / target_total, 4),
@@ -159,7 +161,7 @@ def _compute_node_job_targets(state: State) -> list[NodeTarget]:
     """Return each node's target and current job counts. The target is the maximum over all enabled configs."""
     targets: Counter[str] = Counter()
     for needs in {state.resource_needs(config.selfplay.stage) for config in state.configs().values() if config.enabled}:
-        targets |= Counter(target_jobs_per_node(state, needs))
+        targets |= Counter(compute_selfplay_job_targets_by_node(state, needs))
     return [NodeTarget(peer, targets[peer], len(state.index.live_jobs.get(peer, ()))) for peer in sorted(state.peers)]
 
 

@@ -25,7 +25,7 @@ from ringrift_cluster.controllers.experiments.heuristics import build_candidate_
 from ringrift_cluster.controllers.experiments.searches import (
     SCORE,
     build_candidate_evaluation_params,
-    weights_export_item_name,
+    build_weights_export_item_name,
 )
 from ringrift_cluster.protocol.base import Outcome, build_response, param_to_string
 from ringrift_cluster.protocol.problems import Problem
@@ -47,7 +47,12 @@ from statemachine.commands.searches import EndSearch, StartSearch, StartSearch2,
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
 from statemachine.experiments import heuristics
-from statemachine.experiments.searches import FAILED, confirmation_count, evaluation_name, map_parameter_names_to_values
+from statemachine.experiments.searches import (
+    FAILED,
+    count_confirmation_evaluations,
+    evaluation_name,
+    map_parameter_names_to_values,
+)
 from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.state import State
@@ -158,7 +163,7 @@ async def _check_evaluation(call: RequestContext, search: StartSearch) -> None:
 
 def _find_abtest_of_best_weights(state: State, search: Search) -> str:
     """Return the ID of the A/B test of a search's best heuristic weights, or an empty string if there is none."""
-    item = state.work.get(weights_export_item_name(search.spec.search))
+    item = state.work.get(build_weights_export_item_name(search.spec.search))
     job = state.jobs.get(item.job) if item is not None else None
     return heuristics.weights_test_name(job.outputs[0].digest) if job is not None and job.outputs else ""
 
@@ -198,7 +203,7 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
         candidates=candidates,
         test_id=test_id,
         estimate=_estimate_confirmed_fitness(row),
-        confirmations=confirmation_count(row),
+        confirmations=count_confirmation_evaluations(row),
     )
 
 

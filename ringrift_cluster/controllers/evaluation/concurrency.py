@@ -41,7 +41,7 @@ def count_games_in_full_job(config: GameConfig) -> int:
 def compute_sprt_max_games_in_flight(test: Sprt, sample: ScoreSample) -> int:
     """Return how many games of an SPRT may be queued or running."""
     played_games = sample.count * sample.group_games
-    expected_games = min(played_games + test.expected_remaining_games(sample), MAX_EXPECTED_GAMES)
+    expected_games = min(played_games + test.estimate_remaining_games(sample), MAX_EXPECTED_GAMES)
     return max(played_games, expected_games) * IN_FLIGHT_PERCENT // 100
 
 

@@ -18,11 +18,11 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     build_next_evaluation_items,
     generate_next_evaluation_names,
+    get_rating_game_priority,
     is_on_unreachable_node,
     list_active_evaluations,
     list_evaluations_of_match,
     rated_player_name,
-    rating_game_priority,
 )
 from ringrift_cluster.controllers.work_items import is_artifact_lost
 from ringrift_cluster.scheduler.critical_path import MIN_GATING_JOBS
@@ -122,7 +122,7 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
         note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
     games = spec.cap_games - total_games(test.tally)
-    priority = None if urgent else rating_game_priority(config)
+    priority = None if urgent else get_rating_game_priority(config)
     pairing = Pairing(
         spec.config, rated_player_name(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority
     )

@@ -129,7 +129,7 @@ def _build_engine_params(pairing: Pairing, default_harness: str) -> dict[str, st
     return {"engine": ",".join(engines)}
 
 
-def rating_game_priority(config: GameConfig) -> int:
+def get_rating_game_priority(config: GameConfig) -> int:
     """Return the priority of rating games, which is low enough that they do not delay gating matches."""
     return min(config.selfplay.stage.priority, max(config.gate.stage.priority - PRIORITY_REDUCTION, 0))
 
@@ -139,7 +139,7 @@ def rated_player_name(digest: str, config: GameConfig) -> str:
     return f"{digest}@{config.gate.harness}"
 
 
-def head_to_head_score(state: State, config: str, player: str, opponent: str) -> tuple[int, int]:
+def get_head_to_head_score(state: State, config: str, player: str, opponent: str) -> tuple[int, int]:
     """Return the score of `player` against `opponent` in half points, and the number of their games."""
     standing = state.standings.get(pair_key(state.index.root_config(config), player, opponent))
     if standing is None:

@@ -15,10 +15,10 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     build_next_evaluation_items,
     games_per_group,
-    head_to_head_score,
+    get_head_to_head_score,
+    get_rating_game_priority,
     iter_pending_evaluations,
     rated_player_name,
-    rating_game_priority,
 )
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
@@ -78,14 +78,14 @@ def _cancel_rating_games_with_lost_inputs(state: State, key: str) -> list[Comman
 def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: str) -> Iterator[Command]:
     player = rated_player_name(champion, config)
     for baseline in config.gate.baselines:
-        _, games = head_to_head_score(state, key, player, baseline)
+        _, games = get_head_to_head_score(state, key, player, baseline)
         name = choose_next_item_name(state, f"rating-{key}-{champion[:12]}-{baseline}-{games}")
         if name is None:
             continue
         missing_games = config.gate.baseline_games - games
         max_groups = 4 * config.gate.groups_per_job
         pairing = Pairing(
-            key, player, baseline, missing_games, priority=rating_game_priority(config), groups=max_groups
+            key, player, baseline, missing_games, priority=get_rating_game_priority(config), groups=max_groups
         )
         yield from build_next_evaluation_items(state, pairing, [name])
 
@@ -99,12 +99,12 @@ def _queue_champion_games(state: State, key: str, config: GameConfig) -> list[Co
     if pair is None:
         return []
     a, b = pair
-    _, played_games = head_to_head_score(state, key, a, b)
+    _, played_games = get_head_to_head_score(state, key, a, b)
     name = choose_next_item_name(state, f"rating-{key}-{a[:12]}-{b[:12]}-{played_games}")
     if name is None:
         return []
     games = config.gate.groups_per_job * games_per_group(config)
-    pairing = Pairing(key, a, b, games, priority=rating_game_priority(config))
+    pairing = Pairing(key, a, b, games, priority=get_rating_game_priority(config))
     return [replace(item, unique=unique) for item in build_next_evaluation_items(state, pairing, [name])]
 
 
@@ -165,7 +165,7 @@ def _find_uncompared_branch_pair(
             continue
         branch_player = rated_player_name(branch_champion, config)
         parent_player = rated_player_name(parent_champion, config)
-        _, games = head_to_head_score(state, key, branch_player, parent_player)
+        _, games = get_head_to_head_score(state, key, branch_player, parent_player)
         if games < IMPARTIAL_GAMES:
             return branch_player, parent_player
     return None

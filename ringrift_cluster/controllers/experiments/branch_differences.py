@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from ringrift_cluster.controllers.training.train import scheduled_training_params
+from ringrift_cluster.controllers.training.train import compute_scheduled_training_params
 from ringrift_cluster.controllers.work_items import get_params_scheduled_at_game_count
 from ringrift_cluster.protocol.branches import OwnSetting
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_parent_object
@@ -33,7 +33,7 @@ def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
     config = settings_codec.decode(name, text)
     assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
     overrides = [
-        OwnSetting(path, _format_value(new), current_field_value(state, spec.parent, config, path))
+        OwnSetting(path, _format_value(new), format_current_config_field(state, spec.parent, config, path))
         for path, new in _decode_overrides(branch)
     ]
     for name, project in state.projects().items():
@@ -53,7 +53,7 @@ def _decode_overrides(branch: Branch) -> list[tuple[str, Any]]:
     return [(path, msgspec.json.decode(text)) for path, text in branch.spec.changes.items()]
 
 
-def current_field_value(state: State, key: str, config: GameConfig, path: str) -> str:
+def format_current_config_field(state: State, key: str, config: GameConfig, path: str) -> str:
     """Return the current value of a config field. A parameter may come from a schedule or from the job template."""
     fields = msgspec.json.decode(settings_codec.encode_all_fields(config))
     section = find_parent_object(fields, path) or {}
@@ -82,7 +82,7 @@ def _get_scheduled_params(state: State, key: str, config: GameConfig, stage: str
     """Return the parameters of a stage that depend on the number of games played."""
     totals = state.totals.get(key) or Totals(key)
     if stage == "training":
-        return scheduled_training_params(config.training, totals)
+        return compute_scheduled_training_params(config.training, totals)
     if stage == "selfplay":
         return get_params_scheduled_at_game_count(config.selfplay.params_by_games, totals.champion_game_count)
     return {}

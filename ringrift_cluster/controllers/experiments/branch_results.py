@@ -26,7 +26,7 @@ from ringrift_cluster.controllers.experiments.comparison import (
     average_elo_over_end_of_run,
     compare_champions,
     compare_settings,
-    timeline_value_at,
+    get_timeline_value_at,
 )
 from ringrift_cluster.protocol.branches import OwnSetting
 from statemachine.accounting import costs, spending
@@ -255,7 +255,7 @@ def _compare_group(family: ConfigFamily, group: RunGroup, pool: RatingPool, basi
     usage_text = FORMATTERS[basis](common_usage)
 
     if len(experiment_runs) == 1 and len(control_runs) == 1:
-        players = tuple(timeline_value_at(run.champions, run.start + common_usage) or "" for run in all_runs)
+        players = tuple(get_timeline_value_at(run.champions, run.start + common_usage) or "" for run in all_runs)
         if not all(players):
             return None
         comparison = _compare_single_runs(family, pool, experiments[0], *players)
@@ -290,7 +290,7 @@ def _build_branch_timeline(family: ConfigFamily, branch: Branch, measure: Measur
     timeline = _list_promotions(family, branch.branch, measure)
     if not branch.spec.anew:
         parent_timeline = _list_promotions(family, family.parent, measure)
-        initial_champion = timeline_value_at(parent_timeline, start) or branch.model
+        initial_champion = get_timeline_value_at(parent_timeline, start) or branch.model
         timeline.insert(0, (start, initial_champion))
     takeover = branch.taken_over
     if takeover is not None and takeover.model is not None:

@@ -67,7 +67,7 @@ class RunVariation(Struct, frozen=True):
     freedom: int = 0
 
 
-def timeline_value_at(timeline: Timeline[T], spent: float) -> T | None:
+def get_timeline_value_at(timeline: Timeline[T], spent: float) -> T | None:
     """Return the value of a timeline at the given machine time or cost, or None before its first entry."""
     current = None
     for since, value in timeline:
@@ -85,13 +85,13 @@ def average_elo_over_end_of_run(timeline: Timeline[float], start: float, end: fl
     """
     scored_from = end - SCORED_FRACTION * (end - start)
     steps = [(usage, elo) for usage, elo in timeline if scored_from < usage < end]
-    initial_elo = timeline_value_at(timeline, scored_from)
+    initial_elo = get_timeline_value_at(timeline, scored_from)
     if initial_elo is not None:
         steps.insert(0, (scored_from, initial_elo))
     boundaries = [usage for usage, _ in steps] + [end]
     durations = [step_end - step_start for step_start, step_end in pairwise(boundaries)]
     if not sum(durations):
-        return timeline_value_at(timeline, end)
+        return get_timeline_value_at(timeline, end)
     return fmean([elo for _, elo in steps], durations)
 
 

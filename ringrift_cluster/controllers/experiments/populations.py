@@ -67,7 +67,7 @@ def _advance_population(state: State, population: Population) -> list[Command]:
     running = [member for member in members if member.status is BranchStatus.RUNNING]
     last_round = population.rounds[-1].number if population.rounds else 0
     if running:
-        due_round = ROUNDS * total_machine_ms(state, members) // population.spec.machine_ms
+        due_round = ROUNDS * sum_member_machine_time_ms(state, members) // population.spec.machine_ms
         if due_round >= ROUNDS:
             reason = f"the population has used its machine-time budget of {population.spec.machine_ms / HOUR_MS:g} h"
             return [EndBranch(member.branch, str(BranchStatus.COMPLETED), reason) for member in running]
@@ -93,7 +93,7 @@ def _list_failed_members(state: State, population: Population) -> list[Branch]:
     return [member for member in list_member_branches(state, population) if member.status is BranchStatus.FAILED]
 
 
-def total_machine_ms(state: State, members: list[Branch]) -> int:
+def sum_member_machine_time_ms(state: State, members: list[Branch]) -> int:
     """Return the total machine time that the members have used."""
     spent = spending.current_spending(state, [member.branch for member in members])
     return sum(spent[member.branch].machine_ms - member.start.machine_ms for member in members)

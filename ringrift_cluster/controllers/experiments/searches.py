@@ -79,7 +79,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     tunes_weights = evaluation is not None and _evaluates_heuristic_weights(evaluation)
     if search.best is None or evaluation is None or not tunes_weights or status is SearchStatus.FAILED:
         return [_build_end_search_command(search, status, reason)]
-    name = weights_export_item_name(search.spec.search)
+    name = build_weights_export_item_name(search.spec.search)
     item = state.work.get(name)
     if item is None:
         text = heuristic_weights.encode_weights(map_parameter_names_to_values(search, search.best.candidate))
@@ -113,7 +113,7 @@ def _build_evaluation(state: State, search: Search, name: str, candidate: tuple[
     return apply_work_defaults(state, replace(evaluation, work=name, params=params))
 
 
-def weights_export_item_name(search: str) -> str:
+def build_weights_export_item_name(search: str) -> str:
     """Return the name of the work item that writes a search's best heuristic weights to a file."""
     return f"search/{search}/{heuristic_weights.FILE}"
 

@@ -17,8 +17,8 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
 from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     build_next_evaluation_items,
+    get_rating_game_priority,
     rated_player_name,
-    rating_game_priority,
 )
 from ringrift_cluster.controllers.work_items import choose_next_item_name, is_available
 from statemachine import queries
@@ -85,7 +85,7 @@ def _queue_ungated_games(state: State, key: str, config: GameConfig) -> list[Com
     player = rated_player_name(model, config)
     opponent = rated_player_name(reference, config)
     games = config.gate.watch_games - comparison.games
-    pairing = Pairing(key, player, opponent, games, priority=rating_game_priority(config))
+    pairing = Pairing(key, player, opponent, games, priority=get_rating_game_priority(config))
     return [replace(item, unique=unique) for item in build_next_evaluation_items(state, pairing, [name])]
 
 

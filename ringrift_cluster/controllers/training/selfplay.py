@@ -20,7 +20,7 @@ from ringrift_cluster.controllers.work_items import (
     select_models_in_use,
 )
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
-from ringrift_cluster.scheduler.selfplay_limits import compute_selfplay_job_limit, mean_games_per_job
+from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
 from statemachine import queries
 from statemachine.accounting import speeds
 from statemachine.commands import Command
@@ -81,7 +81,7 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
             configs_by_needs.setdefault(state.resource_needs(config.selfplay.stage), {})[key] = config
     targets: dict[str, int] = {}
     fills_budget = state.autoscaling.enabled and state.autoscaling.fill_budget
-    games_per_job = mean_games_per_job(state)
+    games_per_job = compute_mean_games_per_job(state)
     for needs, group in configs_by_needs.items():
         limits = {}
         for key, config in group.items():
@@ -92,11 +92,13 @@ def _compute_target_queue_depths(state: State, configs: Mapping[str, GameConfig]
         if needs.gpus or fills_budget or is_sized_by_duration:
             total = max(total, nodes.count_selfplay_job_capacity(state, needs) + len(group))
         shares = {key: nodes.share[key] for key in group}
-        targets |= divide_by_share(total, shares, limits)
+        targets |= divide_items_among_configs_by_share(total, shares, limits)
     return targets
 
 
-def divide_by_share(total: int, shares: Mapping[str, float], limits: Mapping[str, float]) -> dict[str, int]:
+def divide_items_among_configs_by_share(
+    total: int, shares: Mapping[str, float], limits: Mapping[str, float]
+) -> dict[str, int]:
     """Divide `total` items among configs by share, at least 1 each.
 
     A config's excess over its limit goes to the other configs.

@@ -23,9 +23,9 @@ from itertools import zip_longest
 from msgspec import structs
 
 from executors.jobs import stage_inputs, templates
-from ringrift_cluster.controllers.evaluation.pairings import head_to_head_score, rated_player_name
+from ringrift_cluster.controllers.evaluation.pairings import get_head_to_head_score, rated_player_name
 from ringrift_cluster.controllers.training.promotion import list_untested_candidates
-from ringrift_cluster.controllers.training.window import window_size_in_games
+from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
     build_stage_item,
@@ -35,7 +35,7 @@ from ringrift_cluster.controllers.work_items import (
     has_lost_input,
     is_available,
     list_numbered_items_and_next_names,
-    transitive_dependencies,
+    list_transitive_dependencies,
 )
 from statemachine import queries
 from statemachine.artifacts.removals import list_training_and_preprocessing_items
@@ -132,7 +132,7 @@ def _build_training_items(state: State, key: str, config: GameConfig, totals: To
     params |= _select_params_used_by_stage(state, settings.stage, progress_params)
     if config.after_training:
         params[chains.NEXT_ITEM] = f"{name}-{config.after_training[0].name}"
-    params |= scheduled_training_params(settings, totals)
+    params |= compute_scheduled_training_params(settings, totals)
     training = build_stage_item(
         name,
         "training",
@@ -146,7 +146,7 @@ def _build_training_items(state: State, key: str, config: GameConfig, totals: To
     items.append(training)
     items += _build_items_after_training(state, config, training)
 
-    window_games = window_size_in_games(settings, totals.champion_game_count)
+    window_games = compute_window_size_in_games(settings, totals.champion_game_count)
     first_item = _attach_training_window(state, items[0], window_games)
     if first_item is None:
         return []
@@ -228,7 +228,7 @@ def _choose_next_training_name(state: State, stem: str) -> str | None:
 
 def _cancel_training_if_blocked(state: State, training: Work) -> list[Command]:
     """Cancel a training item and its preprocessing items if any of them can never run."""
-    chain = [training, *transitive_dependencies(state, training)]
+    chain = [training, *list_transitive_dependencies(state, training)]
     for item in chain:
         reason = LOST_INPUT_REASON if has_lost_input(state, item) else describe_failed_dependency(state, item)
         if reason:
@@ -290,7 +290,7 @@ def _is_weaker_than_champion(state: State, key: str, config: GameConfig, digest:
         return True  # The model was rolled back.
     if model.evidence is not None and model.evidence.kind == "validation":
         return True
-    half_points, games = head_to_head_score(
+    half_points, games = get_head_to_head_score(
         state, key, rated_player_name(digest, config), rated_player_name(champion, config)
     )
     if games:
@@ -299,7 +299,7 @@ def _is_weaker_than_champion(state: State, key: str, config: GameConfig, digest:
     return model.status is ModelStatus.REJECTED or find_failed_validation_item(state, key, digest) is not None
 
 
-def scheduled_training_params(rules: Training, totals: Totals) -> dict[str, str]:
+def compute_scheduled_training_params(rules: Training, totals: Totals) -> dict[str, str]:
     """Return the training parameters that depend on the number of games played and override the stage's values."""
     params = {}
     if rules.steps_per_thousand_games:

@@ -22,7 +22,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     Pairing,
     build_next_evaluation_items,
     get_evaluation_settings_change_time_ms,
-    head_to_head_score,
+    get_head_to_head_score,
     is_on_unreachable_node,
     rated_player_name,
 )
@@ -117,7 +117,7 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
     if not champion and state.models[digest].work:
         # This is the untrained model that the config's `initial` stage has just created.
         return BaselineCheckResult("")
-    half_points, games = head_to_head_score(state, key, rated_player_name(digest, config), config.gate.baselines[0])
+    half_points, games = get_head_to_head_score(state, key, rated_player_name(digest, config), config.gate.baselines[0])
     if games:
         return _judge_baseline_score(state, key, config, half_points, games)
 
@@ -158,7 +158,9 @@ def _judge_baseline_score(
     if not champion or config.gate.promote == "always" or half_points >= games:
         return BaselineCheckResult("")
     baseline = config.gate.baselines[0]
-    champion_half_points, champion_games = head_to_head_score(state, key, rated_player_name(champion, config), baseline)
+    champion_half_points, champion_games = get_head_to_head_score(
+        state, key, rated_player_name(champion, config), baseline
+    )
     if not champion_games or 2 * champion_half_points < 3 * champion_games:
         return BaselineCheckResult("")
     return BaselineCheckResult(

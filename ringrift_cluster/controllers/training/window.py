@@ -8,7 +8,7 @@ from statemachine.settings.game_configs import Training
 WINDOW_EXPONENT = 0.65
 
 
-def window_size_in_games(rules: Training, games: int) -> int:
+def compute_window_size_in_games(rules: Training, games: int) -> int:
     """Return how many of the most recent games a training job reads after `games` games have been played.
 
     With c = `window_games`, the size is c (1 + b ((n / c)^a - 1) / a); see Wu, "Accelerating self-play learning in Go"

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 from syrupy.assertion import SnapshotAssertion
 
-from ringrift_cluster.autoscaler.instances import ProviderInstance, termination_blocked_reason
+from ringrift_cluster.autoscaler.instances import ProviderInstance, explain_why_termination_is_blocked
 from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_settings
 from ringrift_cluster.controllers.experiments.population_rules import parse_setting_range
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
@@ -168,7 +168,8 @@ def test_why_a_machine_is_not_terminated_yet(snapshot: SnapshotAssertion) -> Non
         "last copy": instances.holding(),
     }
     assert (
-        listing({case: termination_blocked_reason(cluster.state, "r") for case, cluster in cases.items()}) == snapshot
+        listing({case: explain_why_termination_is_blocked(cluster.state, "r") for case, cluster in cases.items()})
+        == snapshot
     )
 
 

@@ -168,7 +168,7 @@ class Voter:
         self.report = TaskReport("scaling")
         self.scaler = Autoscaler(
             self,  # type: ignore[arg-type]
-            ClusterAccess(lambda: ("a=h:1/2",), guarded=True),
+            ClusterAccess(lambda: ("a=h:1/2",), requires_join_token=True),
             provider=lambda _: self._site.cloud,  # type: ignore[arg-type, return-value]
             poll_interval_s=STEP_S,
             monotonic_s=clock,

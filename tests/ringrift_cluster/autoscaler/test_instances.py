@@ -24,8 +24,8 @@ from ringrift_cluster.autoscaler.instances import (
     TerminateMachineStep,
     UpdateInventoryEntryStep,
     choose_next_machine_step,
+    explain_why_termination_is_blocked,
     group_instances_by_machine_name,
-    termination_blocked_reason,
 )
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
@@ -58,7 +58,7 @@ def step(
 
 def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
     cluster = given(join_node("r"), add_work("w"), assign_work("w", "r"))
-    reason = termination_blocked_reason(cluster.state, "r")
+    reason = explain_why_termination_is_blocked(cluster.state, "r")
     assert numbers_in(reason) == {1}, "the number of jobs"
     assert step(cluster) == DrainNodeStep(reason, 0)
     cluster.apply_steps(DrainPeer("r", True))
@@ -70,7 +70,7 @@ def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
 
 def test_voter_is_not_terminated_even_on_operator_request():
     cluster = given(join_node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).advance_time(600_000)
-    reason = termination_blocked_reason(cluster.state, "r")
+    reason = explain_why_termination_is_blocked(cluster.state, "r")
     assert "ringrift-node voters remove r" in reason
     assert step(cluster) == DrainNodeStep(reason, 0)
 

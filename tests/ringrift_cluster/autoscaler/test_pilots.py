@@ -56,7 +56,7 @@ class PilotSite(Site):
     def __init__(self, *offers: MachineOffer, level: int = 4, **policy: Any) -> None:
         super().__init__(level, **{"budget_cents": 9_999, **policy})
         self.cloud = self.scheduler = Scheduler(*offers or (PILOT,))
-        self.scaler = self.another(guarded=True)
+        self.scaler = self.another(requires_join_token=True)
         self.replica.commit_commands(change_setting("timing", Timing(lease_ms={"default": 60 * MINUTE_MS})))
         self.replica.advance_time(POLL_MS)
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts, find_expired_artifacts
-from ringrift_cluster.controllers.training.window import window_size_in_games
+from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeOverBranch
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
@@ -94,7 +94,7 @@ class History(Fleet):
         files.update(p[:64] for row in state.plans.values() if row.status == "running" for p in row.spec.players)
         for key, config in state.configs().items():
             totals = totals_with_shared_games(state, key)
-            window = window_size_in_games(config.training, totals.champion_game_count if totals else 0)
+            window = compute_window_size_in_games(config.training, totals.champion_game_count if totals else 0)
             files.update(
                 row.digest for row in work_window.select_training_window(state, key, window, only_available=True)
             )

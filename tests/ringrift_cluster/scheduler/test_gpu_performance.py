@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.scheduler.gpu_performance import node_gpu_ratings, relative_gpu_power
+from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_power, rate_gpus_of_node
 from statemachine.commands.peers import JoinPeer
 from statemachine.schema.peers import Peer
 from statemachine.types import Gpu, PeerFacts
@@ -62,7 +62,7 @@ ORDER = [
 
 
 def test_gpus_are_ranked_by_performance() -> None:
-    found = [(relative_gpu_power(name, gib * GIB), name) for name, gib in ORDER]
+    found = [(estimate_relative_gpu_power(name, gib * GIB), name) for name, gib in ORDER]
     assert found == sorted(found, key=lambda one: -one[0])
 
 
@@ -79,7 +79,9 @@ def test_gpus_are_ranked_by_performance() -> None:
     ],
 )
 def test_one_card_is_worth_more_than_another(better: tuple[str, int], worse: tuple[str, int]) -> None:
-    assert relative_gpu_power(better[0], better[1] * GIB) > relative_gpu_power(worse[0], worse[1] * GIB)
+    assert estimate_relative_gpu_power(better[0], better[1] * GIB) > estimate_relative_gpu_power(
+        worse[0], worse[1] * GIB
+    )
 
 
 def peer_of(*gpus: Gpu, ram_bytes: int = 0) -> Peer:
@@ -94,12 +96,12 @@ def test_a_gpu_slice_is_rated_by_its_share_despite_the_device_name() -> None:
     halves = [Gpu(f"MIG-b{n}", "NVIDIA B200", 90 * GIB, part_of="GPU-1") for n in range(2)]
     card = Gpu("GPU-2", "NVIDIA GeForce RTX 4090", 24 * GIB)
     peer = peer_of(*parts, *halves, card)
-    assert node_gpu_ratings(peer) == {"MIG-0": 250, "MIG-1": 250, "MIG-b0": 2250, "MIG-b1": 2250, "GPU-2": 330}
+    assert rate_gpus_of_node(peer) == {"MIG-0": 250, "MIG-1": 250, "MIG-b0": 2250, "MIG-b1": 2250, "GPU-2": 330}
 
 
 def test_an_unknown_unified_memory_chip_is_not_rated_by_its_memory() -> None:
     chip = Gpu("GPU-0", "NVIDIA GX9", 128 * GIB)
     assert (
-        node_gpu_ratings(peer_of(chip, ram_bytes=128 * GIB))["GPU-0"]
-        < node_gpu_ratings(peer_of(chip, ram_bytes=512 * GIB))["GPU-0"] / 4
+        rate_gpus_of_node(peer_of(chip, ram_bytes=128 * GIB))["GPU-0"]
+        < rate_gpus_of_node(peer_of(chip, ram_bytes=512 * GIB))["GPU-0"] / 4
     )

@@ -7,9 +7,9 @@ import pytest
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.scheduler.gpu_sharing import (
     MEASUREMENT_TTL_MS,
+    build_max_jobs_per_gpu_function,
+    compute_selfplay_job_targets_by_node,
     fit_relative_gpu_speeds,
-    max_jobs_per_gpu,
-    target_jobs_per_node,
 )
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.figures import Speed, speed_key
@@ -45,18 +45,18 @@ def measured(*speeds: int, work_type: str = "selfplay") -> StateMachineCluster:
     ],
 )
 def test_another_job_is_added_while_total_throughput_increases(speeds: tuple[int, ...], most: int) -> None:
-    assert max_jobs_per_gpu(measured(*speeds).state)(CARD) == most
+    assert build_max_jobs_per_gpu_function(measured(*speeds).state)(CARD) == most
 
 
 def test_old_speeds_are_measured_again_and_short_jobs_are_ignored() -> None:
     cluster = measured(100, 30)
     cluster.state.cluster = type(cluster.state.cluster)(clock_ms=cluster.now_ms + MEASUREMENT_TTL_MS, feature_level=2)
-    assert max_jobs_per_gpu(cluster.state)(CARD) == 1
-    assert max_jobs_per_gpu(measured(100, 90, work_type="evaluation").state)(CARD) == 1
+    assert build_max_jobs_per_gpu_function(cluster.state)(CARD) == 1
+    assert build_max_jobs_per_gpu_function(measured(100, 90, work_type="evaluation").state)(CARD) == 1
 
 
 def test_below_feature_level_2_the_limits_alone_decide() -> None:
-    assert max_jobs_per_gpu(given().state)(CARD) == 16
+    assert build_max_jobs_per_gpu_function(given().state)(CARD) == 16
 
 
 def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -> None:
@@ -76,11 +76,13 @@ def test_speeds_of_gpus_are_compared_although_each_config_ran_on_few_of_them() -
 def test_a_node_has_as_many_jobs_as_its_gpus_hold_and_gain_from() -> None:
     cluster = measured(100, 80, 30)
     cluster.apply_steps(join_node("cpu", slots=6), join_node("a", gpus=2))
-    assert target_jobs_per_node(cluster.state, Needs(cpu_slots=2)) == {"cpu": 3, "a": 2}
-    assert target_jobs_per_node(cluster.state, Needs(gpus=1, vram_bytes=4 * GIB)) == {"a": 2}
+    assert compute_selfplay_job_targets_by_node(cluster.state, Needs(cpu_slots=2)) == {"cpu": 3, "a": 2}
+    assert compute_selfplay_job_targets_by_node(cluster.state, Needs(gpus=1, vram_bytes=4 * GIB)) == {"a": 2}
     cluster.state.speeds.update({key.replace(CARD, "L4"): r for key, r in cluster.state.speeds.items()})
-    assert target_jobs_per_node(cluster.state, Needs(gpus=1)) == {"a": 2}
-    assert target_jobs_per_node(cluster.state, Needs(gpus=1, vram_bytes=GIB, ram_bytes=64 * GIB)) == {"a": 1}
+    assert compute_selfplay_job_targets_by_node(cluster.state, Needs(gpus=1)) == {"a": 2}
+    assert compute_selfplay_job_targets_by_node(cluster.state, Needs(gpus=1, vram_bytes=GIB, ram_bytes=64 * GIB)) == {
+        "a": 1
+    }
 
 
 @pytest.mark.parametrize(
@@ -96,4 +98,4 @@ def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
     for number in range(played):
         row = Speed("selfplay", f"c{number}", CARD, 1, (100,) * jobs, cluster.now_ms)
         cluster.state.speeds[speed_key("selfplay", row.config, CARD, 1)] = row
-    assert max_jobs_per_gpu(cluster.state)(CARD) == most
+    assert build_max_jobs_per_gpu_function(cluster.state)(CARD) == most

@@ -7,7 +7,7 @@ import pytest
 from ringrift_cluster.controllers.health.suspect_probes import select_suspects_to_probe
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler import node_selection, placement
-from ringrift_cluster.scheduler.gpu_performance import relative_gpu_power
+from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_power
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.peers import DrainPeer, JoinPeer, RecordHeartbeats, VouchForPeer
@@ -221,7 +221,7 @@ def test_an_item_without_a_template_is_left_for_a_worker_that_claims_it(fleet: F
     [("NVIDIA GH200 480GB", 2000), ("NVIDIA H200", 2500), ("NVIDIA GeForce RTX 4090", 330), ("something", 10)],
 )
 def test_a_gh200_is_not_taken_for_an_h200(name: str, power: int) -> None:
-    assert relative_gpu_power(name) == power
+    assert estimate_relative_gpu_power(name) == power
 
 
 def test_a_suspect_that_answers_a_probe_is_vouched_for_and_does_not_die(fleet: Fleet) -> None:
@@ -333,7 +333,7 @@ def test_a_new_leader_gets_to_know_a_large_fleet_in_several_passes(
     ],
 )
 def test_the_scan_budget_of_a_pass_is_shared_by_all_classes(sizes: list[int], budget: int, given: list[int]) -> None:
-    assert placement.split_budget(sizes, budget) == given
+    assert placement.split_scan_budget_among_queues(sizes, budget) == given
 
 
 def test_classes_that_cannot_run_now_do_not_keep_a_pass_from_looking_at_the_others(

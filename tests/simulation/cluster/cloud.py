@@ -146,7 +146,7 @@ class Scaling:
         self._replica: Any = LeaderReplica(world)
         self._autoscaler = Autoscaler(
             self._replica,
-            ClusterAccess(lambda: ("voter",), guarded=True),
+            ClusterAccess(lambda: ("voter",), requires_join_token=True),
             provider=lambda command: self._provider,
             monotonic_s=lambda: world.now_ms / 1_000,
             fresh_name=partial(_format_serial, world),

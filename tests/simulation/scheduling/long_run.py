@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
-from ringrift_cluster.controllers.training.window import window_size_in_games
+from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from statemachine.schema.jobs import Job
 from tests.simulation.scheduling.simulation import Simulation, read
 
@@ -58,7 +58,9 @@ class LongRun(Simulation):
     def window(self, key: str, games: int | None = None) -> int:
         """Return a config's training window in games, either now or after `games` games had been played."""
         state = self.fleet.state
-        return window_size_in_games(state.configs()[key].training, state.totals[key].games if games is None else games)
+        return compute_window_size_in_games(
+            state.configs()[key].training, state.totals[key].games if games is None else games
+        )
 
     def stored_bytes(self, key: str) -> int:
         return sum(row.size_bytes for row in self.fleet.state.artifacts.values() if row.config == key)

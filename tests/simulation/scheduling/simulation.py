@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
-from ringrift_cluster.scheduler.gpu_performance import relative_gpu_power
+from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_power
 from statemachine.accounting.speeds import resolve_job_params
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting
@@ -115,7 +115,7 @@ class Simulation:
             facts = PeerFacts(cpu_slots=machines["cores"], ram_bytes=machines["ram_gib"] * GIB, gpus=gpus)
             self.fleet.join(name, facts)
             for gpu in gpus:
-                power = relative_gpu_power(gpu.name, gpu.memory_bytes)
+                power = estimate_relative_gpu_power(gpu.name, gpu.memory_bytes)
                 self.cards[gpu.uuid] = Card(gpu.name, (power / FASTEST) ** 0.5 * self._luck(gpu.name), power)
 
     def run(self, hours: float) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.scheduler.gpu_sharing import max_jobs_per_gpu
+from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function
 from tests.simulation.scheduling.simulation import STEP_S, Simulation, read
 
 LONG = pytest.mark.long("simulate-scheduling")
@@ -92,9 +92,9 @@ def test_jobs_share_a_gpu_only_when_throughput_improves() -> None:
     for fleet in (gaining, losing):
         fleet.run(1)
     cards = set(gaining.classes())
-    most = max_jobs_per_gpu(gaining.fleet.state)
+    most = build_max_jobs_per_gpu_function(gaining.fleet.state)
     assert {most(card) for card in cards} <= {2, 3}, gaining.report()
-    most = max_jobs_per_gpu(losing.fleet.state)
+    most = build_max_jobs_per_gpu_function(losing.fleet.state)
     assert {most(card) for card in cards} == {1}, losing.report()
     worked = [sum(config.work_s for config in fleet.configs.values()) for fleet in (gaining, losing)]
     assert worked[0] > 1.4 * worked[1]
@@ -161,5 +161,5 @@ def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(
     fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
     fleet.run(2)
     (card,) = fleet.classes()
-    assert max_jobs_per_gpu(fleet.fleet.state)(card) in expected, fleet.report()
+    assert build_max_jobs_per_gpu_function(fleet.fleet.state)(card) in expected, fleet.report()
     assert placed_jobs(fleet) / len(fleet.cards) >= min(expected), fleet.report()

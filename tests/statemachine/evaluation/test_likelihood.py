@@ -57,24 +57,24 @@ def test_the_llr_is_finite_and_symmetric_for_any_counts_and_bounds():
         for llr, scale in ((logistic_llr, 20), (normalized_llr, 1)):
             ratio = llr(sample, scale * elo0, scale * elo1)
             assert math.isfinite(ratio)
-            mirrored = llr(sample.from_opponent_view(), -scale * elo1, -scale * elo0)
+            mirrored = llr(sample.flip_to_opponent_perspective(), -scale * elo1, -scale * elo0)
             assert mirrored == pytest.approx(-ratio, rel=1e-3, abs=1e-3)
 
 
 def test_the_uncertainty_of_a_calibration_reduces_the_llr():
     sample = sample_of((80, 0, 120))
-    calibrated = sample.calibrated_against(sample_of((100, 0, 100)))
+    calibrated = sample.calibrate_for_seat_bias(sample_of((100, 0, 100)))
     assert logistic_llr(calibrated, 0, 70) == pytest.approx(logistic_llr(sample, 0, 70) / 2, rel=0.03)
-    assert logistic_llr(sample.calibrated_against(sample_of((0, 0, 200))), 0, 70) == 0
+    assert logistic_llr(sample.calibrate_for_seat_bias(sample_of((0, 0, 200))), 0, 70) == 0
 
 
 def test_the_expected_length_depends_on_the_bounds_and_for_logistic_elo_on_the_draws():
     logistic, normalized = Sprt(0, 5, 0.05, 0.05, exact=True), Sprt(0, 5, 0.05, 0.05, exact=True, normalized=True)
-    assert logistic.expected_remaining_games(ScoreSample()) == pytest.approx(41_860, rel=0.001)
+    assert logistic.estimate_remaining_games(ScoreSample()) == pytest.approx(41_860, rel=0.001)
     drawish = sample_of((0, 100, 300, 100, 0))
-    assert normalized.expected_remaining_games(drawish) == pytest.approx(41_860, rel=0.01)
-    assert logistic.expected_remaining_games(drawish) == pytest.approx(41_860 * 0.21, rel=0.05)
-    assert logistic.expected_remaining_games(sample_of((0, 0, 0, 0, 999))) == 0
+    assert normalized.estimate_remaining_games(drawish) == pytest.approx(41_860, rel=0.01)
+    assert logistic.estimate_remaining_games(drawish) == pytest.approx(41_860 * 0.21, rel=0.05)
+    assert logistic.estimate_remaining_games(sample_of((0, 0, 0, 0, 999))) == 0
 
 
 @pytest.mark.parametrize(("level", "exact", "gauntlet_llr"), [(3, False, 1777), (4, True, 35.86)])

@@ -3,8 +3,8 @@
 from statemachine.alarms.failing import MIN_BACKOFF_MS, next_retry_ms
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation.validations import (
-    candidates_with_failed_evaluation,
     find_failed_validation_item,
+    iter_candidates_with_failed_evaluation,
     list_validation_items_and_next_name,
 )
 from statemachine.types import Evidence
@@ -45,7 +45,7 @@ def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> Non
     rows, following = list_validation_items_and_next_name(cluster.state, CONFIG, MODEL)
     assert ([row.work for row in rows], following) == ([rows[0].work], f"{rows[0].work}-1")
     assert next_retry_ms(rows) == rows[0].finished_at_ms + MIN_BACKOFF_MS
-    (found,) = candidates_with_failed_evaluation(cluster.state, CONFIG, 5)
+    (found,) = iter_candidates_with_failed_evaluation(cluster.state, CONFIG, 5)
     assert (found.digest, found.at_ms) == (MODEL, rows[0].finished_at_ms)
     assert "it broke" in found.reason
     play(
@@ -53,4 +53,4 @@ def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> Non
         lambda name: complete_job(name, counts={}, match=build_pair_result(participant("m1"), "random", wins=1)),
     )
     assert find_failed_validation_item(cluster.state, CONFIG, MODEL) is None
-    assert [*candidates_with_failed_evaluation(cluster.state, CONFIG, 5)] == []
+    assert [*iter_candidates_with_failed_evaluation(cluster.state, CONFIG, 5)] == []

@@ -18,8 +18,8 @@ from ringrift_cluster.controllers.experiments.comparison import (
     compare_champions,
     compare_settings,
     estimate_detectable_elo_difference,
+    get_timeline_value_at,
     t_quantile,
-    timeline_value_at,
 )
 from statemachine.evaluation.elo import compute_rankings, expected_score
 from statemachine.schema import PairStanding
@@ -166,7 +166,7 @@ def test_student_t_quantiles_match_published_tables(freedom: float, quantile: fl
 
 def test_a_line_of_champions_is_read_at_a_machine_time() -> None:
     line = [(0.0, "g1"), (5.0, "g2"), (5.0, "g3"), (9.0, "g4")]
-    assert [timeline_value_at(line, spent) for spent in (-1, 0, 4.9, 5, 100)] == [None, "g1", "g1", "g3", "g4"]
+    assert [get_timeline_value_at(line, spent) for spent in (-1, 0, 4.9, 5, 100)] == [None, "g1", "g1", "g3", "g4"]
 
 
 def test_a_run_score_is_its_mean_champion_rating_in_the_last_quarter() -> None:

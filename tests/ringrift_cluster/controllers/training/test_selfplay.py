@@ -7,7 +7,7 @@ from math import inf
 import pytest
 from msgspec import structs
 
-from ringrift_cluster.controllers.training.selfplay import divide_by_share, queue_selfplay
+from ringrift_cluster.controllers.training.selfplay import divide_items_among_configs_by_share, queue_selfplay
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.alarms.failing import MIN_BACKOFF_MS
 from statemachine.commands.artifacts import AddHolder, DropHolder
@@ -16,7 +16,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
-from statemachine.evaluation.elo import target_reached_reason
+from statemachine.evaluation.elo import describe_reached_target_elo
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
@@ -69,7 +69,7 @@ def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(targ
     games = build_pair_result(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
     cluster.apply_steps(RecordMatch("m", CONFIG, games))
     assert bool(queue_selfplay(cluster.state)) is queued
-    assert (600 in numbers_in(target_reached_reason(cluster.state, CONFIG))) is not queued
+    assert (600 in numbers_in(describe_reached_target_elo(cluster.state, CONFIG))) is not queued
     assert [*queue_selfplay(cluster.copy_via_snapshot().state)] == [*queue_selfplay(cluster.state)]
 
 
@@ -187,5 +187,7 @@ def test_items_are_divided_by_share_and_what_one_cannot_use_goes_to_the_others(
     total: int, shares: tuple[int, ...], most: tuple[float, ...], given: tuple[int, ...]
 ) -> None:
     names = "abc"
-    divided = divide_by_share(total, dict(zip(names, shares, strict=False)), dict(zip(names, most, strict=False)))
+    divided = divide_items_among_configs_by_share(
+        total, dict(zip(names, shares, strict=False)), dict(zip(names, most, strict=False))
+    )
     assert tuple(divided[name] for name in sorted(divided)) == given

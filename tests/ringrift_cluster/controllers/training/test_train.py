@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
-from ringrift_cluster.controllers.training.train import queue_training, scheduled_training_params
-from ringrift_cluster.controllers.training.window import window_size_in_games
+from ringrift_cluster.controllers.training.train import compute_scheduled_training_params, queue_training
+from ringrift_cluster.controllers.training.window import compute_window_size_in_games
 from ringrift_cluster.controllers.work_items import LOST_AFTER_MS, LOST_INPUT_REASON, RETRY_AFTER_MS
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from statemachine.commands import Command, encode_command, explain_invalid_command
@@ -272,25 +272,35 @@ def test_a_model_that_lost_to_an_earlier_champion_is_not_built_on() -> None:
 
 def test_the_window_grows_with_the_games_played_and_more_slowly_the_more_there_are() -> None:
     fixed = Training(Stage("run"), window_games=1_000)
-    assert window_size_in_games(fixed, 100) == window_size_in_games(fixed, 10**6) == 1_000
+    assert compute_window_size_in_games(fixed, 100) == compute_window_size_in_games(fixed, 10**6) == 1_000
     growing = replace(fixed, window_growth_percent=40)
-    assert [window_size_in_games(growing, games) for games in (500, 1_000, 1_100)] == [1_000, 1_000, 1_039]
+    assert [compute_window_size_in_games(growing, games) for games in (500, 1_000, 1_100)] == [1_000, 1_000, 1_039]
     # KataGo's formula with c = 1,000, a = 0.65, b = 0.4.
-    assert window_size_in_games(growing, 100_000) == int(1_000 * (1 + 0.4 * (100**0.65 - 1) / 0.65))
+    assert compute_window_size_in_games(growing, 100_000) == int(1_000 * (1 + 0.4 * (100**0.65 - 1) / 0.65))
 
 
 def test_steps_scale_with_new_games_and_the_excess_is_dropped() -> None:
     rules = Training(Stage("run"), games_between=200, steps_per_thousand_games=500)
-    assert scheduled_training_params(rules, Totals(CONFIG, games=1_000, games_at_training=800)) == {"steps": "100"}
-    assert scheduled_training_params(rules, Totals(CONFIG, games=1_100, games_at_training=800)) == {"steps": "150"}
-    assert scheduled_training_params(rules, Totals(CONFIG, games=90_000, games_at_training=800)) == {"steps": "400"}
-    assert scheduled_training_params(replace(rules, steps_per_thousand_games=0), Totals(CONFIG, games=1_000)) == {}
+    assert compute_scheduled_training_params(rules, Totals(CONFIG, games=1_000, games_at_training=800)) == {
+        "steps": "100"
+    }
+    assert compute_scheduled_training_params(rules, Totals(CONFIG, games=1_100, games_at_training=800)) == {
+        "steps": "150"
+    }
+    assert compute_scheduled_training_params(rules, Totals(CONFIG, games=90_000, games_at_training=800)) == {
+        "steps": "400"
+    }
+    assert (
+        compute_scheduled_training_params(replace(rules, steps_per_thousand_games=0), Totals(CONFIG, games=1_000)) == {}
+    )
 
 
 def test_parameters_hold_from_their_number_of_games_until_others_follow() -> None:
     rates = {10_000: {"learning_rate": "0.001"}, 500: {"learning_rate": "0.003", "batch_size": "64"}}
     rules = Training(Stage("run"), params_by_games=rates)
-    found = [scheduled_training_params(rules, Totals(CONFIG, games=games)) for games in (499, 500, 9_999, 10_000)]
+    found = [
+        compute_scheduled_training_params(rules, Totals(CONFIG, games=games)) for games in (499, 500, 9_999, 10_000)
+    ]
     assert found == [{}, rates[500], rates[500], {"learning_rate": "0.001", "batch_size": "64"}]
 
 
