@@ -29,16 +29,16 @@ from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.results import machine as hardware
-from tests.support.large_states import HARNESS, Size, aged, names
+from tests.support.large_states import HARNESS, ClusterSize, build_aged_state, list_config_keys
 
 PASSES = 5
 
 
 def aged_state(models: int = 6_000, files: int = 30_000) -> StateMachine:
     """Build the state, with a `target_elo` that the champion has not reached."""
-    size = Size(nodes=2, gpus=4, configs=1, models=models, matches=12 * models, waiting=20, files=files)
-    machine = aged(size)
-    (key,) = names(size)
+    size = ClusterSize(nodes=2, gpus=4, configs=1, models=models, matches=12 * models, waiting=20, files=files)
+    machine = build_aged_state(size)
+    (key,) = list_config_keys(size)
     config = replace(machine.state.configs()[key], target_elo=4_000)
     _apply(machine, ChangeSetting(f"config/{key}", settings_codec.encode(config)))
     return machine

@@ -86,7 +86,7 @@ def take_stalls(results: Results, cluster: TestCluster) -> None:
         "ringrift_raft_stall_max_seconds": "stall.consensus_ms",
         "ringrift_http_loop_stall_max_seconds": "stall.http_ms",
     }
-    for node in cluster.living():
+    for node in cluster.list_running_nodes():
         for line in httpx.get(f"{node.url}/metrics", timeout=30.0).text.splitlines():
             name, _, value = line.partition(" ")
             if name in names:
@@ -96,7 +96,9 @@ def take_stalls(results: Results, cluster: TestCluster) -> None:
 def cpu_s(cluster: TestCluster) -> dict[str, float]:
     """Return the CPU seconds used by each voter process."""
     return {
-        node.name: sum(psutil.Process(node.process.pid).cpu_times()[:2]) for node in cluster.living() if node.process
+        node.name: sum(psutil.Process(node.process.pid).cpu_times()[:2])
+        for node in cluster.list_running_nodes()
+        if node.process
     }
 
 

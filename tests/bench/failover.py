@@ -39,11 +39,11 @@ def _told(results: Results, name: str, times: list[float]) -> None:
 
 def _ours(cluster: TestCluster, number: signal.Signals) -> float:
     """Run one trial: signal the leader, wait for a successful write, and restore the cluster."""
-    for node in cluster.living():
+    for node in cluster.list_running_nodes():
         wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
     leader = cluster.leader()
     wait_until(lambda: len(leader.get("/raft/state")["voters_heard"]) == 3, "all voters to be heard")
-    ports = [n.port for n in cluster.living() if n is not leader]
+    ports = [n.port for n in cluster.list_running_nodes() if n is not leader]
     assert leader.process is not None
     leader.process.send_signal(number)
     took = asyncio.run(first_success(ports, add_request))

@@ -219,7 +219,7 @@ class Meter:
 
 
 def voters_of(cluster: TestCluster) -> dict[str, int]:
-    return {n.name: n.process.pid for n in cluster.living() if n.process}
+    return {n.name: n.process.pid for n in cluster.list_running_nodes() if n.process}
 
 
 def cpu_percent(cluster: TestCluster, seconds: float) -> dict[str, float]:
@@ -238,11 +238,11 @@ def run(results: Results, seconds: float = 10.0, followers: int = FOLLOWERS) -> 
         leader = cluster.leader()
         alone = asyncio.run(offer(leader.port, seconds, PER_S))
         results.record("feed.alone_add_p99_ms", p99_ms(alone))
-        (chain,) = cluster.same_digest().items()
+        (chain,) = cluster.wait_for_same_digest().items()
         cluster_id = httpx.get(f"{leader.url}/raft/state").json()["cluster_id"]
         context = multiprocessing.get_context("spawn")
         ours, theirs = context.Pipe()
-        ports = [node.port for node in cluster.living()]
+        ports = [node.port for node in cluster.list_running_nodes()]
         arguments = (ports, followers, cluster_id, chain[0], bytes.fromhex(chain[1]), theirs)
         process = context.Process(target=follow, args=arguments, daemon=True)
         process.start()

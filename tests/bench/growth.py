@@ -36,7 +36,7 @@ from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.api_requests import NoHeartbeats
 from tests.bench.results import machine
-from tests.support.large_states import Size, grown, names
+from tests.support.large_states import ClusterSize, build_large_state, list_config_keys
 from tests.support.memory_replica import MemoryReplica
 
 T = TypeVar("T")
@@ -94,10 +94,10 @@ class Measured(MemoryReplica):
 class Bench:
     """A cluster state on which costs are measured."""
 
-    def __init__(self, size: Size, folder: Path) -> None:
+    def __init__(self, size: ClusterSize, folder: Path) -> None:
         self.replica = Measured()
-        self.replica.machine = grown(size)
-        self.key = names(size)[0]
+        self.replica.machine = build_large_state(size)
+        self.key = list_config_keys(size)[0]
         self.number = 0
         self.services = Services(
             replica=self.replica,
@@ -146,7 +146,7 @@ class Bench:
         return Cost(times[0], statistics.median(times[1:]), max(held))
 
 
-async def costs(size: Size, only: str) -> dict[str, Cost]:
+async def costs(size: ClusterSize, only: str) -> dict[str, Cost]:
     """Measure all costs at one cluster size."""
     with TemporaryDirectory() as folder:
         bench = Bench(size, Path(folder))
@@ -168,8 +168,8 @@ def main() -> None:
     parser.add_argument("--only", default="", help="measure what has this in its name")
     options = parser.parse_args()
     print(machine())
-    small = asyncio.run(costs(Size(), options.only))
-    large = asyncio.run(costs(Size().times(options.factor), options.only))
+    small = asyncio.run(costs(ClusterSize(), options.only))
+    large = asyncio.run(costs(ClusterSize().times(options.factor), options.only))
     print(f"| ms of CPU time | N | {options.factor} N | factor | first at {options.factor} N | held |")
     print("|---|---|---|---|---|---|")
     for name, one in small.items():

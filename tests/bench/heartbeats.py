@@ -63,7 +63,7 @@ def run(results: Results, seconds: float = 15.0, peers: int = PEERS) -> None:
                     for n in range(start, min(start + 250, peers))
                 )
             )
-        ports = [node.port for node in cluster.living()]
+        ports = [node.port for node in cluster.list_running_nodes()]
         outcome: list[tuple[int, int]] = []
         load = threading.Thread(target=lambda: outcome.append(asyncio.run(beat(ports, seconds, peers))))
         load.start()

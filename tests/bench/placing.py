@@ -34,7 +34,7 @@ from tests.bench.million import metrics
 from tests.bench.results import machine
 from tests.simulation.raft.loop import Clock, VirtualLoop
 from tests.simulation.raft.world import World
-from tests.support.large_states import CARDS, GIB, Size, grown
+from tests.support.large_states import CARDS, GIB, ClusterSize, build_large_state
 from tests.support.memory_replica import MemoryReplica
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.waiting import wait_until
@@ -144,8 +144,8 @@ def by_virtual_time(nodes: int, waiting: int) -> None:
     world = World(1)
     loop = VirtualLoop(world, Clock(world, 1.0, 0.0))
     replica = Timed(world)
-    size = replace(Size(waiting=waiting), busy=1.0)
-    replica.machine = grown(size)
+    size = replace(ClusterSize(waiting=waiting), busy=1.0)
+    replica.machine = build_large_state(size)
     gc.collect()
     gc.freeze()
     state = replica.machine.state

@@ -71,11 +71,11 @@ def test_rolling_upgrade_enables_features_only_when_all_nodes_support_them(mixed
 
     def goes_on() -> None:
         nonlocal written
-        for node in mixed.living():
+        for node in mixed.list_running_nodes():
             written += 1
             answer = node.post("/work/add", {"work_id": f"w{written}", "work_type": "upgrade"})
             assert answer.is_success, answer.text
-        mixed.same_digest()
+        mixed.wait_for_same_digest()
 
     order = [name for name in ("v1", "f1", "v3", "v2") if name in mixed.nodes]
     old = mixed.nodes[order[-1]]
@@ -111,4 +111,4 @@ def test_rolling_upgrade_enables_features_only_when_all_nodes_support_them(mixed
     assert noted(mixed.nodes["f1"], "new").is_success
     assert mixed.nodes["v1"].get("/settings/controller/placement")["value"]["note"] == "new"
     goes_on()
-    assert {node.get("/status")["feature_level"] for node in mixed.living()} == {LEVEL}
+    assert {node.get("/status")["feature_level"] for node in mixed.list_running_nodes()} == {LEVEL}

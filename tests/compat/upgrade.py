@@ -81,7 +81,7 @@ class Upgrade:
         self.install(node, old=old)
         node.start()
         wait_until(lambda: node.get("/status")["ready"], f"{node.name} to be ready", 90.0)
-        self.cluster.same_digest()
+        self.cluster.wait_for_same_digest()
         done = self.completed()
         wait_until(lambda: self.completed() > done, "items to be completed", 60.0)
         name, end = f"{node.name}, the leader," if leads else node.name, "killed" if kill else "stopped"
@@ -128,7 +128,7 @@ class Upgrade:
 
     def run(self) -> list[str]:
         cluster = self.cluster
-        cluster.lay_out()
+        cluster.configure_nodes()
         for node in cluster.nodes.values():
             self.install(node, old=True)
             node.start()
@@ -148,7 +148,7 @@ class Upgrade:
                 body = {"level": self.level() + 1}
                 # A node reports its supported feature level in its next heartbeat.
                 wait_until(lambda body=body: cluster.leader().post("/admin/feature-level", body).is_success, str(body))
-                cluster.same_digest()
+                cluster.wait_for_same_digest()
                 self.tell(f"feature level {self.level()}")
             done = self.completed()
             wait_until(lambda: self.completed() > done + IN_FLIGHT, "items to be completed", 60.0)
@@ -176,7 +176,7 @@ class Upgrade:
     def verdict(self) -> list[str]:
         leader = self.cluster.leader()
         wait_until(lambda: not unfinished(leader.get("/status")["work_queue"]["by_status"]), "all items to end", 120.0)
-        self.cluster.same_digest()
+        self.cluster.wait_for_same_digest()
         found = lives(self.marks.read_text().splitlines())
         started = [life.work for life in found]
         twice = sorted({work for work in started if started.count(work) > 1})

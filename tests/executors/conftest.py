@@ -38,7 +38,7 @@ def holder() -> Iterator[Callable[..., Holder]]:
 
 @pytest.fixture(scope="session")
 def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return nvml.compiled(tmp_path_factory.mktemp("nvml"))
+    return nvml.compile_fake_library(tmp_path_factory.mktemp("nvml"))
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import pytest
 COMPILER = shutil.which("cc")
 
 
-def compiled(folder: Path) -> Path:
+def compile_fake_library(folder: Path) -> Path:
     """Compile the library into a folder; returns its path."""
     if COMPILER is None:
         pytest.skip("the stand-in for the driver needs a C compiler")

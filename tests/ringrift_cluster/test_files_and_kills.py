@@ -11,7 +11,14 @@ import pytest
 
 from executors.storage.store import BlobStore
 from statemachine.state import State
-from tests.support.storage_crashes import DATA, DIGEST, STEPS, KeptMachine, perform, whole
+from tests.support.storage_crashes import (
+    DATA,
+    DIGEST,
+    STEPS,
+    PersistentStateMachine,
+    hash_stored_files,
+    run_storage_step,
+)
 
 ROOT = Path(__file__).resolve().parents[2]
 #: The minimum number of kill points in a step.
@@ -21,12 +28,12 @@ STRIDES = {"fetch": 4, "copy": 5, "send": 5, "scrub": 5}
 
 
 def state_of(root: Path) -> State:
-    return KeptMachine(root / "log", lambda: None).state
+    return PersistentStateMachine(root / "log", lambda: None).state
 
 
 def check(step: str, root: Path, *, ended: bool) -> None:
     """Check the invariants that hold after a kill, and after a later process has completed the step."""
-    stores = {name: whole(BlobStore(root / name)) for name in "abs"}
+    stores = {name: hash_stored_files(BlobStore(root / name)) for name in "abs"}
     bad = {name for name, files in stores.items() if any(actual != digest for digest, actual in files.items())}
     # The copy that was corrupted before the step is expected to remain until the step detects it.
     assert bad <= ({"b"} if step == "scrub" and not ended else set()), "a file has its name and other bytes"
@@ -63,5 +70,5 @@ def test_kill_leaves_no_partial_file_and_a_restart_completes_the_step(
     for number in kills[step]:
         root = folder / step / str(number)
         check(step, root, ended=False)
-        perform(step, root)
+        run_storage_step(step, root)
         check(step, root, ended=True)

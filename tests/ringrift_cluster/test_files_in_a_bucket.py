@@ -17,7 +17,7 @@ from executors.storage.bucket_contents import BucketContents
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHolder
 from statemachine.replica import caller_authorization
 from tests.support import s3
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 from tests.support.storage_nodes import (
     StaleCluster,
     StorageNode,
@@ -210,7 +210,7 @@ def test_object_missing_from_the_bucket_is_reported(run: Callable[..., None]) ->
         made.set_artifact_rules('{"copies": {"default": 0, "model": 0}, "store_audit_ms": 3600000}')
         made.cluster.apply_commands(AddHolder(digest, store.name))
         gone(gate)
-        with pytest.raises(object_store.BlobError, match=naming(store.name)):
+        with pytest.raises(object_store.BlobError, match=build_mention_pattern(store.name)):
             await gate.transfers.fetch_once(digest, 1, (), made.store_nodes(digest))
         async with run_storage_maintenance(gate):
             await wait_until_async(lambda: made.artifact_row(digest).holders == ())

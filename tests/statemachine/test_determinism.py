@@ -23,8 +23,8 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support import histories, pipelines
-from tests.support.histories import digests, history, load, replay
-from tests.support.shapes import recorded, shapes
+from tests.support.histories import digests, generate_history, load_log, replay_log
+from tests.support.shapes import read_recorded_shapes, shapes
 
 ROOT = Path(__file__).parents[2]
 GOLDEN = sorted((ROOT / "tests" / "compat" / "golden").glob("feature-level-*"))
@@ -86,7 +86,7 @@ def runs() -> list[Run]:
     """Take one seed after another until all goals are reached, because a new command changes every seed's history."""
     runs: list[Run] = []
     while unreached(runs) and len(runs) < MAX_HISTORIES:
-        runs.append(checked_run(history(seed=len(runs), entries=ENTRIES)))
+        runs.append(checked_run(generate_history(seed=len(runs), entries=ENTRIES)))
     return runs
 
 
@@ -120,14 +120,14 @@ def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapsho
     ],
 )
 def test_the_place_of_the_snapshot_does_not_matter(runs, at):
-    assert digests(replay(runs[0].log, detour_at=at)) == runs[0].digests
+    assert digests(replay_log(runs[0].log, detour_at=at)) == runs[0].digests
 
 
 @pytest.mark.parametrize("folder", GOLDEN, ids=lambda p: p.name)
 def test_a_log_that_was_written_once_replays_to_the_same_state_for_ever(folder: Path):
     """When this fails, the transitions of a released feature level have changed, and replicas would diverge."""
     expected = json.loads((folder / "digests.json").read_text())
-    assert digests(replay(load(folder / "log.msgpack"))) == expected
+    assert digests(replay_log(load_log(folder / "log.msgpack"))) == expected
 
 
 def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
@@ -146,7 +146,7 @@ def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
 )
 def test_a_golden_log_is_written_at_its_level_and_replays(level, tmp_path):
     histories.write_golden(level, tmp_path / "log")
-    replayed = replay(load(tmp_path / "log" / "log.msgpack"))
+    replayed = replay_log(load_log(tmp_path / "log" / "log.msgpack"))
     assert replayed.state.cluster.feature_level == level
     assert digests(replayed) == json.loads((tmp_path / "log" / "digests.json").read_text())
-    assert recorded(tmp_path / "log") == shapes(level)
+    assert read_recorded_shapes(tmp_path / "log") == shapes(level)

@@ -13,7 +13,7 @@ from statemachine.errors import Code, Refused
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.state import Txn
-from tests.support.histories import history
+from tests.support.histories import generate_history
 from tests.support.snapshots import restore_from_snapshot
 from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
@@ -69,7 +69,7 @@ def test_the_removal_of_a_node_does_not_depend_on_the_order_of_its_files():
 
 @pytest.fixture(scope="module")
 def log():
-    return history(seed=3, entries=500)
+    return generate_history(seed=3, entries=500)
 
 
 @pytest.mark.many_cases

@@ -18,15 +18,15 @@ from statemachine.machine import StateMachine
 from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
 from statemachine.versioned_structs import SinceLevel, struct_type_at_level
-from tests.support.histories import history
-from tests.support.shapes import GOLDEN, Shapes, differences, recorded, shapes
+from tests.support.histories import generate_history
+from tests.support.shapes import GOLDEN, Shapes, describe_differences, read_recorded_shapes, shapes
 
 HOW = "docs/internals/architecture.md#adding-a-field-to-a-row-a-command-or-a-setting"
 
 
 def complaint(before: Shapes, now: Shapes) -> str:
     """Describe each schema change and link to the instructions for adding a field. Return "" if nothing changed."""
-    found = "\n".join(differences(before, now))
+    found = "\n".join(describe_differences(before, now))
     return (
         f"what a released feature level knows has changed; {HOW} says how a field is added:\n{found}" if found else ""
     )
@@ -35,7 +35,7 @@ def complaint(before: Shapes, now: Shapes) -> str:
 @pytest.mark.many_cases
 @pytest.mark.parametrize("folder", sorted(GOLDEN.glob("feature-level-*")), ids=lambda path: path.name)
 def test_a_field_of_a_released_command_row_or_setting_is_neither_new_nor_gone_nor_changed(folder: Path):
-    problem = complaint(recorded(folder), shapes(int(folder.name.removeprefix("feature-level-"))))
+    problem = complaint(read_recorded_shapes(folder), shapes(int(folder.name.removeprefix("feature-level-"))))
     assert not problem, problem
 
 
@@ -55,7 +55,7 @@ def test_a_later_field_of_a_row_is_not_written_while_it_is_not_set(table):
 @pytest.mark.parametrize("level", range(1, SUPPORTED_FEATURE_LEVEL + 1))
 def test_a_release_of_a_level_reads_every_row_of_that_level_whole(level):
     machine = StateMachine()
-    for entry in history(seed=5, entries=400, level=level):
+    for entry in generate_history(seed=5, entries=400, level=level):
         machine.apply(*entry)
     for table, rows in machine.state.tables.items():
         assert not rows or schema.TABLE_LEVELS.get(table, 1) <= level
@@ -133,7 +133,7 @@ def test_a_field_that_says_its_level_changes_no_earlier_one():
         mock.patch.dict(schema.TABLES, totals=LaterRow),
     ):
         assert shapes(SUPPORTED_FEATURE_LEVEL) == before
-        assert [*differences(before, shapes(newest))] == [
+        assert [*describe_differences(before, shapes(newest))] == [
             "rows totals colour is new",
             "settings retention colour is new",
         ]

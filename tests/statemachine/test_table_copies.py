@@ -16,7 +16,7 @@ from statemachine.schema import Row
 from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from tests.statemachine.invariants import check_copies
-from tests.support.histories import history
+from tests.support.histories import generate_history
 from tests.support.state_machine import StateMachineCluster, add_work, given, join_node
 
 
@@ -25,7 +25,7 @@ def _every_table_is_long(monkeypatch):
     monkeypatch.setattr(state, "LARGE_TABLE_ROWS", 1)
 
 
-LOG = history(seed=7, entries=150)
+LOG = generate_history(seed=7, entries=150)
 
 
 def listed(tables: object) -> dict[str, list[Row]]:

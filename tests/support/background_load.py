@@ -16,7 +16,7 @@ from tests.support.node_processes import NodeProcess
 from tests.support.waiting import wait_until
 
 
-class Load:
+class BackgroundLoad:
     """A client that continuously adds items, a few per work type, using the nodes' current addresses."""
 
     def __init__(self, addresses: list[str], token: str, ca: Path | None = None) -> None:
@@ -40,7 +40,7 @@ class Load:
                         break
                     self.added.append(work)
 
-    def __enter__(self) -> Load:
+    def __enter__(self) -> BackgroundLoad:
         self._thread.start()
         return self
 
@@ -48,7 +48,7 @@ class Load:
         self._enough.set()
         self._thread.join(90.0)
 
-    def goes_on(self) -> None:
+    def wait_for_progress(self) -> None:
         """Wait until more items have been added."""
         goal = len(self.added) + 5
         wait_until(lambda: len(self.added) >= goal or self.failures, "the clients to go on", 60.0)
@@ -56,7 +56,7 @@ class Load:
 
 
 @contextmanager
-def acknowledged(node: NodeProcess, prefix: str, work_type: str) -> Iterator[list[str]]:
+def submit_in_background(node: NodeProcess, prefix: str, work_type: str) -> Iterator[list[str]]:
     """Yield the growing list of items that a node has acknowledged. Rejected items are not retried."""
     taken: list[str] = []
     enough = threading.Event()

@@ -141,7 +141,7 @@ SHORT = st.Timing(
 )
 
 
-def history(seed: int, entries: int, level: int = SUPPORTED_FEATURE_LEVEL) -> Log:
+def generate_history(seed: int, entries: int, level: int = SUPPORTED_FEATURE_LEVEL) -> Log:
     """Generate a log at a feature level, with a few commands per entry. Most are valid; some are late, stale or
     invalid.
     """
@@ -607,7 +607,7 @@ def digests(machine: StateMachine) -> dict[str, str | int]:
     }
 
 
-def replay(log: Log, detour_at: int = 0) -> StateMachine:
+def replay_log(log: Log, detour_at: int = 0) -> StateMachine:
     """Apply a log, saving and restoring a snapshot at index `detour_at`."""
     machine = StateMachine()
     for index, term, entry in log:
@@ -621,14 +621,14 @@ def replay(log: Log, detour_at: int = 0) -> StateMachine:
     return machine
 
 
-def load(path: Path) -> Log:
+def load_log(path: Path) -> Log:
     return msgspec.msgpack.decode(path.read_bytes(), type=list[tuple[int, int, bytes]])
 
 
 def main(arguments: list[str]) -> None:
     verb, what, *more = arguments
     if verb == "replay":
-        print(json.dumps([digests(replay(load(Path(file)), int(what))) for file in more]))
+        print(json.dumps([digests(replay_log(load_log(Path(file)), int(what))) for file in more]))
     elif verb == "golden":
         write_golden(int(what), GOLDEN / f"feature-level-{what}")
 
@@ -636,9 +636,9 @@ def main(arguments: list[str]) -> None:
 def write_golden(level: int, folder: Path) -> None:
     """Record the digests of a log at a feature level. Once the level is released they never change."""
     folder.mkdir(parents=True)
-    log = history(seed=1, entries=400, level=level)
+    log = generate_history(seed=1, entries=400, level=level)
     (folder / "log.msgpack").write_bytes(msgspec.msgpack.encode(log))
-    (folder / "digests.json").write_text(json.dumps(digests(replay(log)), indent=2) + "\n")
+    (folder / "digests.json").write_text(json.dumps(digests(replay_log(log)), indent=2) + "\n")
     write_shapes(level, folder)
 
 

@@ -42,7 +42,7 @@ CARDS = ("NVIDIA H100 80GB HBM3", "NVIDIA A100 80GB PCIe", "NVIDIA GeForce RTX 4
 HARNESS = "policy-only"
 
 
-class Size(Struct, frozen=True):
+class ClusterSize(Struct, frozen=True):
     """The size parameters of a generated cluster state."""
 
     nodes: int = 50
@@ -56,7 +56,7 @@ class Size(Struct, frozen=True):
     #: The number of game files per config.
     files: int = 100
 
-    def times(self, factor: int) -> Size:
+    def times(self, factor: int) -> ClusterSize:
         """Scale the cluster by `factor`, keeping the size of each node and each config."""
         return replace(
             self,
@@ -68,26 +68,26 @@ class Size(Struct, frozen=True):
         )
 
 
-def grown(size: Size) -> StateMachine:
+def build_large_state(size: ClusterSize) -> StateMachine:
     """Build a state machine of the given size."""
     machine = StateMachine()
     machine.state.load(_Rows(size, _settled(size)).tables())
     return machine
 
 
-def aged(size: Size) -> StateMachine:
+def build_aged_state(size: ClusterSize) -> StateMachine:
     """Build a state machine whose matches follow the line of champions, as in a pipeline that has run for months."""
     machine = StateMachine()
     machine.state.load(_AgedRows(size, _settled(size)).tables())
     return machine
 
 
-def names(size: Size) -> list[str]:
+def list_config_keys(size: ClusterSize) -> list[str]:
     """Return the config keys."""
     return [f"board{n}_2p" for n in range(size.configs)]
 
 
-def _settled(size: Size) -> State:
+def _settled(size: ClusterSize) -> State:
     """Build a state with typical fleet settings and the requested number of identical configs."""
     machine = StateMachine()
     limits = ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9, peers=10**6)))
@@ -96,7 +96,7 @@ def _settled(size: Size) -> State:
     ]
     usual = next(one for one in profile if one.name.startswith("config/"))
     others = [one for one in profile if not one.name.startswith("config/")]
-    configs = [replace(usual, name=f"config/{key}") for key in names(size)]
+    configs = [replace(usual, name=f"config/{key}") for key in list_config_keys(size)]
     commands = [encode_command(one) for one in (RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL), limits, *others, *configs)]
     results = machine.apply(1, 1, encode_entry(1, 0, commands))
     assert all(isinstance(one, Done) for one in results), results
@@ -104,9 +104,9 @@ def _settled(size: Size) -> State:
 
 
 class _Rows:
-    def __init__(self, size: Size, state: State) -> None:
+    def __init__(self, size: ClusterSize, state: State) -> None:
         self.size = size
-        self.keys = names(size)
+        self.keys = list_config_keys(size)
         self.state = state
         self.seq = 0
         self.made: dict[str, list[Row]] = defaultdict(list)

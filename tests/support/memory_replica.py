@@ -144,8 +144,6 @@ class MemoryReplica:
         """Override fields of the value that `status` returns."""
         self.reported_status = replace(self.reported_status, **fields)  # type: ignore[arg-type]
 
-    run, tick, pretend = commit_commands, advance_time, override_status
-
     async def transfer_leadership(self, target: str | None = None) -> str:
         others = [voter for voter in self.reported_status.voters if voter != self.reported_status.node_id]
         chosen = target or (others[0] if others else None)

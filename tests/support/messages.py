@@ -27,7 +27,7 @@ def words_in(message: str) -> set[str]:
     return set(re.findall(r"[\w-]+", message))
 
 
-def naming(*values: object) -> str:
+def build_mention_pattern(*values: object) -> str:
     """Return a pattern that finds every value as a whole word, in any order. A string may list several values."""
     words = [word for value in values for word in str(value).split()]
     return r"(?s)\A" + "".join(f"(?=.*{_whole_word(word)})" for word in words)
@@ -41,11 +41,11 @@ def _whole_word(word: str) -> str:
 
 def mentions(message: object, *values: object) -> bool:
     """Return whether the message contains every value as a whole word."""
-    return re.match(naming(*values), str(message)) is not None
+    return re.match(build_mention_pattern(*values), str(message)) is not None
 
 
 @contextmanager
 def raises_with(error_type: type[Error], *values: object) -> Iterator[pytest.ExceptionInfo[Error]]:
     """Expect an exception whose message mentions these values."""
-    with pytest.raises(error_type, match=naming(*values)) as caught:
+    with pytest.raises(error_type, match=build_mention_pattern(*values)) as caught:
         yield caught

@@ -183,7 +183,7 @@ class TestCluster:
     token: str = ""
     nodes: dict[str, NodeProcess] = field(default_factory=dict)
 
-    def lay_out(self) -> None:
+    def configure_nodes(self) -> None:
         """Assign the nodes' names, directories and ports without starting them."""
         ports = free_ports(2 * self.voters + self.followers)
         names = [f"v{n + 1}" for n in range(self.voters)]
@@ -207,7 +207,7 @@ class TestCluster:
             )
 
     def start(self) -> None:
-        self.lay_out()
+        self.configure_nodes()
         self.start_nodes()
 
     def start_nodes(self) -> None:
@@ -247,10 +247,10 @@ class TestCluster:
 
         return wait_until(look, "a leader", timeout_s)
 
-    def living(self) -> list[NodeProcess]:
+    def list_running_nodes(self) -> list[NodeProcess]:
         return [n for n in self.nodes.values() if n.alive]
 
-    def same_digest(self, timeout_s: float = 30.0) -> dict[int, str]:
+    def wait_for_same_digest(self, timeout_s: float = 30.0) -> dict[int, str]:
         """Wait until all running nodes have reported the same digest at a common index, and return digests by index.
 
         The log grows even in an idle cluster, so each node's digests are collected over time.
@@ -258,7 +258,7 @@ class TestCluster:
         shown: dict[int, dict[str, str]] = {}
 
         def look() -> dict[int, str] | None:
-            living = self.living()
+            living = self.list_running_nodes()
             for node in living:
                 place = node.get("/raft/state")
                 shown.setdefault(place["applied"], {})[node.name] = place["chain"]
@@ -268,7 +268,7 @@ class TestCluster:
 
         return wait_until(look, "all nodes to show the same digest", timeout_s)
 
-    def seed(self) -> None:
+    def apply_test_settings(self) -> None:
         """Configure short timeouts and register the stand-in workload as the template `stand-in`."""
         timing = st.Timing(
             heartbeat_ms=1_000,

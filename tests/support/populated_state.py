@@ -19,14 +19,14 @@ NODES = [f"vast-a100-sxm4-eu-central-{n:02}.gpu.example.org" for n in range(4)]
 ERROR = "Traceback (most recent call last):\n  File \"play.py\", line 7\nKeyError: 'board'\x1b[2J"
 
 
-def gpus(node: str) -> tuple[Gpu, ...]:
+def build_gpus(node: str) -> tuple[Gpu, ...]:
     """Return two GPUs with NVIDIA-style UUIDs."""
     digits = [sha256(f"{node} {n}".encode()).hexdigest() for n in range(2)]
     uuids = [f"GPU-{d[:8]}-{d[8:12]}-{d[12:16]}-{d[16:20]}-{d[20:32]}" for d in digits]
     return tuple(Gpu(uuid, "NVIDIA A100-SXM4-80GB", 80 * 2**30) for uuid in uuids)
 
 
-def populated() -> StateMachine:
+def build_populated_state() -> StateMachine:
     """Build a state with twelve configs, their models, ratings and gauntlets, running and failed jobs, and queued
     items.
     """
@@ -36,7 +36,7 @@ def populated() -> StateMachine:
             change_setting(f"config/{key}", replace(config, training=replace(config.training, games_between=500)))
         )
     for name in NODES:
-        facts = PeerFacts(hostname=name, cpu_slots=32, ram_bytes=512 * 2**30, gpus=gpus(name), release="0.2.0")
+        facts = PeerFacts(hostname=name, cpu_slots=32, ram_bytes=512 * 2**30, gpus=build_gpus(name), release="0.2.0")
         fleet.join(name, facts)
         # Training jobs get the GPUs of a new machine.
         for _ in range(8):

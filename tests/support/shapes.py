@@ -66,7 +66,7 @@ def fields(kind: type[Struct]) -> dict[str, str]:
     return dict(listed(resolved(document), ""))
 
 
-def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
+def describe_differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
     """Yield a description of each added, removed or changed field."""
     for name in sorted(before.keys() | now.keys()):
         place = f"{where} {name}".strip()
@@ -75,7 +75,7 @@ def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
         elif name not in now:
             yield f"{place} is gone"
         elif isinstance(now[name], dict):
-            yield from differences(before[name], now[name], place)
+            yield from describe_differences(before[name], now[name], place)
         elif before[name] != now[name]:
             yield f"{place} was ({before[name]}) and is ({now[name]})"
 
@@ -85,6 +85,6 @@ def write_shapes(level: int, folder: Path) -> None:
         (folder / f"{what}.json").write_text(json.dumps(known, indent=1, sort_keys=True) + "\n")
 
 
-def recorded(folder: Path) -> Shapes:
+def read_recorded_shapes(folder: Path) -> Shapes:
     """Read the schemas that `write_shapes` wrote."""
     return {what: json.loads((folder / f"{what}.json").read_text()) for what in ("commands", "rows", "settings")}

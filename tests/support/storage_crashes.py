@@ -41,7 +41,7 @@ DIGEST = hashlib.sha256(DATA).hexdigest()
 OTHER = DATA[:-1] + bytes([DATA[-1] ^ 1])
 
 
-class KeptMachine(StateMachine):
+class PersistentStateMachine(StateMachine):
     """A state machine that persists its log, so that a later process resumes from the committed state."""
 
     def __init__(self, path: Path, reach: Callable[[], None]) -> None:
@@ -70,7 +70,7 @@ class Scene:
         http = httpx.AsyncClient(transport=httpx.ASGITransport(self._answer), timeout=10.0)
         self.site = StorageSite(root, "http://site", http, pool)
         self.site.cluster = MemoryCluster()
-        self.site.cluster.machine = KeptMachine(root / "log", reach)
+        self.site.cluster.machine = PersistentStateMachine(root / "log", reach)
         self.set_artifact_rules('{"copies": {"default": 0}, "collect_ms": 3600000, "scrub_ms": 3600000}')
         options = replace(EAGER, blob_min_age_s=0.0)
         self.a, self.b = self.site.node("a", options=options), self.site.node("b", options=options)
@@ -218,7 +218,9 @@ STEPS: dict[str, Step] = {
 }
 
 
-def perform(name: str, root: Path, arm: Callable[[], None] = lambda: None, reach: Callable[[], None] = lambda: None):  # type: ignore[no-untyped-def]
+def run_storage_step(
+    name: str, root: Path, arm: Callable[[], None] = lambda: None, reach: Callable[[], None] = lambda: None
+):  # type: ignore[no-untyped-def]
     """Run a step to completion in a new directory or in one left by a killed process."""
     before, step = STEPS[name]
 
@@ -263,13 +265,13 @@ def die_at(number: int, name: str, root: Path) -> None:
 
     os.fsync = fsync
     sys.addaudithook(audit)
-    perform(name, root, arm, reach)
+    run_storage_step(name, root, arm, reach)
 
 
 def killed_in(name: str, root: Path, stride: int) -> list[int]:
     """Perform a step in processes that are killed `stride` points later each time, and return those points."""
     # Otherwise every child repeats the lazy imports and copies the pages that the garbage collector visits.
-    perform(name, root / "warm-up")
+    run_storage_step(name, root / "warm-up")
     gc.freeze()
     for number in range(1, MOST, stride):
         child = os.fork()
@@ -284,7 +286,7 @@ def killed_in(name: str, root: Path, stride: int) -> list[int]:
     sys.exit(f"{name} has more than {MOST} points")
 
 
-def whole(blobs: BlobStore) -> dict[str, str]:
+def hash_stored_files(blobs: BlobStore) -> dict[str, str]:
     """Return the digest of each file's contents in a store, by file name."""
     return {d: hashlib.sha256(blobs.path_for_digest(d).read_bytes()).hexdigest() for d in sorted(blobs.digests())}
 

@@ -54,7 +54,7 @@ exit 1
 """
 
 
-def stand_ins(folder: Path, *facts: str) -> Path:
+def install_fake_systemd(folder: Path, *facts: str) -> Path:
     """Create the fake commands in a directory that the caller puts first on PATH."""
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in (("systemctl", _SYSTEMCTL), ("loginctl", _LOGINCTL), ("journalctl", _JOURNALCTL)):

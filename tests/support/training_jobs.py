@@ -12,14 +12,14 @@ from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output
 
 
-def work_of(config: str, generation: int) -> str:
+def training_work_id(config: str, generation: int) -> str:
     """Return the ID of the training loop's work item for a generation."""
     return f"training-{config}-g{generation}-0"
 
 
-def begin_training(run: Callable[..., Sequence[object]], config: str, generation: int, node: str) -> CompleteJob:
+def start_training_job(run: Callable[..., Sequence[object]], config: str, generation: int, node: str) -> CompleteJob:
     """Start a training job on a node and return the command that completes it. `run` commits commands."""
-    work = work_of(config, generation)
+    work = training_work_id(config, generation)
     _, granted = run(
         AddWork(work=work, work_type="training", config=config),
         ClaimWork(claim=work, peer=node, work_types=("training",)),
@@ -31,7 +31,7 @@ def begin_training(run: Callable[..., Sequence[object]], config: str, generation
 
 def add_losses(data_dir: Path, config: str, generation: int, points: Sequence[ScalarPoint]) -> None:
     """Record loss values for a training job."""
-    run = run_folder(data_dir / FOLDER, config, work_of(config, generation))
+    run = run_folder(data_dir / FOLDER, config, training_work_id(config, generation))
     run.mkdir(parents=True, exist_ok=True)
     with (run / "events.out.tfevents.1.a").open("ab") as file:
         file.write((b"" if file.tell() else encode_file_header(points[0].at_s)) + encode_points(points))

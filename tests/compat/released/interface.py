@@ -43,7 +43,7 @@ from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.old_names import MOVED
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Gpu
-from tests.ringrift_cluster.api.conftest import DirectHeartbeats, populate
+from tests.ringrift_cluster.api.conftest import DirectHeartbeats, populate_cluster
 from tests.ringrift_cluster.raft.loopback import Loopback
 from tests.support.memory_replica import MemoryReplica
 from tests.support.pki import Authority
@@ -52,7 +52,7 @@ from tests.support.pki import Authority
 async def answers(directory: Path, *paths: str) -> list[str]:
     """What a voter that speaks TLS and has a GPU answers at each path."""
     replica = MemoryReplica()
-    populate(replica)
+    populate_cluster(replica)
     async with Loopback(directory / "voter", "a") as cluster:
         await cluster.start()
         voter = cluster.running["a"]

@@ -30,7 +30,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Scope
 from tests.compat.released.interface import metrics, offered, types
-from tests.ringrift_cluster.api.conftest import populate
+from tests.ringrift_cluster.api.conftest import populate_cluster
 from tests.support.node_processes import WORKLOAD, NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
@@ -66,7 +66,8 @@ def record(into: Path) -> None:
             item = {"work_id": "real", "work_type": "games", "template": "games", "params": {"games": "3"}}
             voter.post("/work/add", item).raise_for_status()
             wait_until(lambda: voter.get("/work/real")["work"]["status"] == "completed", "the item to be done")
-            populate(SimpleNamespace(run=lambda *commands: run(voter, *commands)))  # type: ignore[arg-type]
+            remote_replica = SimpleNamespace(commit_commands=lambda *commands: run(voter, *commands))
+            populate_cluster(remote_replica)  # type: ignore[arg-type]
             run(voter, CreateToken(name="operator", scope=Scope.ADMIN, sha256="ab" * 32))
             samples = metrics(httpx.get(f"{voter.url}/metrics").text)
             subprocess.run([*NODE, "backup", str(Path(scratch, "backup")), "--api", voter.url], check=True)

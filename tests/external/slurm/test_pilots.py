@@ -64,12 +64,12 @@ class Site:
         self.policy = st.Autoscaling(up_pause_ms=1, down_pause_ms=1)
         credentials = Credentials(folder)
         self.cluster = TestCluster(folder, voters=1, followers=0)
-        self.cluster.lay_out()
+        self.cluster.configure_nodes()
         self.voter = voter = self.cluster.nodes["v1"]
         voter.flags = (*credentials.flags("v1", voter.host, votes=True), "--disk-floor-percent", "0")
         voter.token, voter.trust = credentials.token, credentials.context
         voter.environment = {"SLURM_CONF": str(slurm.config)}
-        nvml.compiled(folder)
+        nvml.compile_fake_library(folder)
         devices = (f"device uuid=GPU-{index} name=Fake_9000 total=80 used=0" for index in range(4))
         (folder / "nvml").write_text("\n".join(["driver version=550.54 cuda=12040", *devices, ""]))
 

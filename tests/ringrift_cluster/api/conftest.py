@@ -33,7 +33,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
 from statemachine.types import Beat, Evidence, Output, Scope
-from tests.ringrift_cluster.api.guarded import ROOT, sha
+from tests.ringrift_cluster.api.guarded import ROOT, hash_secret
 from tests.support.memory_replica import MemoryReplica
 
 CHAMPION = "c1" * 32
@@ -58,7 +58,7 @@ def stage() -> Stage:
     return Stage(template="selfplay")
 
 
-def train(replica: MemoryReplica, number: int, digest: str) -> None:
+def train_model(replica: MemoryReplica, number: int, digest: str) -> None:
     """Let a worker train a model."""
     replica.commit_commands(AddWork(work=f"t-{number}", work_type="training", config=CONFIG))
     (granted,) = replica.commit_commands(ClaimWork(claim=f"ct-{number}", peer="worker", work_types=("training",)))
@@ -67,7 +67,7 @@ def train(replica: MemoryReplica, number: int, digest: str) -> None:
     replica.commit_commands(CompleteJob(job=granted[0]["job"], fence=granted[0]["fence"], outputs=(output,)))
 
 
-def populate(replica: MemoryReplica) -> None:
+def populate_cluster(replica: MemoryReplica) -> None:
     """Add a peer, a champion, a candidate, a gauntlet, a match, one finished item and two open items."""
     game = GameConfig(initial=stage(), selfplay=Selfplay(stage()), training=Training(stage()), gate=Gate(stage()))
     replica.commit_commands(
@@ -82,9 +82,9 @@ def populate(replica: MemoryReplica) -> None:
             facts=PEER.facts,
         ),
     )
-    train(replica, 0, CHAMPION)
+    train_model(replica, 0, CHAMPION)
     replica.commit_commands(PromoteModel(config=CONFIG, model=CHAMPION, previous="", evidence=Evidence(kind="initial")))
-    train(replica, 1, DIGEST)
+    train_model(replica, 1, DIGEST)
     replica.commit_commands(
         StartGauntlet(gauntlet="g-0", config=CONFIG, candidate=DIGEST, opponent=f"{CHAMPION}@policy-only"),
         RecordMatch(match="m-0", config=CONFIG, result=RESULT),
@@ -97,7 +97,7 @@ def populate(replica: MemoryReplica) -> None:
 @pytest.fixture
 def replica() -> MemoryReplica:
     made = MemoryReplica()
-    populate(made)
+    populate_cluster(made)
     return made
 
 
@@ -166,9 +166,12 @@ def beat() -> Beat:
 def guarded(services: Services, replica: MemoryReplica) -> Services:
     """The populated cluster with a token of each kind."""
     replica.commit_commands(
-        *(CreateToken(scope, scope, sha(f"{scope}-secret"), "gpu-1" if scope is Scope.NODE else "") for scope in Scope),
-        CreateToken("revoked", Scope.ADMIN, sha("revoked-secret")),
-        CreateToken("expired", Scope.ADMIN, sha("expired-secret"), expires_in_ms=1_000),
+        *(
+            CreateToken(scope, scope, hash_secret(f"{scope}-secret"), "gpu-1" if scope is Scope.NODE else "")
+            for scope in Scope
+        ),
+        CreateToken("revoked", Scope.ADMIN, hash_secret("revoked-secret")),
+        CreateToken("expired", Scope.ADMIN, hash_secret("expired-secret"), expires_in_ms=1_000),
         RevokeToken("revoked", "leaked"),
     )
     replica.advance_time(2_000)

@@ -12,7 +12,7 @@ from statemachine.commands import Command, encode_command
 ROOT = "the-configured-one"
 
 
-def sha(text: str) -> str:
+def hash_secret(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
@@ -20,6 +20,6 @@ def bearer(name: str) -> dict[str, str]:
     return {"authorization": f"Bearer {name}-secret"}
 
 
-async def proposed(door: httpx.AsyncClient, token: str, *commands: Command) -> httpx.Response:
+async def propose_with_token(door: httpx.AsyncClient, token: str, *commands: Command) -> httpx.Response:
     body = msgspec.msgpack.encode([encode_command(command) for command in commands])
     return await door.post("/propose", content=body, headers=bearer(token))

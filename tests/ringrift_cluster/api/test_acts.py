@@ -16,7 +16,7 @@ from statemachine.commands import IdempotentCommand, SignedCommand
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel, RecordAuditEvent
 from statemachine.replica import NoLeader
 from statemachine.types import Scope
-from tests.ringrift_cluster.api.guarded import ROOT, bearer, proposed
+from tests.ringrift_cluster.api.guarded import ROOT, bearer, propose_with_token
 from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.ringrift_cluster.api.test_openapi import KNOWN
 from tests.support.endpoints import ENDPOINTS, Endpoint
@@ -49,8 +49,8 @@ async def test_every_act_of_an_operator_leaves_an_event_with_the_name_of_the_tok
     await door.post("/admin/pause", json={"paused": True, "reason": "x"}, headers={"authorization": f"Bearer {ROOT}"})
     await door.post("/admin/election/start", json={"target": "b"}, headers=admin)
     await door.post("/admin/shutdown", headers=admin)
-    await proposed(door, "admin", PauseCluster(False))
-    await proposed(door, "admin", SignedCommand("admin", PauseCluster(False)))
+    await propose_with_token(door, "admin", PauseCluster(False))
+    await propose_with_token(door, "admin", SignedCommand("admin", PauseCluster(False)))
     await door.post("/work/add", json={"work_type": "export"}, headers=admin)
     await door.post("/admin/drain", json={"node_id": "unknown"}, headers=admin)
     assert acts(replica) == [

@@ -20,7 +20,7 @@ from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork
 from statemachine.types import Scope
-from tests.ringrift_cluster.api.guarded import ROOT, bearer, proposed, sha
+from tests.ringrift_cluster.api.guarded import ROOT, bearer, hash_secret, propose_with_token
 from tests.ringrift_cluster.api.test_openapi import KNOWN
 from tests.support.endpoints import ENDPOINTS, Endpoint
 from tests.support.memory_replica import MemoryReplica
@@ -70,7 +70,7 @@ async def test_every_endpoint_accepts_exactly_the_authorized_tokens(
 
 
 async def test_a_nodes_proof_opens_the_one_path_it_is_for(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    secret = sha("the secret of node gpu-1")
+    secret = hash_secret("the secret of node gpu-1")
     replica.commit_commands(CreateToken("node:gpu-1", Scope.NODE, secret, "gpu-1"))
 
     async def ask(path: str, given: str, method: str = "GET") -> tuple[int, str]:
@@ -87,7 +87,7 @@ async def test_a_nodes_proof_opens_the_one_path_it_is_for(door: httpx.AsyncClien
         "Proof gpu-1",
         good[:-1],
         good.replace("gpu-1", "gpu-2"),
-        node_authorization_header("gpu-1", sha("x"), file),
+        node_authorization_header("gpu-1", hash_secret("x"), file),
     ):
         assert await ask(file, wrong) == (401, "unauthorized"), wrong
     assert await ask("/probes/nobody", node_authorization_header("gpu-1", secret, "/probes/nobody")) == (404, "")
@@ -99,8 +99,8 @@ async def test_a_nodes_proof_opens_the_one_path_it_is_for(door: httpx.AsyncClien
 
 async def test_leaderless_node_trusts_known_tokens_for_an_hour(replica: MemoryReplica) -> None:
     replica.commit_commands(
-        CreateToken("short", Scope.READ, sha("short-secret"), expires_in_ms=60_000),
-        CreateToken("long", Scope.READ, sha("long-secret")),
+        CreateToken("short", Scope.READ, hash_secret("short-secret"), expires_in_ms=60_000),
+        CreateToken("long", Scope.READ, hash_secret("long-secret")),
     )
     silent_s = 0.0
     replica.override_status(contact_age_ms=10**9)
@@ -126,7 +126,7 @@ async def test_leaderless_node_trusts_known_tokens_for_an_hour(replica: MemoryRe
 async def test_a_token_that_a_node_does_not_know_before_it_has_caught_up_may_be_newer_than_its_state(
     guarded: Services, replica: MemoryReplica
 ) -> None:
-    replica.commit_commands(CreateToken("reader", Scope.READ, sha("reader-secret")))
+    replica.commit_commands(CreateToken("reader", Scope.READ, hash_secret("reader-secret")))
     replica.override_status(ready=False)
     async with httpx.AsyncClient(
         transport=httpx.ASGITransport(app=create_app(guarded)), base_url="http://node"
@@ -147,7 +147,7 @@ async def test_a_stream_ends_when_its_token_does(
     guarded: Services, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ringrift_cluster.api.routing.TOKEN_CHECK_INTERVAL_S", 0.0)
-    replica.commit_commands(CreateToken("reader", Scope.READ, sha("reader-secret")))
+    replica.commit_commands(CreateToken("reader", Scope.READ, hash_secret("reader-secret")))
     before = replica.machine.state.cluster.event_seq
     async with httpx.AsyncClient(
         transport=httpx.ASGITransport(app=create_app(guarded)), base_url="http://node"
@@ -190,7 +190,7 @@ async def test_the_document_says_which_scope_an_operation_needs(client: httpx.As
 
 async def test_a_follower_without_the_configured_token_knows_those_of_the_log(services: Services) -> None:
     joined = dataclasses.replace(services, guarded=True)
-    services.replica.commit_commands(CreateToken("r", Scope.READ, sha("r-secret")))  # type: ignore[attr-defined]
+    services.replica.commit_commands(CreateToken("r", Scope.READ, hash_secret("r-secret")))  # type: ignore[attr-defined]
     transport = httpx.ASGITransport(app=create_app(joined))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
         assert (await door.get("/status")).status_code == 401
@@ -205,7 +205,7 @@ async def test_a_follower_without_the_configured_token_knows_those_of_the_log(se
 async def test_node_configured_with_a_user_token_keeps_the_token_scope(
     services: Services, replica: MemoryReplica
 ) -> None:
-    replica.commit_commands(CreateToken("me", Scope.SUBMIT, sha("me-secret")))
+    replica.commit_commands(CreateToken("me", Scope.SUBMIT, hash_secret("me-secret")))
     transport = httpx.ASGITransport(app=create_app(dataclasses.replace(services, token="me-secret")))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
         assert (await door.get("/tokens/own", headers=bearer("me"))).json()["name"] == "me"
@@ -217,7 +217,7 @@ async def test_node_configured_with_a_user_token_keeps_the_token_scope(
 async def test_expired_token_is_rejected_before_the_cluster_clock_advances(
     guarded: Services, replica: MemoryReplica, door: httpx.AsyncClient
 ) -> None:
-    replica.commit_commands(CreateToken("brief", Scope.READ, sha("brief-secret"), expires_in_ms=500))
+    replica.commit_commands(CreateToken("brief", Scope.READ, hash_secret("brief-secret"), expires_in_ms=500))
     row = replica.machine.state.tokens["brief"]
     replica.advance_time(400)
     assert (await door.get("/status", headers=bearer("brief"))).status_code == 200
@@ -235,7 +235,7 @@ async def test_refusals_are_counted_each_and_logged_once_a_second(
     caplog.set_level(logging.WARNING, "ringrift.locks")
     for credential in ("Bearer guess-1", "Bearer guess-2", "", "Bearer revoked-secret", "Bearer join-secret"):
         await door.get("/status", headers={"authorization": credential})
-    await proposed(door, "read", PauseCluster(True))
+    await propose_with_token(door, "read", PauseCluster(True))
     now += 1.5
     await door.get("/status")
     lines = [record.getMessage() for record in caplog.records]
@@ -250,7 +250,7 @@ async def test_refusals_are_counted_each_and_logged_once_a_second(
 
 @pytest.mark.usefixtures("newest", "guarded")
 def test_a_registration_deadline_never_passes_without_a_leader(replica: MemoryReplica) -> None:
-    replica.commit_commands(RedeemToken("join", "gpu-1", sha("own-secret")))
+    replica.commit_commands(RedeemToken("join", "gpu-1", hash_secret("own-secret")))
     silent_s = 0.0
     follower = Authorizer(None, replica, lambda: silent_s)
     replica.override_status(contact_age_ms=10**9)

@@ -34,7 +34,7 @@ from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 from statemachine.types import Dimension, Format, Input, Output, Scope, Take
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
-from tests.ringrift_cluster.api.guarded import bearer, proposed, sha
+from tests.ringrift_cluster.api.guarded import bearer, hash_secret, propose_with_token
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import change_setting, define_project
 
@@ -75,7 +75,7 @@ def install(replica: MemoryReplica, template: Template, **stage_params: str) -> 
     """Make `template` the program of every stage of the config."""
     stage = Stage(template="t", params=stage_params)
     config = GameConfig(initial=stage, selfplay=Selfplay(stage), training=Training(stage), gate=Gate(stage))
-    replica.run(change_setting("template/t", template), change_setting(f"config/{CONFIG}", config))
+    replica.commit_commands(change_setting("template/t", template), change_setting(f"config/{CONFIG}", config))
 
 
 def item(work: str = "w", **fields: Any) -> AddWork:
@@ -184,7 +184,7 @@ async def test_every_route_refuses_a_choice_of_code_and_changes_nothing(
     path: str, body: Any, door: httpx.AsyncClient, replica: MemoryReplica
 ):
     install(replica, Template(argv=("{runner}",), defaults={"runner": "0"}))
-    replica.run(change_setting("host/h1", Host(gateway="gpu-1", address="127.0.0.1", user="u")))
+    replica.commit_commands(change_setting("host/h1", Host(gateway="gpu-1", address="127.0.0.1", user="u")))
     index = replica.machine.index
     response = await door.post(path, json=body, headers=bearer("submit"))
     assert (response.status_code, response.json()["code"], replica.machine.index) == (403, "forbidden", index)
@@ -216,13 +216,13 @@ async def test_a_raw_or_forwarded_proposal_is_checked(
     """A follower forwards commands to `POST /propose` of a voter, with the caller's token."""
     install(replica, Template(argv=("{python}", "{each:run0}", "{engine}")))
     index = replica.machine.index
-    response = await proposed(door, "submit", item("harmless"), command)
+    response = await propose_with_token(door, "submit", item("harmless"), command)
     assert (response.status_code, response.json()["code"], replica.machine.index) == (403, "forbidden", index)
 
 
 async def test_an_item_is_refused_by_a_node_that_lacks_its_template(door: httpx.AsyncClient, replica: MemoryReplica):
     index = replica.machine.index
-    response = await proposed(door, "submit", item(template="new"))
+    response = await propose_with_token(door, "submit", item(template="new"))
     assert (response.status_code, replica.machine.index) == (404, index)
 
 
@@ -271,7 +271,7 @@ async def test_an_item_gets_the_program_that_an_administrator_set_for_its_stage(
 
 
 def add_versions(replica: MemoryReplica, selected: str = SELECTED, other: str = OTHER) -> None:
-    replica.run(
+    replica.commit_commands(
         *(RegisterArtifact(digest, 1, "project", "", "gpu-1") for digest in (selected, other)),
         define_project(ProjectVersion(selected), ProjectVersion(other)),
     )
@@ -280,7 +280,7 @@ def add_versions(replica: MemoryReplica, selected: str = SELECTED, other: str = 
 def test_a_job_can_neither_read_project_code_nor_upload_a_file(guarded: Services, replica: MemoryReplica):
     install(replica, Template(argv=("engine", "{model}")))
     add_versions(replica)
-    replica.run(change_setting(f"template/{OPTIMIZER_TEMPLATE}", Template(argv=("optimizer",))))
+    replica.commit_commands(change_setting(f"template/{OPTIMIZER_TEMPLATE}", Template(argv=("optimizer",))))
     assert is_allowed(guarded, item(inputs=(Input("model", CHAMPION),)))
     assert not is_allowed(guarded, item(inputs=(Input("model", SELECTED),)))
     assert not is_allowed(guarded, item(template=OPTIMIZER_TEMPLATE, params={heuristic_weights.FILE: "text"}))
@@ -335,7 +335,7 @@ async def test_a_retry_is_checked_like_a_new_item(
     params: dict[str, str], status: int, door: httpx.AsyncClient, replica: MemoryReplica
 ):
     install(replica, Template(argv=("{python}", "play.py")))
-    replica.run(item(params=params), CancelWork("w"))
+    replica.commit_commands(item(params=params), CancelWork("w"))
     assert (await door.post("/work/retry", json={"work_id": "w"}, headers=bearer("submit"))).status_code == status
     assert replica.machine.state.work["w"].status == ("pending" if status == 200 else "cancelled")
 
@@ -349,12 +349,14 @@ def test_a_reproduction_runs_neither_an_override_nor_an_earlier_version(
 ):
     add_versions(replica)
     install(replica, Template(argv=("{python}", "train.py"), project="othello"))
-    state, model = replica.machine.state, sha("model")
-    replica.run(AddWork("w", "training", CONFIG, template="t", params=params))
-    replica.run(PlaceWork("w", "gpu-1", state.peers["gpu-1"].incarnation))
-    replica.run(CompleteJob("w.1", state.jobs["w.1"].fence, outputs=(Output("model.pt", model, 10, "model"),)))
+    state, model = replica.machine.state, hash_secret("model")
+    replica.commit_commands(AddWork("w", "training", CONFIG, template="t", params=params))
+    replica.commit_commands(PlaceWork("w", "gpu-1", state.peers["gpu-1"].incarnation))
+    replica.commit_commands(
+        CompleteJob("w.1", state.jobs["w.1"].fence, outputs=(Output("model.pt", model, 10, "model"),))
+    )
     add_versions(replica, selected, OTHER if selected == SELECTED else SELECTED)
     reproduction = ReproduceModel(model, "again", 1)
     assert is_allowed(guarded, reproduction) == expected
-    replica.run(reproduction)
+    replica.commit_commands(reproduction)
     assert is_allowed(guarded, RetryWork("again")) == expected

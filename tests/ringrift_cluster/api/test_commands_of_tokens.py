@@ -50,7 +50,7 @@ from statemachine.replica import CommittedProposal
 from statemachine.schema.jobs import Actual
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, JobProgress, PeerFacts, Scope
-from tests.ringrift_cluster.api.guarded import bearer, proposed
+from tests.ringrift_cluster.api.guarded import bearer, propose_with_token
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -98,7 +98,7 @@ async def test_node_can_act_only_on_its_own_behalf(
     command: Command, door: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     before = replica.machine.index
-    answer = await proposed(door, "node", command)
+    answer = await propose_with_token(door, "node", command)
     assert (answer.status_code, answer.json()["code"]) == (403, "forbidden")
     # An error about the scope would not mention a node.
     assert "gpu-1" in answer.json()["detail"]
@@ -118,7 +118,7 @@ async def test_a_node_sends_what_its_agent_sends(door: httpx.AsyncClient, replic
         ClaimWork("c-9", "gpu-1"),
         FailJob("no-such-job", 1, "user", "broken"),
     )
-    answer = await proposed(door, "node", *own)
+    answer = await propose_with_token(door, "node", *own)
     results = msgspec.msgpack.decode(answer.content, type=CommittedProposal).results
     assert [type(result) for result in results] == [Done, Done, Done, Rejected]
     beat = {"peer": "gpu-1", "incarnation": newer}
@@ -134,7 +134,7 @@ async def test_a_node_speaks_for_the_hosts_whose_gateway_it_is(door: httpx.Async
     for gateway, status in (("gpu-2", 403), ("gpu-1", 200)):
         host = settings.Host(gateway=gateway, address="10.0.0.9", user="u")
         replica.commit_commands(ChangeSetting("host/h1", settings_codec.encode(host)))
-        assert (await proposed(door, "node", join)).status_code == status
+        assert (await propose_with_token(door, "node", join)).status_code == status
 
 
 async def test_only_nodes_with_access_can_report_object_store_contents(
@@ -144,11 +144,11 @@ async def test_only_nodes_with_access_can_report_object_store_contents(
     replica.commit_commands(RegisterArtifact(digest, 3, "file", "", "gpu-1"))
     says = (AddHolder(digest, "store:bucket"), DropHolder(digest, "store:bucket"))
     for command in says:
-        assert (await proposed(door, "node", command)).status_code == 403
+        assert (await propose_with_token(door, "node", command)).status_code == 403
     facts = PeerFacts(labels=("store:bucket",))
     replica.commit_commands(JoinPeer("gpu-1", peer.incarnation + 1, "boot", "follower", "http://10.0.0.4:8770", facts))
     for command in says:
-        assert (await proposed(door, "node", command)).status_code == 200
+        assert (await propose_with_token(door, "node", command)).status_code == 200
 
 
 async def test_a_file_is_registered_for_the_node_that_took_it_whoever_brought_it(
@@ -179,9 +179,9 @@ async def test_a_proposal_needs_what_its_commands_need(
 ) -> None:
     before = replica.machine.index
     answer = (
-        await proposed(door, token, AddWork("fine", "export"), command)
+        await propose_with_token(door, token, AddWork("fine", "export"), command)
         if token == "submit"
-        else await proposed(door, token, command)
+        else await propose_with_token(door, token, command)
     )
     assert (answer.status_code, answer.json()["code"]) == (403, "forbidden")
     assert replica.machine.index == before

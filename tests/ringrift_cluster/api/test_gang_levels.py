@@ -11,11 +11,11 @@ from statemachine.commands.searches import StartSearch
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Dimension, Needs
-from tests.support.gangs import gang_item
+from tests.support.gangs import add_gang_work
 
 
 def commands_with_needs(nodes: int) -> list[Command]:
-    item = gang_item("w", nodes=nodes)
+    item = add_gang_work("w", nodes=nodes)
     search = StartSearch("s", (Dimension("x", "0", "1"),), item, "loss")
     return [item, search, SignedCommand("root", IdempotentCommand("r", 1, search))]
 

@@ -9,7 +9,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Timing
-from tests.support.gangs import gang_item, gang_node, placed
+from tests.support.gangs import add_gang_work, assign_gang, join_gang_node
 from tests.support.messages import mentions
 from tests.support.state_machine import StateMachineCluster, assign_work, change_setting, given
 
@@ -24,8 +24,12 @@ def explanation(cluster: StateMachineCluster) -> str:
 @pytest.mark.parametrize("nodes", [1, 2])
 @pytest.mark.parametrize("remedy", ["wait", "retire"])
 def test_why_states_the_remaining_wait_and_the_command_that_ends_it(nodes: int, remedy: str) -> None:
-    cluster = given(RaiseFeatureLevel(5), change_setting("timing", TIMING), gang_node("gone"), gang_node("up"))
-    cluster.apply_steps(gang_item("w", nodes), assign_work("w", "gone") if nodes == 1 else placed("w", "up", "gone"))
+    cluster = given(
+        RaiseFeatureLevel(5), change_setting("timing", TIMING), join_gang_node("gone"), join_gang_node("up")
+    )
+    cluster.apply_steps(
+        add_gang_work("w", nodes), assign_work("w", "gone") if nodes == 1 else assign_gang("w", "up", "gone")
+    )
     cluster.advance_time(12_000, beating=["up"])
     assert all(mentions(explanation(cluster), value) for value in ("suspect", 48))
     assert RETIRE not in explanation(cluster)

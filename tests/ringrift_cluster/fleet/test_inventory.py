@@ -7,7 +7,7 @@ from ringrift_cluster.protocol.fleet import MachineView
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.settings import Machine, Rented
-from tests.support.state_machine import given, node, setting
+from tests.support.state_machine import change_setting, given, join_node
 
 
 def known(**machines: Machine) -> dict[str, MachineView]:
@@ -46,17 +46,17 @@ def test_inventory_is_compared_with_running_nodes():
         "renamed": Machine(address="10.0.0.9"),
         "left": Machine(),
     }
-    moved = replace(node("by-address"), address="http://10.0.0.9:8770")
+    moved = replace(join_node("by-address"), address="http://10.0.0.9:8770")
     cluster = given(
         RaiseFeatureLevel(2),
-        *(setting(f"machine/{name}", machine) for name, machine in machines.items()),
+        *(change_setting(f"machine/{name}", machine) for name, machine in machines.items()),
         *(
-            node("up"),
-            node("drained"),
+            join_node("up"),
+            join_node("drained"),
             DrainPeer("drained", True),
-            node("risen"),
-            node("left"),
-            node("stranger"),
+            join_node("risen"),
+            join_node("left"),
+            join_node("stranger"),
             moved,
         ),
         LeavePeer("left", 1, "SIGTERM"),

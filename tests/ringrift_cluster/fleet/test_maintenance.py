@@ -15,7 +15,7 @@ from ringrift_cluster.fleet import maintenance, node_service
 from ringrift_cluster.fleet.install import find_log_line_explaining_failure
 from ringrift_cluster.fleet.maintenance import NodeMaintenanceHandler
 from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
-from tests.support.systemd import stand_ins
+from tests.support.systemd import install_fake_systemd
 
 SECRETS = ("auth_token_file", "join_token_file", "tls_key", "program_env_file")
 
@@ -23,7 +23,7 @@ SECRETS = ("auth_token_file", "join_token_file", "tls_key", "program_env_file")
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> NodeMaintenanceHandler:
     """Return a stopped node with secrets and data, which a fake per-user systemd manages."""
-    monkeypatch.setenv("PATH", f"{stand_ins(tmp_path / 'bin')}:{os.environ['PATH']}")
+    monkeypatch.setenv("PATH", f"{install_fake_systemd(tmp_path / 'bin')}:{os.environ['PATH']}")
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(NodeService, "_detect_service_manager", staticmethod(lambda: "user"))
     node = NodeMaintenanceHandler(str(tmp_path / "nodes"), "n")

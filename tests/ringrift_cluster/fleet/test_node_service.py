@@ -15,7 +15,7 @@ import pytest
 from ringrift_cluster.fleet import node_service
 from ringrift_cluster.fleet.node_service import NodeService, ServiceFailed
 from ringrift_cluster.fleet.on_machine import NodeInstallation
-from tests.support.systemd import stand_ins
+from tests.support.systemd import install_fake_systemd
 from tests.support.waiting import wait_until
 
 ODD = """odd % $HOME "quo'ted" \\ back; ü"""
@@ -26,7 +26,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Pa
     """Simulate a machine with systemd on which john.doe is logged in, and return the directory of the fakes."""
 
     def made(*facts: str) -> Path:
-        folder = stand_ins(tmp_path / "bin", *facts)
+        folder = install_fake_systemd(tmp_path / "bin", *facts)
         monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
         monkeypatch.setenv("HOME", str(tmp_path))
         monkeypatch.setattr(node_service, "SYSTEMD_RUNTIME_DIR", tmp_path)

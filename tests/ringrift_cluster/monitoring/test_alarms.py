@@ -10,7 +10,7 @@ from ringrift_cluster.monitoring.alarms import AlertSummaryCache
 from ringrift_cluster.monitoring.ttl_cache import BASE_TTL_MS, MAX_UNCACHED_NODES, TTL_PER_NODE_MS
 from statemachine.query_results import Alarm
 from statemachine.state import State
-from tests.support.large_states import Size, grown
+from tests.support.large_states import ClusterSize, build_large_state
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ from tests.support.large_states import Size, grown
 def test_alert_cache_lifetime_grows_with_cluster_size(
     nodes: int, kept_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    state = grown(Size(nodes=nodes, configs=1, models=2, matches=0, waiting=0)).state
+    state = build_large_state(ClusterSize(nodes=nodes, configs=1, models=2, matches=0, waiting=0)).state
     found: list[int] = []
 
     def alarms(state: State) -> tuple[Alarm, ...]:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ringrift_cluster.monitoring.ttl_cache import BASE_TTL_MS, MAX_UNCACHED_NODES, TtlCache
-from tests.support.large_states import Size, grown
+from tests.support.large_states import ClusterSize, build_large_state
 
 
 def test_results_are_cached_per_key_with_an_optional_longer_ttl():
-    state = grown(Size(nodes=MAX_UNCACHED_NODES + 1, configs=1, models=2, matches=0, waiting=0)).state
+    state = build_large_state(
+        ClusterSize(nodes=MAX_UNCACHED_NODES + 1, configs=1, models=2, matches=0, waiting=0)
+    ).state
     kept = TtlCache[int](ttl_factor=2)
     begun = state.now_ms
     answers = iter(range(9))

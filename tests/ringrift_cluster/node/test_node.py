@@ -47,7 +47,7 @@ from ringrift_cluster.raft.errors import VoterRemoved
 from tests.executors.agents import OPTIONS, WAIT, build_python_template, list_job_pids, run_agent_node
 from tests.ringrift_cluster.node.patched_node import PatchedNode, hang_in_leadership, hang_on_disk, write_to_terminal
 from tests.support.memory_replica import MemoryReplica
-from tests.support.messages import mentions, naming
+from tests.support.messages import build_mention_pattern, mentions
 from tests.support.node_processes import NodeProcess, free_ports
 from tests.support.waiting import wait_until
 
@@ -280,7 +280,7 @@ def test_a_log_that_cannot_be_set_aside_ends_the_node_with_a_sentence(
     monkeypatch.setattr(process, "archive_raft_directory", fails)
     with (
         socket.socket() as listener,
-        pytest.raises(SetupError, match=naming(one.config.data_dir, DiskError(errno.EROFS, Path(), ""))),
+        pytest.raises(SetupError, match=build_mention_pattern(one.config.data_dir, DiskError(errno.EROFS, Path(), ""))),
     ):
         asyncio.run(process._run_across_role_changes(one.config, listener))
 

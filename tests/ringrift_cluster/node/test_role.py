@@ -13,7 +13,7 @@ from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import DiskFailed
 from statemachine.replica import ChangeRefused
 from tests.ringrift_cluster.raft.loopback import free_ports
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 
 
 async def test_stopped_learner_is_restarted_or_reports_why_not(tmp_path: Path) -> None:
@@ -35,5 +35,5 @@ async def test_stopped_learner_is_restarted_or_reports_why_not(tmp_path: Path) -
     again._thread.enqueue_call(fail)
     assert await asyncio.to_thread(again._thread.ended.wait, 10)
     DataDir(tmp_path).journal_file.write_bytes(b"this is no journal")
-    with pytest.raises(ChangeRefused, match=naming("f1", DataDir(tmp_path).journal_file)):
+    with pytest.raises(ChangeRefused, match=build_mention_pattern("f1", DataDir(tmp_path).journal_file)):
         await beside.start(None)

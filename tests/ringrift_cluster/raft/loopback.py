@@ -25,7 +25,7 @@ FAST = RaftTiming(heartbeat_s=0.05, election_min_s=0.3, election_max_s=0.6, lead
 SECRET = b"a secret of this test"
 
 
-def add(name: str) -> bytes:
+def encode_add_work(name: str) -> bytes:
     return encode_command(AddWork(work=name, work_type="t"))
 
 

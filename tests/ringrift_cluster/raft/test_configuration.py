@@ -24,7 +24,7 @@ from statemachine.entries import encode_entry
 from statemachine.replica import ChangeRefused, NoLeader, VoterConfiguration
 from statemachine.types import VoterInfo
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
-from tests.support.messages import mentions, naming
+from tests.support.messages import build_mention_pattern, mentions
 
 
 def voters(*names: str, **logs: str) -> tuple[VoterInfo, ...]:
@@ -241,7 +241,7 @@ class TestTheOneThatGoes:
         voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "b", "c")]))
         voter.wait(3.0)
         assert not voter.take(PreVote)
-        with pytest.raises(VoterRemoved, match=naming("b", "c")):
+        with pytest.raises(VoterRemoved, match=build_mention_pattern("b", "c")):
             voter.get("b", AppendEntries(1, 3, 3, 1, []))
 
     def test_late_acknowledgements_from_a_removed_voter_are_harmless(self, tmp_path):
@@ -276,7 +276,7 @@ class TestTheOneThatGoes:
         assert "ringrift-node voters add c" in told.detail
         away = Guarded(tmp_path / "c", node_id="c")
         away.node.membership.on_handshake_response(hello("a", configured=3), told)
-        with pytest.raises(VoterRemoved, match=naming("voters add c")):
+        with pytest.raises(VoterRemoved, match=build_mention_pattern("voters add c")):
             away.turn()
 
 

@@ -31,7 +31,7 @@ from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 
 LIMITS = RaftLimits(snapshot_entries=10, tail_entries=4)
 LAST = 36
@@ -380,7 +380,7 @@ def test_corruption_is_reported_or_harmless(name: str, samples: Samples, tmp_pat
     damage(root, samples)
     if values:
         expected = NodeIdMismatch if name in ELSEWHERE else JournalDamaged
-        with pytest.raises(expected, match=naming(*values)) as refused:
+        with pytest.raises(expected, match=build_mention_pattern(*values)) as refused:
             content(root)
         assert "\n" not in str(refused.value)
     else:

@@ -22,7 +22,7 @@ from ringrift_cluster.connections.listener import (
 )
 from ringrift_cluster.raft import transport
 from ringrift_cluster.security.tls import NodeTlsContexts
-from tests.ringrift_cluster.raft.loopback import Loopback, add
+from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work
 from tests.ringrift_cluster.raft.test_tls import Certified
 from tests.ringrift_cluster.raft.test_transport import run
 from tests.support.waiting import wait_until_async
@@ -146,7 +146,7 @@ class TestAFlood:
                         link.writer.transport.abort()
 
                 target._thread.enqueue_call(cut)
-                placed = [await leader.propose([add(f"w{n}")]) for n in range(20)]
+                placed = [await leader.propose([encode_add_work(f"w{n}")]) for n in range(20)]
                 await wait_until_async(lambda: target.counters.connections >= links + 2, "the voters to be back")
                 seen = await target.read(lambda s: len(s.work), at_least=placed[-1].index, wait_s=10)
                 assert seen.value == 20

@@ -11,7 +11,7 @@ from ringrift_cluster.raft.messages import AppendEntries, AppendReply, RequestVo
 from statemachine.replica import CommittedProposal
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 from tests.simulation.raft.disk import Disk
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 
 
 class TestAcksAndVotesWaitForTheDisk:
@@ -169,7 +169,7 @@ class TestARestartKeepsWhatWasAcknowledged:
         data = bytearray(path.read_bytes())
         data[len(data) // 2] ^= 1
         path.write_bytes(data)
-        with pytest.raises(JournalDamaged, match=naming(path, "voters add")):
+        with pytest.raises(JournalDamaged, match=build_mention_pattern(path, "voters add")):
             Guarded(tmp_path, disk=voter.disk)
 
     def test_a_journal_without_its_snapshot_stops_the_voter(self, tmp_path):
@@ -177,19 +177,19 @@ class TestARestartKeepsWhatWasAcknowledged:
         voter.follow(term=1, last=6, commit=6)
         voter.node.journal.drop_entries_before(4)
         voter.get("b", AppendEntries(1, 6, 6, 1, entries(7, 7, 1)))
-        with pytest.raises(JournalDamaged, match=naming(4, "raft recover")):
+        with pytest.raises(JournalDamaged, match=build_mention_pattern(4, "raft recover")):
             Guarded(tmp_path, disk=voter.disk)
 
     def test_a_snapshot_without_its_journal_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=6, commit=6)
         at = self._snapshot(voter)
-        with pytest.raises(JournalDamaged, match=naming(at, "raft recover")):
+        with pytest.raises(JournalDamaged, match=build_mention_pattern(at, "raft recover")):
             Guarded(tmp_path, disk=Disk("a"))
 
     def test_a_gap_in_the_journal_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=6)
         del voter.disk.entries[4]
-        with pytest.raises(JournalDamaged, match=naming(3, 5)):
+        with pytest.raises(JournalDamaged, match=build_mention_pattern(3, 5)):
             Guarded(tmp_path, disk=voter.disk)

@@ -38,7 +38,7 @@ from ringrift_cluster.raft.messages import (
     encode,
 )
 from ringrift_cluster.raft.pysyncobj_guard import MAX_TERM_JUMP
-from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, add, free_ports
+from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, encode_add_work, free_ports
 from tests.ringrift_cluster.raft.single_voter import Guarded, entry
 from tests.ringrift_cluster.raft.test_transport import Pair, framed
 from tests.support.waiting import wait_until_async
@@ -225,7 +225,7 @@ class TestWithTheSecret:
             await wait_until_async(lambda: counters.refusals["not_a_voter"] == 40, "the refusals")
             assert len(cluster.running["b"].status().refused) <= 16
             await cluster.start("a")
-            assert (await (await cluster.leader()).propose([add("w")])).index > 0
+            assert (await (await cluster.leader()).propose([encode_add_work("w")])).index > 0
             assert cluster.halted == {}
 
     async def test_the_reasons_a_peer_gives_do_not_become_names_of_counters(self):
@@ -405,7 +405,7 @@ class TestABadVoter:
                 heard, said = asyncio.ensure_future(listen()), asyncio.ensure_future(flood())
                 counters = leader.counters
                 await wait_until_async(lambda: counters.frames_in > 1000, "the flood")
-                placed = [await leader.propose([add(f"w{n}")]) for n in range(10)]
+                placed = [await leader.propose([encode_add_work(f"w{n}")]) for n in range(10)]
                 assert len({p.index for p in placed}) == 10
                 await asyncio.wait_for(said, 60)
                 await wait_until_async(lambda: counters.frames_in > frames, "everything to be read in the end", 60)

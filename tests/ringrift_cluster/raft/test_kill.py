@@ -11,7 +11,7 @@ from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import Consistency
-from tests.ringrift_cluster.raft.loopback import FAST, add, free_ports
+from tests.ringrift_cluster.raft.loopback import FAST, encode_add_work, free_ports
 
 LIMITS = RaftLimits(snapshot_entries=15, tail_entries=5)
 
@@ -28,7 +28,7 @@ async def work(directory: Path, port: int, life: int) -> None:
     async def client(number: int) -> None:
         for count in range(10**6):
             name = f"w{life}.{number}.{count}"
-            await replica.propose([add(name)], timeout_s=30)
+            await replica.propose([encode_add_work(name)], timeout_s=30)
             print(name, flush=True)
 
     await asyncio.gather(*[client(i) for i in range(4)])

@@ -28,7 +28,7 @@ from statemachine.entries import encode_entry
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import build_header, freeze_state
 from tests.ringrift_cluster.raft.single_voter import entries
-from tests.support.messages import mentions, naming
+from tests.support.messages import build_mention_pattern, mentions
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ def test_flipped_bit_is_reported(path):
     with sqlite3.connect(path) as db:
         db.execute("UPDATE entries SET data = x'00ff' WHERE idx = 3")
     db.close()
-    with pytest.raises(JournalDamaged, match=naming(path, 3, "raft recover")):
+    with pytest.raises(JournalDamaged, match=build_mention_pattern(path, 3, "raft recover")):
         indexes(path)
     assert any(mentions(d, path, 3) for d in verify_data_dir(path.parent.parent).damages)
 
@@ -125,26 +125,26 @@ def test_gap_is_reported(path):
     with sqlite3.connect(path) as db:
         db.execute("DELETE FROM entries WHERE idx IN (3, 4)")
     db.close()
-    with pytest.raises(JournalDamaged, match=naming(path, 3, 4)):
+    with pytest.raises(JournalDamaged, match=build_mention_pattern(path, 3, 4)):
         indexes(path)
 
 
 def test_non_journal_file_is_reported(path):
     path.write_bytes(b"not a database" * 100)
-    with pytest.raises(JournalDamaged, match=naming(path)):
+    with pytest.raises(JournalDamaged, match=build_mention_pattern(path)):
         SqliteJournalStore(path)
 
 
 def test_unknown_schema_is_reported(path):
     write(path, JournalWriteBatch(metadata={"schema": "99"}))
-    with pytest.raises(JournalDamaged, match=naming(path, 99)):
+    with pytest.raises(JournalDamaged, match=build_mention_pattern(path, 99)):
         indexes(path)
 
 
 def test_a_failed_write_is_final(path):
     store = SqliteJournalStore(path)
     store.close()
-    with pytest.raises(DiskFailed, match=naming(path)):
+    with pytest.raises(DiskFailed, match=build_mention_pattern(path)):
         store.write(JournalWriteBatch(entries=entries(1, 1, 1)))
 
 
@@ -152,7 +152,7 @@ def test_full_disk_is_not_corruption_and_keeps_earlier_writes(path):
     store = SqliteJournalStore(path)
     store.write(JournalWriteBatch(entries=entries(1, 5, 1)))
     store._db.execute("PRAGMA max_page_count = 1")  # simulates a full disk
-    with pytest.raises(DiskFailed, match=naming(path)) as caught:
+    with pytest.raises(DiskFailed, match=build_mention_pattern(path)) as caught:
         store.write(JournalWriteBatch(entries=[(bytes(100_000), 6, 1)]))
     trouble = find_disk_cause(caught.value, path)
     assert trouble.is_full
@@ -181,14 +181,14 @@ def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeyp
 
 def test_a_journal_whose_first_start_was_cut_short_is_not_called_damaged(path):
     path.touch()
-    with pytest.raises(JournalNeverWritten, match=naming(path)):
+    with pytest.raises(JournalNeverWritten, match=build_mention_pattern(path)):
         SqliteJournalStore(path, read_only=True)
     assert indexes(path) == []
 
 
 def test_the_directory_belongs_to_one_process(tmp_path):
     held = DataDir(tmp_path).lock()
-    with pytest.raises(DataDirLocked, match=naming(tmp_path, os.getpid())):
+    with pytest.raises(DataDirLocked, match=build_mention_pattern(tmp_path, os.getpid())):
         DataDir(tmp_path).lock()
     held.close()
     DataDir(tmp_path).lock().close()
@@ -221,14 +221,14 @@ class TestOffline:
         assert list(read_state_offline(data_dir, 9).state.work) == [f"w{i}" for i in range(3, 10)]
 
     def test_possibly_uncommitted_entries_are_not_replayed(self, data_dir):
-        with pytest.raises(LookupError, match=naming(11, 12)):
+        with pytest.raises(LookupError, match=build_mention_pattern(11, 12)):
             read_state_offline(data_dir, 12)
 
     def test_from_a_compacted_journal_it_starts_at_the_snapshot(self, data_dir, path):
         whole = read_state_offline(data_dir).chain
         write(path, JournalWriteBatch(compact_before=7))
         assert read_state_offline(data_dir).chain == whole
-        with pytest.raises(LookupError, match=naming(6, 8)):
+        with pytest.raises(LookupError, match=build_mention_pattern(6, 8)):
             read_state_offline(data_dir, 6)
 
     def test_valid_directory_reports_no_corruption(self, data_dir):
@@ -241,5 +241,5 @@ class TestOffline:
         assert any("8-1.snap" in d for d in verify_data_dir(data_dir).damages)
 
     def test_directory_without_a_voter_is_reported(self, tmp_path):
-        with pytest.raises(JournalDamaged, match=naming(tmp_path / "nothing")):
+        with pytest.raises(JournalDamaged, match=build_mention_pattern(tmp_path / "nothing")):
             read_state_offline(tmp_path / "nothing")

@@ -16,7 +16,7 @@ from ringrift_cluster.raft.messages import (
 )
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded, Stock, entries
 from tests.simulation.raft.disk import Disk
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 
 
 def hello(
@@ -154,7 +154,7 @@ class TestTheMemberList:
 
     def test_another_voters_directory_refuses_to_start(self, tmp_path):
         voter = Guarded(tmp_path, node_id="c")
-        with pytest.raises(NodeIdMismatch, match=naming("b", "c")):
+        with pytest.raises(NodeIdMismatch, match=build_mention_pattern("b", "c")):
             Guarded(tmp_path, disk=voter.disk, node_id="b")
 
 

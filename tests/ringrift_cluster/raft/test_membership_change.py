@@ -12,8 +12,8 @@ from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import ChangeRefused, NoLeader
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.raft.loopback import FAST, SECRET, Loopback, add, free_ports
-from tests.support.messages import naming
+from tests.ringrift_cluster.raft.loopback import FAST, SECRET, Loopback, encode_add_work, free_ports
+from tests.support.messages import build_mention_pattern
 from tests.support.waiting import wait_until_async
 
 
@@ -49,7 +49,7 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         await cluster.start()
         leader = await cluster.leader()
         for i in range(60):
-            await leader.propose([add(f"w{i}")])
+            await leader.propose([encode_add_work(f"w{i}")])
         for name in "bc":
             voter = await cluster.join(name)
             assert cluster.running[name].status().role == "learner"
@@ -61,7 +61,7 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         await wait_until_async(
             lambda: all(r.is_voter for r in cluster.running.values()), "they know that they are voters"
         )
-        placed = await cluster.running["c"].propose([add("after")])
+        placed = await cluster.running["c"].propose([encode_add_work("after")])
         seen = await cluster.running["b"].read(lambda s: len(s.work), at_least=placed.index, wait_s=5)
         assert seen.value == 61
         leader = await cluster.leader()
@@ -77,16 +77,16 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
             )
             await cluster.stop(name)
         leader = await cluster.leader()
-        with pytest.raises(ChangeRefused, match=naming(last)):
+        with pytest.raises(ChangeRefused, match=build_mention_pattern(last)):
             await leader.remove_voter(last)
-        await leader.propose([add("alone")])
+        await leader.propose([encode_add_work("alone")])
         assert leader.status().voters == (last,)
 
 
 async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_path: Path):
     async with Growing(tmp_path, "abc") as cluster:
         await cluster.start()
-        await (await cluster.leader()).propose([add("before")])
+        await (await cluster.leader()).propose([encode_add_work("before")])
         await wait_until_async(
             lambda: all(len(r.live_state().voters.voters) == 3 for r in cluster.running.values()), "the list"
         )

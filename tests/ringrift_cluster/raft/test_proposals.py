@@ -20,9 +20,9 @@ from statemachine.replica import (
     ReplicaError,
     Stale,
 )
-from tests.ringrift_cluster.raft.loopback import add
+from tests.ringrift_cluster.raft.loopback import encode_add_work
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 
 
 class TestAnExceptionWhileApplying:
@@ -49,17 +49,17 @@ class TestAnExceptionWhileApplying:
             raise ZeroDivisionError
 
         monkeypatch.setitem(HANDLERS, AddWork, fail)
-        voter.node.submit([add("w1")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w1")], 5.0, answers.append)
         voter.turn()
         assert answers[0].results[0].code == "internal_error"
         monkeypatch.undo()
-        voter.node.submit([add("w2")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w2")], 5.0, answers.append)
         voter.turn()
         assert isinstance(answers[1].results[0], Done)
 
     def test_an_entry_that_cannot_be_read_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
-        with pytest.raises(Halt, match=naming(2)):
+        with pytest.raises(Halt, match=build_mention_pattern(2)):
             voter.get("b", AppendEntries(1, 2, 1, 0, [(b"\x00garbage", 2, 1)]))
 
     def test_a_command_that_cannot_be_read_never_gets_into_the_log(self, tmp_path):
@@ -68,7 +68,7 @@ class TestAnExceptionWhileApplying:
         answers = []
         last = voter.node.journal.last_index
         voter.node.submit([b"garbage"], 5.0, answers.append)
-        voter.node.submit([add("w")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.turn()
         assert type(answers[0]) is ReplicaError
         assert isinstance(answers[1], CommittedProposal)
@@ -94,7 +94,7 @@ class TestOutcomes:
         voter.wait(1.2)
         answers = []
         for i in range(50):
-            voter.node.submit([add(f"w{i}"), add(f"x{i}")], 5.0, answers.append)
+            voter.node.submit([encode_add_work(f"w{i}"), encode_add_work(f"x{i}")], 5.0, answers.append)
         voter.turn()
         assert len({a.index for a in answers}) == 1
         assert [a.results[0].value["work"] for a in answers] == [f"w{i}" for i in range(50)]
@@ -104,14 +104,14 @@ class TestOutcomes:
         voter = Guarded(tmp_path)
         voter.lead()
         answers = []
-        voter.node.submit([add("w")], 0.5, answers.append)
+        voter.node.submit([encode_add_work("w")], 0.5, answers.append)
         voter.wait(0.7)
         assert isinstance(answers[0], OutcomeUnknown)
 
     def test_without_a_leader_it_was_certainly_not_proposed(self, tmp_path):
         voter = Guarded(tmp_path)
         answers = []
-        voter.node.submit([add("w")], 10.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 10.0, answers.append)
         voter.wait(3.2)
         assert isinstance(answers[0], NoLeader)
         assert voter.node.journal.last_index == 1
@@ -121,21 +121,21 @@ class TestOutcomes:
         term = voter.lead()
         voter.acknowledge("b", 2)
         answers = []
-        voter.node.submit([add("w")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.turn()
         voter.get("b", AppendEntries(term + 1, 4, 2, term, entries(3, 4, term + 1)))
         assert not answers
         voter.turn()
         ((peer, forward),) = voter.take(ForwardProposals)
         assert peer == "b"
-        assert forward.items[0][1] == [add("w")]
+        assert forward.items[0][1] == [encode_add_work("w")]
 
     def test_proposal_that_survives_a_failover_completes(self, tmp_path):
         voter = Guarded(tmp_path)
         term = voter.lead()
         voter.acknowledge("b", 2)
         answers = []
-        voter.node.submit([add("w")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.turn()
         at = voter.node.journal.last_index
         voter.get("b", AppendEntries(term + 1, at + 1, at, term, entries(at + 1, at + 1, term + 1)))
@@ -149,7 +149,7 @@ class TestOutcomes:
         answers = {}
 
         def submit(name: str) -> None:
-            voter.node.submit([add(name)], 60.0, lambda outcome: answers.setdefault(name, outcome))
+            voter.node.submit([encode_add_work(name)], 60.0, lambda outcome: answers.setdefault(name, outcome))
             voter.turn()
 
         for name in ("first", "second", "third"):
@@ -172,14 +172,14 @@ class TestOutcomes:
         voter = Guarded(tmp_path, limits=RaftLimits(queue=3))
         answers = []
         for i in range(4):
-            voter.node.submit([add(f"w{i}")], 5.0, answers.append)
+            voter.node.submit([encode_add_work(f"w{i}")], 5.0, answers.append)
         assert [type(a) for a in answers] == [Busy]
 
     def test_entries_without_a_quorum_are_bounded(self, tmp_path):
         voter = Guarded(tmp_path, limits=RaftLimits(in_flight=5))
         voter.lead()
         for i in range(20):
-            voter.node.submit([add(f"w{i}")], 5.0, lambda outcome: None)
+            voter.node.submit([encode_add_work(f"w{i}")], 5.0, lambda outcome: None)
             voter.turn()
         assert voter.node.journal.last_index == 2 + 5
 
@@ -187,10 +187,10 @@ class TestOutcomes:
         voter = Guarded(tmp_path)
         voter.lead()
         answers = []
-        voter.node.submit([add("w")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.turn()
         voter.node.halt("the disk is gone")
-        voter.node.submit([add("x")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("x")], 5.0, answers.append)
         assert [type(a) for a in answers] == [OutcomeUnknown, Halted]
 
     def test_a_leader_with_a_full_disk_takes_no_commands_and_hands_over(self, tmp_path):
@@ -198,11 +198,11 @@ class TestOutcomes:
         voter.lead()
         answers = []
         voter.node.refuse_commands("2 MiB free")
-        voter.node.submit([add("w")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         assert isinstance(answers[0], Busy)
         assert voter.node.proposals.is_paused
         voter.node.refuse_commands(None)
-        voter.node.submit([add("w")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         assert len(answers) == 1
         voter.node.proposals.is_paused = False
         voter.node.refuse_commands("1 MiB free")
@@ -222,7 +222,7 @@ class TestOutcomes:
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.node.refuse_commands("2 MiB free")
-        voter.node.submit([add("w")], 5.0, [].append)
+        voter.node.submit([encode_add_work("w")], 5.0, [].append)
         voter.turn()
         assert len(voter.take(ForwardProposals)) == 1
 
@@ -230,7 +230,7 @@ class TestOutcomes:
 class TestForwarding:
     def _forwarded(self, voter: Guarded, answers: list[object]) -> int:
         voter.follow(term=1, last=2)
-        voter.node.submit([add("w")], 5.0, answers.append)
+        voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         voter.turn()
         ((_, forward),) = voter.take(ForwardProposals)
         return int(forward.items[0][0])
@@ -277,7 +277,7 @@ class TestForwarding:
         voter = Guarded(tmp_path)
         voter.lead()
         voter.acknowledge("b", 2)
-        voter.get("c", ForwardProposals([(5, [add("w")], 1000)]))
+        voter.get("c", ForwardProposals([(5, [encode_add_work("w")], 1000)]))
         voter.acknowledge("b", voter.node.journal.last_index)
         ((peer, answer),) = voter.take(ForwardedResults)
         assert peer == "c"
@@ -287,7 +287,7 @@ class TestForwarding:
     def test_another_voter_says_that_nothing_was_proposed(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
-        voter.get("c", ForwardProposals([(5, [add("w")], 1000)]))
+        voter.get("c", ForwardProposals([(5, [encode_add_work("w")], 1000)]))
         assert voter.take(ForwardedResults)[0][1].items[0].refusal == "not_leader"
 
 

@@ -15,7 +15,7 @@ from ringrift_cluster.raft.options import RaftLimits, RaftTiming
 from ringrift_cluster.raft.pysyncobj_adapter import VoterSyncObj, build_pysyncobj_settings, private_syncobj
 from statemachine.errors import Halt
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 
 
 @pytest.mark.parametrize("name", pysyncobj_adapter.ATTRIBUTES)
@@ -103,7 +103,7 @@ def _explode() -> None:
 
 def test_a_pickle_in_an_entry_is_bytes_and_nothing_else(tmp_path):
     voter = Guarded(tmp_path)
-    with pytest.raises(Halt, match=naming(2)):
+    with pytest.raises(Halt, match=build_mention_pattern(2)):
         voter.get("b", AppendEntries(1, 2, 1, 0, [(b"\x00" + pickle.dumps(Bomb()), 2, 1)]))
     assert not Bomb.exploded
     assert pysyncobj_adapter.RawBytesPickler.loads(pickle.dumps(Bomb()))[0] == 0

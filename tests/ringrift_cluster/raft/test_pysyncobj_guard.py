@@ -14,7 +14,7 @@ from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.work import AddWork
 from statemachine.replica import CommittedProposal, TooLarge
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries, entry
-from tests.support.messages import mentions, naming
+from tests.support.messages import build_mention_pattern, mentions
 
 
 class TestARepeatedAppendRemovesNothing:
@@ -197,13 +197,13 @@ class TestWhatIsCommittedIsNeverRemoved:
     def test_a_conflict_below_the_commit_index_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=5, commit=5)
-        with pytest.raises(LogDiverged, match=naming(3)):
+        with pytest.raises(LogDiverged, match=build_mention_pattern(3)):
             voter.get("b", AppendEntries(2, 5, 2, 1, entries(3, 3, 2)))
 
     def test_another_term_below_the_commit_index_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=5, commit=5)
-        with pytest.raises(LogDiverged, match=naming(4, "b")):
+        with pytest.raises(LogDiverged, match=build_mention_pattern(4, "b")):
             voter.get("b", AppendEntries(3, 5, 4, 2, []))
 
 
@@ -276,7 +276,7 @@ class TestCompactionKeepsOneEntry:
 
     def test_our_journal_refuses(self):
         journal = Journal(StoredLog({}, entries(1, 3, 1)))
-        with pytest.raises(LogDiverged, match=naming(3)):
+        with pytest.raises(LogDiverged, match=build_mention_pattern(3)):
             journal.deleteEntriesTo(3)
         journal.deleteEntriesTo(2)
         assert [e[1] for e in journal[:]] == [3]

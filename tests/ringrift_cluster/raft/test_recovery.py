@@ -23,9 +23,9 @@ from ringrift_cluster.raft.snapshots import load_voter_snapshot
 from ringrift_cluster.raft.verify import verify_data_dir
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.raft.loopback import Loopback, add
+from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work
 from tests.ringrift_cluster.raft.test_membership_change import Growing
-from tests.support.messages import mentions, naming
+from tests.support.messages import build_mention_pattern, mentions
 from tests.support.waiting import wait_until_async
 
 B = VoterInfo("b", "x:1")
@@ -37,7 +37,7 @@ async def three_with_work(root: Path) -> tuple[Loopback, int]:
         await cluster.start()
         leader = await cluster.leader()
         for n in range(20):
-            proposed = await leader.propose([add(f"w{n}")])
+            proposed = await leader.propose([encode_add_work(f"w{n}")])
         await wait_until_async(
             lambda: all(r.status().applied >= proposed.index for r in cluster.running.values()), "all have it"
         )
@@ -64,7 +64,7 @@ async def serve_alone(root: Path, name: str, begun: RecoveredClusterInfo) -> Non
         status = leader.status()
         assert status.cluster_id == begun.cluster_id
         assert status.term > begun.term
-        placed = await leader.propose([add("new")])
+        placed = await leader.propose([encode_add_work("new")])
         assert placed.index > begun.index
         held = await leader.read(lambda state: set(state.work))
         assert held.value == {*(f"w{n}" for n in range(20)), "new"}
@@ -93,7 +93,7 @@ class TestRecover:
                 (tmp_path / name / "raft").rename(tmp_path / name / "raft.old")
                 await cluster.of_leader(partial(RaftReplica.add_voter, voter=await cluster.join(name)))
             await cluster.all_count("a", "b", "c")
-            placed = await cluster.running["c"].propose([add("new")])
+            placed = await cluster.running["c"].propose([encode_add_work("new")])
             held = await cluster.running["a"].read(lambda s: set(s.work), at_least=placed.index, wait_s=5)
             assert held.value == {*(f"w{n}" for n in range(20)), "new"}
 
@@ -130,16 +130,16 @@ class TestRecover:
 
     async def test_a_directory_of_another_voter_or_of_a_running_node_is_refused(self, tmp_path):
         found = read_surviving_state(tmp_path / "b", "b")
-        with pytest.raises(RecoveryRefused, match=naming("b", "--keep")):
+        with pytest.raises(RecoveryRefused, match=build_mention_pattern("b", "--keep")):
             read_surviving_state(tmp_path / "b", "a")
         held = DataDir(tmp_path / "b").lock()
-        with pytest.raises(DataDirLocked, match=naming(tmp_path / "b")):
+        with pytest.raises(DataDirLocked, match=build_mention_pattern(tmp_path / "b")):
             recover_cluster(tmp_path / "b", B, found)
         held.close()
-        with pytest.raises(RecoveryRefused, match=naming(tmp_path / "nobody" / "raft")):
+        with pytest.raises(RecoveryRefused, match=build_mention_pattern(tmp_path / "nobody" / "raft")):
             read_surviving_state(tmp_path / "nobody", "b")
         DataDir(tmp_path / "empty").create()
-        with pytest.raises(RecoveryRefused, match=naming(tmp_path / "empty")):
+        with pytest.raises(RecoveryRefused, match=build_mention_pattern(tmp_path / "empty")):
             read_surviving_state(tmp_path / "empty", "b")
 
 
@@ -149,7 +149,7 @@ class TestRestore:
             await cluster.start()
             leader = await cluster.leader()
             for n in range(20):
-                await leader.propose([add(f"w{n}")])
+                await leader.propose([encode_add_work(f"w{n}")])
             file = await leader.snapshot_file(0)
             return Path(shutil.copy(file.path, root / "backup"))
 
@@ -164,7 +164,7 @@ class TestRestore:
 
     async def test_a_directory_with_a_voter_is_left_alone(self, tmp_path):
         head, machine = load_voter_snapshot(await self._backup(tmp_path))
-        with pytest.raises(RecoveryRefused, match=naming(tmp_path / "old" / "a" / "raft", "--data-dir")):
+        with pytest.raises(RecoveryRefused, match=build_mention_pattern(tmp_path / "old" / "a" / "raft", "--data-dir")):
             restore_from_backup(tmp_path / "old" / "a", VoterInfo("a", "x:1"), head, machine)
 
 
@@ -198,7 +198,7 @@ async def test_requested_snapshot_does_not_reuse_one_already_in_progress(tmp_pat
         leader = await cluster.leader()
 
         async def backup(n: int) -> None:
-            placed = await leader.propose([add(f"w{n}")])
+            placed = await leader.propose([encode_add_work(f"w{n}")])
             file = await leader.snapshot_file(0)
             assert file.index >= placed.index, f"w{n} is not in the file"
 

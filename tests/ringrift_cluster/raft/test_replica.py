@@ -26,8 +26,8 @@ from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.replica import Consistency, Halted, NoLeader, ReplicaError, Stale
 from statemachine.types import PeerFacts
-from tests.ringrift_cluster.raft.loopback import Loopback, add, free_ports
-from tests.support.messages import mentions, naming
+from tests.ringrift_cluster.raft.loopback import Loopback, encode_add_work, free_ports
+from tests.support.messages import build_mention_pattern, mentions
 from tests.support.waiting import wait_until_async
 
 
@@ -35,7 +35,10 @@ async def test_commands_are_committed_at_any_voter_and_seen_at_all(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
         leader, others = await cluster.leader(), await cluster.others()
-        placed = [await leader.propose([add("w1"), add("w2")]), await others[0].propose([add("w3")])]
+        placed = [
+            await leader.propose([encode_add_work("w1"), encode_add_work("w2")]),
+            await others[0].propose([encode_add_work("w3")]),
+        ]
         assert [len(p.results) for p in placed] == [2, 1]
         assert all(isinstance(r, Done) for p in placed for r in p.results)
         for replica in cluster.running.values():
@@ -59,7 +62,7 @@ async def test_a_node_whose_release_cannot_read_the_log_is_not_let_in(tmp_path):
         voter = cluster.running["a"]
         while (await voter.read(lambda s: s.cluster.feature_level)).value < SUPPORTED_FEATURE_LEVEL:
             await voter.propose([encode_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))])
-        with pytest.raises(ReplicaError, match=naming("0.1.0", SUPPORTED_FEATURE_LEVEL, "f1")):
+        with pytest.raises(ReplicaError, match=build_mention_pattern("0.1.0", SUPPORTED_FEATURE_LEVEL, "f1")):
             await voter.propose([joining(1)])
         await voter.propose([joining(SUPPORTED_FEATURE_LEVEL)])
         assert (await voter.read(lambda s: list(s.peers))).value == ["f1"]
@@ -71,7 +74,7 @@ async def test_many_callers_on_several_loops_share_entries(tmp_path):
         leader = await cluster.leader()
 
         async def many(prefix: str) -> set[int]:
-            placed = await asyncio.gather(*[leader.propose([add(f"{prefix}{i}")]) for i in range(200)])
+            placed = await asyncio.gather(*[leader.propose([encode_add_work(f"{prefix}{i}")]) for i in range(200)])
             return {p.index for p in placed}
 
         indexes: list[set[int]] = []
@@ -88,7 +91,7 @@ async def test_everything_acknowledged_survives_a_restart_of_all(tmp_path):
         await cluster.start()
         leader = await cluster.leader()
         for i in range(60):
-            await leader.propose([add(f"w{i}")])
+            await leader.propose([encode_add_work(f"w{i}")])
         before = await leader.read(lambda s: sorted(s.work))
         await wait_until_async(lambda: leader.counters.snapshots_written > 0, "a snapshot")
         for name in list(cluster.running):
@@ -106,12 +109,12 @@ async def test_stopped_leader_is_replaced_and_rejoins(tmp_path):
         leader = await cluster.leader()
         await cluster.others()
         gone = leader.status().node_id
-        await leader.propose([add("w1")])
+        await leader.propose([encode_add_work("w1")])
         await cluster.stop(gone)
         with pytest.raises(Halted):
-            await leader.propose([add("w2")])
+            await leader.propose([encode_add_work("w2")])
         survivor = next(iter(cluster.running.values()))
-        await survivor.propose([add("w3")])
+        await survivor.propose([encode_add_work("w3")])
         await cluster.start(gone)
         back = cluster.running[gone]
         await wait_until_async(lambda: back.status().ready, "the voter is back")
@@ -128,7 +131,7 @@ async def test_leadership_moves_under_load_and_no_command_fails(tmp_path):
         async def load(number: int) -> int:
             count = 0
             while not done:
-                await leader.propose([add(f"w{number}.{count}")])
+                await leader.propose([encode_add_work(f"w{number}.{count}")])
                 count += 1
             return count
 
@@ -152,7 +155,7 @@ async def test_followers_get_a_feed_and_a_snapshot_that_lead_to_the_same_state(t
         woken = threading.Event()
         ticket = leader.subscribe(woken.set)
         for i in range(10):
-            await leader.propose([add(f"w{i}")])
+            await leader.propose([encode_add_work(f"w{i}")])
         assert woken.is_set()
         leader.unsubscribe(ticket)
         machine = StateMachine()
@@ -162,7 +165,7 @@ async def test_followers_get_a_feed_and_a_snapshot_that_lead_to_the_same_state(t
             machine.apply(one.index, one.term, one.entry)
             assert machine.chain == one.chain
         for i in range(40):
-            await leader.propose([add(f"x{i}")])
+            await leader.propose([encode_add_work(f"x{i}")])
         assert leader.applied_entries_after(0) is None
         file = await leader.snapshot_file(0)
         assert sha256_of(file.path) == file.sha256
@@ -182,7 +185,7 @@ async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path):
         away = others[0].status().node_id
         await cluster.stop(away)
         for i in range(80):
-            await leader.propose([add(f"w{i}")])
+            await leader.propose([encode_add_work(f"w{i}")])
         await wait_until_async(lambda: leader.counters.snapshots_written > 1, "compaction")
         await cluster.start(away)
         back = cluster.running[away]
@@ -195,7 +198,7 @@ async def test_offline_the_same_state_is_read(tmp_path):
     async with Loopback(tmp_path, "a") as cluster:
         await cluster.start()
         leader = await cluster.leader()
-        placed = [await leader.propose([add(f"w{i}")]) for i in range(5)]
+        placed = [await leader.propose([encode_add_work(f"w{i}")]) for i in range(5)]
         await cluster.stop("a")
         chain = leader.status().chain
         assert read_state_offline(tmp_path / "a").chain.hex() == chain
@@ -211,7 +214,7 @@ async def test_minority_reports_unavailable_operations(tmp_path):
         alone = cluster.running["c"]
         await wait_until_async(lambda: alone.status().leader_id is None, "it noticed")
         write, read = await asyncio.gather(
-            alone.propose([add("w")]),
+            alone.propose([encode_add_work("w")]),
             alone.read(lambda s: 1, consistency=Consistency.LINEARIZABLE),
             return_exceptions=True,
         )
@@ -230,7 +233,7 @@ async def test_a_wait_ends_with_its_entry_or_with_the_voter(tmp_path):
         assert await leader.wait_for(seen, 0.0) == seen, "what is applied is not waited for"
         waiting = asyncio.create_task(leader.wait_for(seen + 1, 30))
         await asyncio.sleep(0)
-        await leader.propose([add("w")])
+        await leader.propose([encode_add_work("w")])
         assert await waiting > seen
         waiting = asyncio.create_task(leader.wait_for(10**6, 30))
         await asyncio.sleep(0)
@@ -250,7 +253,7 @@ async def test_change_dropped_because_of_a_bug_is_shown_in_the_status(tmp_path, 
         leader = await cluster.leader()
         assert leader.collect_warnings() == ()
         monkeypatch.setitem(HANDLERS, AddWork, fail)
-        await leader.propose([add("w")])
+        await leader.propose([encode_add_work("w")])
         (said,) = leader.collect_warnings()
         assert mentions(said, 1, "AddWork", "KeyError", "fail")
 
@@ -261,7 +264,7 @@ async def test_a_query_that_fails_fails_its_caller_alone(tmp_path):
         leader = await cluster.leader()
         with pytest.raises(ZeroDivisionError):
             await leader.read(lambda s: 1 // 0)
-        await leader.propose([add("w")])
+        await leader.propose([encode_add_work("w")])
 
 
 async def test_a_wiped_voter_is_told_and_stops(tmp_path):
@@ -269,7 +272,7 @@ async def test_a_wiped_voter_is_told_and_stops(tmp_path):
         await cluster.start()
         leader, others = await cluster.leader(), await cluster.others()
         wiped = others[0].status().node_id
-        await leader.propose([add("w")])
+        await leader.propose([encode_add_work("w")])
         await cluster.stop(wiped)
         shutil.rmtree(tmp_path / wiped)
         await cluster.start(wiped)
@@ -278,10 +281,10 @@ async def test_a_wiped_voter_is_told_and_stops(tmp_path):
         halted = cluster.running[wiped]
         assert halted.status().halted == cluster.halted[wiped]
         with pytest.raises(Halted):
-            await halted.propose([add("x")])
+            await halted.propose([encode_add_work("x")])
         rest = [r for r in cluster.running.values() if r is not halted]
         await wait_until_async(lambda: any(wiped in r.status().refused for r in rest), "the status to say so")
-        await leader.propose([add("y")])
+        await leader.propose([encode_add_work("y")])
 
 
 @pytest.mark.parametrize("orderly", [False, True], ids=["halts", "stops"])
@@ -311,14 +314,14 @@ async def test_a_voter_put_back_from_an_older_copy_is_excluded_and_the_status_sa
         await cluster.start()
         leader, others = await cluster.leader(), await cluster.others()
         old = others[0].status().node_id
-        first = await leader.propose([add("w1")])
+        first = await leader.propose([encode_add_work("w1")])
         await wait_until_async(lambda: others[0].status().applied >= first.index, "it has the first one")
         await cluster.stop(old)
         # The mark file is as old as the journal, so the voter cannot detect the rollback itself.
         shutil.copytree(tmp_path / old, tmp_path / "copy")
         await cluster.start(old)
         for n in range(5):
-            last = await leader.propose([add(f"x{n}")])
+            last = await leader.propose([encode_add_work(f"x{n}")])
         await wait_until_async(lambda: cluster.running[old].status().applied >= last.index, "it acknowledged them all")
         await cluster.stop(old)
         shutil.rmtree(tmp_path / old)
@@ -326,7 +329,7 @@ async def test_a_voter_put_back_from_an_older_copy_is_excluded_and_the_status_sa
         await cluster.start(old)
         await wait_until_async(lambda: old in leader.status().refused, "it is excluded")
         assert f"voters remove {old}" in leader.status().refused[old]
-        await leader.propose([add("y")])
+        await leader.propose([encode_add_work("y")])
         assert "y" not in (await cluster.running[old].read(lambda state: set(state.work))).value
 
 
@@ -348,7 +351,7 @@ class TestStarting:
 
     def test_port_in_use_gives_a_clear_error(self, tmp_path):
         first = RaftReplica.start(self.config(tmp_path / "1", (port := free_ports(1)[0])))
-        with pytest.raises(PortTaken, match=naming(f"127.0.0.1:{port}")):
+        with pytest.raises(PortTaken, match=build_mention_pattern(f"127.0.0.1:{port}")):
             RaftReplica.start(self.config(tmp_path / "2", port))
         asyncio.run(first.stop())
         asyncio.run(RaftReplica.start(self.config(tmp_path / "2", port)).stop())
@@ -356,18 +359,18 @@ class TestStarting:
     def test_directory_in_use_gives_a_clear_error(self, tmp_path):
         one, two = free_ports(2)
         first = RaftReplica.start(self.config(tmp_path, one))
-        with pytest.raises(DataDirLocked, match=naming(tmp_path, os.getpid())):
+        with pytest.raises(DataDirLocked, match=build_mention_pattern(tmp_path, os.getpid())):
             RaftReplica.start(self.config(tmp_path, two))
         asyncio.run(first.stop())
 
     def test_another_voters_directory_gives_a_clear_error(self, tmp_path):
         port = free_ports(1)[0]
         asyncio.run(RaftReplica.start(self.config(tmp_path, port)).stop())
-        with pytest.raises(NodeIdMismatch, match=naming("a", "b")):
+        with pytest.raises(NodeIdMismatch, match=build_mention_pattern("a", "b")):
             RaftReplica.start(self.config(tmp_path, port, node_id="b", voters={"b": f"127.0.0.1:{port}"}))
 
     def test_the_node_must_be_a_voter(self, tmp_path):
-        with pytest.raises(ValueError, match=naming("z")):
+        with pytest.raises(ValueError, match=build_mention_pattern("z")):
             self.config(tmp_path, 1, node_id="z")
 
 

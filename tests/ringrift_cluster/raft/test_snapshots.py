@@ -20,7 +20,7 @@ from statemachine import state as state_module
 from statemachine.entries import encode_entry
 from statemachine.replica import Stale
 from statemachine.snapshot_format import read_header
-from tests.ringrift_cluster.raft.loopback import add
+from tests.ringrift_cluster.raft.loopback import encode_add_work
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries, entry
 
 SMALL = RaftLimits(part_bytes=100)
@@ -348,7 +348,7 @@ class TestWhatATurnDoesNotWaitFor:
 
         def follow(last: int) -> None:
             at = voter.node.journal.last_index
-            new = [(b"\x00" + encode_entry(1, 0, [add(f"w{i}")]), i, 1) for i in range(at + 1, last + 1)]
+            new = [(b"\x00" + encode_entry(1, 0, [encode_add_work(f"w{i}")]), i, 1) for i in range(at + 1, last + 1)]
             voter.get("b", AppendEntries(1, last, at, 1 if at > 1 else 0, new))
 
         follow(20)

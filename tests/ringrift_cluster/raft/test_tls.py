@@ -9,7 +9,7 @@ import pytest
 
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.security.tls import NodeTlsContexts
-from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, add
+from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, encode_add_work
 from tests.support.pki import Authority
 from tests.support.waiting import wait_until_async
 
@@ -35,7 +35,7 @@ async def test_certified_voters_need_no_other_secret(tmp_path: Path) -> None:
     async with Certified(tmp_path) as cluster:
         await cluster.start()
         leader = await cluster.leader()
-        assert (await leader.propose([add("w1")])).index > 0
+        assert (await leader.propose([encode_add_work("w1")])).index > 0
         await cluster.others()
 
 
@@ -63,7 +63,7 @@ async def test_voter_with_the_wrong_certificate_is_rejected(kind: str, tmp_path:
         stranger(kind, cluster, tmp_path)
         await cluster.start()
         leader = await cluster.leader()
-        assert (await leader.propose([add("w1")])).index > 0
+        assert (await leader.propose([encode_add_work("w1")])).index > 0
         # The voter with the lower ID dials, so a and b dial c.
         refusals = cluster.running["a"].counters.refusals
         if kind in ("a node's", "another voter's"):
@@ -81,7 +81,7 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
         cluster.authority.issue("a")
         cluster.tls["a"].refresh()
         leader = await cluster.leader()
-        await leader.propose([add("w1")])
+        await leader.propose([encode_add_work("w1")])
         assert {name: voter.counters.connections for name, voter in cluster.running.items()} == connections
         await cluster.stop("b")
         await cluster.start("b")
@@ -113,7 +113,7 @@ async def test_the_links_of_a_voter_whose_certificate_is_revoked_end_until_it_ha
             lambda: cluster.running["a"].counters.refusals["tls"] > 2, "c to be refused, and counted"
         )
         assert not links["c"]
-        assert (await (await cluster.leader()).propose([add("w1")])).index > 0
+        assert (await (await cluster.leader()).propose([encode_add_work("w1")])).index > 0
         cluster.authority.issue("c")
         cluster.tls["c"].refresh()
         await wait_until_async(lambda: len(links["c"]) == 2, "c to be back under its new certificate")
@@ -166,7 +166,7 @@ async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(t
                 await cluster.others()
                 await cluster.stop(name)
                 cluster.stage[name] = stage
-                assert (await (await cluster.leader()).propose([add(f"w{count}")])).index > 0
+                assert (await (await cluster.leader()).propose([encode_add_work(f"w{count}")])).index > 0
                 count += 1
                 await cluster.start(name)
                 await wait_until_async(lambda name=name: cluster.running[name].status().ready, f"{name} to be back")

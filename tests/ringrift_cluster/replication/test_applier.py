@@ -27,7 +27,7 @@ from tests.support.follower_replica import (
     wait_until_caught_up,
     wait_within_deadline,
 )
-from tests.support.messages import mentions, naming
+from tests.support.messages import build_mention_pattern, mentions
 
 
 def _flipped(data: bytes, at: int) -> bytes:
@@ -107,7 +107,7 @@ async def test_second_chain_mismatch_halts_the_follower_with_an_error(tmp_path: 
                 await wait_within_deadline(lambda: replica.status().ready)
         await wait_within_deadline(lambda: replica.status().halted is not None)
         assert mentions(replica.status().halted, "f1", cluster.leader.machine.index)
-        with pytest.raises(Halted, match=naming(replica.status().halted)):
+        with pytest.raises(Halted, match=build_mention_pattern(replica.status().halted)):
             await replica.read(lambda state: None)
         with pytest.raises(Halted):
             await replica.propose([encode_add_work("w9")])
@@ -142,7 +142,7 @@ async def test_a_newer_feature_level_turns_an_older_release_read_only(
         await wait_until_caught_up(replica, cluster)
         said = replica.status().read_only or ""
         assert mentions(said, 1, "f1", 0)
-        with pytest.raises(ReadOnly, match=naming(said)):
+        with pytest.raises(ReadOnly, match=build_mention_pattern(said)):
             await replica.propose([encode_add_work("w2")])
         assert (await replica.read(lambda s: list(s.work), consistency=Consistency.LINEARIZABLE)).value == ["w1"]
         # The follower still applies committed entries, so its job leases can be renewed.
@@ -178,7 +178,7 @@ async def test_an_entry_that_cannot_be_read_at_its_own_level_halts_the_follower(
 
 async def no_heartbeat_is_acknowledged(cluster: FakeVoterGroup, replica: FollowerReplica, why: str | None) -> None:
     """Check that a stalled follower does not appear healthy to the cluster."""
-    with pytest.raises(Halted, match=naming(why)):
+    with pytest.raises(Halted, match=build_mention_pattern(why)):
         await replica.record(Beat("f1", 7))
     assert not any(v.beats for v in cluster.voters.values())
 

@@ -23,7 +23,7 @@ from ringrift_cluster.connections.voters import MAX_RESPONSE_BYTES
 from ringrift_cluster.replication import protocol, voter_client
 from ringrift_cluster.replication.voter_client import LogPositionRefused, ReceivedBatch, VoterClient, VoterFailed
 from statemachine import replica as rp
-from tests.support.messages import naming
+from tests.support.messages import build_mention_pattern
 
 DEEP = b"\x91" * 60_000 + b"\xc0"
 DEEP_JSON = b"[" * 60_000 + b"]" * 60_000
@@ -102,7 +102,7 @@ def test_trickling_response_is_aborted(call: Any) -> None:
 def test_trickling_stream_is_aborted(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_client, "MESSAGE_TIMEOUT_S", 0.2)
     voters = asking(lambda request: httpx.Response(status, content=trickle(begin=b"\0\3\0\0")))
-    with pytest.raises(VoterFailed, match=naming(0.2)):
+    with pytest.raises(VoterFailed, match=build_mention_pattern(0.2)):
         asyncio.run(streamed(voters))
 
 

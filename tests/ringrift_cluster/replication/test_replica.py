@@ -21,7 +21,7 @@ from tests.support.follower_replica import (
     wait_until_caught_up,
     wait_within_deadline,
 )
-from tests.support.messages import mentions, naming
+from tests.support.messages import build_mention_pattern, mentions
 
 
 async def test_proposal_result_is_immediately_readable(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ async def test_follower_needs_an_authorized_token_to_follow_or_propose(tmp_path:
     cluster = FakeVoterGroup(tmp_path, token="right")
     async with run_follower(cluster, tmp_path / "f1", token="wrong") as replica:
         await wait_within_deadline(lambda: mentions(replica.last_error, 401))
-        with pytest.raises(ReadOnly, match=naming(401)):
+        with pytest.raises(ReadOnly, match=build_mention_pattern(401)):
             await replica.propose([encode_add_work("w1")])
         assert replica.status().halted is None
     async with run_follower(cluster, tmp_path / "f2", token="right") as replica:
@@ -91,7 +91,7 @@ async def test_forwarded_requests_use_the_callers_token(tmp_path: Path) -> None:
     async with run_follower(cluster, tmp_path / "f", token="right") as replica:
         await wait_until_caught_up(replica, cluster)
         caller_authorization.set("Bearer nobody")
-        with pytest.raises(ReadOnly, match=naming(401)):
+        with pytest.raises(ReadOnly, match=build_mention_pattern(401)):
             await replica.propose([encode_add_work("w1")])
         caller_authorization.set("")
         assert (await replica.propose([encode_add_work("w1")])).index > 0
@@ -119,7 +119,7 @@ async def test_a_view_that_is_not_there_yet_is_waited_for_and_then_refused(tmp_p
         task = asyncio.create_task(replica.read(lambda s: len(s.work), at_least=2, wait_s=DEADLINE_S))
         cluster.leader.commit([encode_add_work("w2")])
         assert (await task).value == 2
-        with pytest.raises(Stale, match=naming(99)):
+        with pytest.raises(Stale, match=build_mention_pattern(99)):
             await replica.read(lambda s: None, at_least=99, wait_s=0.01)
 
 

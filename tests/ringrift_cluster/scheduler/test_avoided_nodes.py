@@ -18,7 +18,7 @@ from statemachine.query_results import Alarm
 from statemachine.schema.jobs import Job
 from statemachine.settings import Limits, Timing
 from statemachine.types import Needs
-from tests.support.gangs import gang_item, gang_node, ready
+from tests.support.gangs import add_gang_work, join_gang_node, report_member_ready
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     StateMachineCluster,
@@ -41,7 +41,7 @@ TIMING = Timing(
 
 def cluster_of(*names: str) -> StateMachineCluster:
     settings = change_setting("timing", TIMING), change_setting("limits", Limits(failures_before_hold=1_000))
-    return given(RaiseFeatureLevel(5), *settings, *(gang_node(name, slots=1) for name in names)).advance_time(1)
+    return given(RaiseFeatureLevel(5), *settings, *(join_gang_node(name, slots=1) for name in names)).advance_time(1)
 
 
 def run_until(cluster: StateMachineCluster, condition: Callable[[], object], fault: str, limit_ms: int) -> None:
@@ -65,7 +65,9 @@ def advance_job(cluster: StateMachineCluster, job: Job, fault: str) -> None:
         cluster.apply_steps(*[FailJob(job.job, job.fence, "infrastructure", "no port")] * (fault == "fails"))
     else:
         cluster.apply_steps(
-            ready(job) if job.gang and not job.gang.may_start else ReportJob(job.job, job.fence, "running")
+            report_member_ready(job)
+            if job.gang and not job.gang.may_start
+            else ReportJob(job.job, job.fence, "running")
         )
 
 
@@ -101,7 +103,7 @@ def test_only_the_first_item_loses_time_to_a_node_that_starts_nothing(work_type:
     cluster = cluster_of(BAD, "good1", "good2")
     grants = []
     for work in ("w1", "w2", "w3"):
-        cluster.apply_steps(gang_item(work, nodes, work_type=work_type))
+        cluster.apply_steps(add_gang_work(work, nodes, work_type=work_type))
         run_until(cluster, lambda work=work: cluster.status(work) == "running", fault, 4 * WINDOW_MS)
         grants.append(cluster.state.work[work].grants)
         cluster.apply_steps(CancelWork(work))
@@ -116,7 +118,7 @@ def test_an_item_waits_for_a_busy_node_rather_than_use_a_suspended_node(work_typ
     fail_starts(cluster, BAD, "selfplay")
     occupy(cluster, "good1")
     occupy(cluster, "good2")
-    cluster.apply_steps(gang_item("w", nodes, work_type=work_type))
+    cluster.apply_steps(add_gang_work("w", nodes, work_type=work_type))
     assert placements(cluster) == {}
     explanation = SchedulingExplainer(cluster.state).explain_item(cluster.state.work["w"])
     assert "not_starting" in {reason.code for reason in explanation.reasons}
@@ -153,9 +155,9 @@ def test_an_item_that_no_other_node_can_run_uses_a_suspended_node() -> None:
 
 def test_a_gang_that_no_other_network_can_run_uses_a_suspended_node() -> None:
     cluster = cluster_of(BAD, "good")
-    cluster.apply_steps(gang_node("remote", network="west"))
+    cluster.apply_steps(join_gang_node("remote", network="west"))
     fail_starts(cluster, BAD)
-    cluster.apply_steps(gang_item("w"))
+    cluster.apply_steps(add_gang_work("w"))
     assert placements(cluster) == {"w": {BAD, "good"}}
 
 
@@ -170,7 +172,7 @@ def test_no_node_is_suspended_if_jobs_fail_to_start_on_most_nodes() -> None:
 @pytest.mark.parametrize("nodes", [1, 2])
 def test_an_alert_names_the_node_although_the_item_is_nearly_always_claimed(nodes: int) -> None:
     cluster = cluster_of(*(BAD, "good")[:nodes])
-    cluster.apply_steps(gang_item("w", nodes, max_attempts=10))
+    cluster.apply_steps(add_gang_work("w", nodes, max_attempts=10))
     run_until(cluster, lambda: alerts(cluster), "hangs", start_failures.MIN_SUSPENSION_MS + 6 * WINDOW_MS)
     (alert,) = alerts(cluster)
     assert (alert.count, alert.work_type) == (1, "training")

@@ -21,7 +21,7 @@ from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.settings import Timing
 from statemachine.types import Gpu, Needs
-from tests.support.gangs import gang_item, gang_node, latest_members, ready, start_gang
+from tests.support.gangs import add_gang_work, join_gang_node, latest_members, report_member_ready, start_gang
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -84,10 +84,10 @@ def codes(cluster: StateMachineCluster, work: str) -> set[str]:
 def test_a_gang_gets_one_network_and_one_gpu_model() -> None:
     cluster = fleet(
         with_gpus(join_node("nat"), "H100"),
-        with_gpus(gang_node("west", "west"), "H100"),
-        with_gpus(gang_node("mixed"), "H100", "L4"),
-        with_gpus(gang_node("plain"), "L4"),
-        gang_item("w", gpus=1),
+        with_gpus(join_gang_node("west", "west"), "H100"),
+        with_gpus(join_gang_node("mixed"), "H100", "L4"),
+        with_gpus(join_gang_node("plain"), "L4"),
+        add_gang_work("w", gpus=1),
     )
     schedule(cluster)
     assert {(job.peer, job.gpus) for job in latest_members(cluster, "w")} == {
@@ -97,7 +97,7 @@ def test_a_gang_gets_one_network_and_one_gpu_model() -> None:
 
 
 def test_the_next_attempt_avoids_the_node_that_failed() -> None:
-    cluster = fleet(*(gang_node(name) for name in "abc"), gang_item("w"))
+    cluster = fleet(*(join_gang_node(name) for name in "abc"), add_gang_work("w"))
     schedule(cluster)
     first, second = start_gang(cluster, "w")
     cluster.apply_steps(*(FailJob(job.job, job.fence, "user", "it broke") for job in (second, first)))
@@ -107,8 +107,8 @@ def test_the_next_attempt_avoids_the_node_that_failed() -> None:
 
 @pytest.mark.parametrize("work_type", ["training", "task"])
 def test_a_gang_keeps_a_free_node_until_the_other_is_free(work_type: str) -> None:
-    cluster = fleet(gang_node("a", gpus=1), gang_node("b", gpus=1), *busy("old", "b"))
-    cluster.apply_steps(gang_item("w", gpus=1, work_type=work_type, priority=60), gpu_item("small"))
+    cluster = fleet(join_gang_node("a", gpus=1), join_gang_node("b", gpus=1), *busy("old", "b"))
+    cluster.apply_steps(add_gang_work("w", gpus=1, work_type=work_type, priority=60), gpu_item("small"))
     assert place_work(cluster.state) == []
     assert codes(cluster, "w") == {"room_kept"}
     assert [
@@ -120,7 +120,7 @@ def test_a_gang_keeps_a_free_node_until_the_other_is_free(work_type: str) -> Non
 
 
 def test_a_gang_that_can_never_fit_reserves_nothing_and_rents_nothing() -> None:
-    cluster = fleet(gang_node("a", gpus=1), gang_node("b", gpus=1), gang_item("w", nodes=3, gpus=1))
+    cluster = fleet(join_gang_node("a", gpus=1), join_gang_node("b", gpus=1), add_gang_work("w", nodes=3, gpus=1))
     assert pending_demands(cluster.state) == []
     cluster.advance_time(TIMING.yield_after_ms).apply_steps(gpu_item("s1"), gpu_item("s2"))
     assert len(place_work(cluster.state)) == 2
@@ -128,15 +128,17 @@ def test_a_gang_that_can_never_fit_reserves_nothing_and_rents_nothing() -> None:
 
 
 def test_only_one_gang_per_network_holds_a_reservation() -> None:
-    cluster = fleet(*(gang_node(name, gpus=1) for name in "abcd"), *(step for n in "abcd" for step in busy(n, n)))
-    cluster.apply_steps(gang_item("w1", gpus=1), gang_item("w2", gpus=1, config="hex8_2p"))
+    cluster = fleet(*(join_gang_node(name, gpus=1) for name in "abcd"), *(step for n in "abcd" for step in busy(n, n)))
+    cluster.apply_steps(add_gang_work("w1", gpus=1), add_gang_work("w2", gpus=1, config="hex8_2p"))
     assert list(plan_scheduling_pass(cluster.state).allocations) == ["w1"]
 
 
 @pytest.mark.parametrize(("other_type", "stopped"), [("selfplay", {"on-a.1", "on-b.1"}), ("task", set())])
 def test_selfplay_is_preempted_only_if_the_whole_gang_then_fits(other_type: str, stopped: set[str]) -> None:
-    cluster = fleet(gang_node("a", gpus=1), gang_node("b", gpus=1), *busy("on-a", "a"), *busy("on-b", "b", other_type))
-    cluster.apply_steps(gang_item("w", gpus=1))
+    cluster = fleet(
+        join_gang_node("a", gpus=1), join_gang_node("b", gpus=1), *busy("on-a", "a"), *busy("on-b", "b", other_type)
+    )
+    cluster.apply_steps(add_gang_work("w", gpus=1))
     assert preempt_selfplay(cluster.state) == []
     cluster.advance_time(TIMING.yield_after_ms)
     assert {getattr(command, "job", "") for command in preempt_selfplay(cluster.state)} == stopped
@@ -145,10 +147,10 @@ def test_selfplay_is_preempted_only_if_the_whole_gang_then_fits(other_type: str,
 @pytest.mark.parametrize("work_type", ["training", "task"])
 def test_a_stream_of_more_urgent_training_does_not_starve_a_gang(work_type: str) -> None:
     rng, step_ms = random.Random(1), 120_000
-    cluster = fleet(*(gang_node(name, gpus=1) for name in "abc"))
+    cluster = fleet(*(join_gang_node(name, gpus=1) for name in "abc"))
     for number in range(GANG_STARVATION_MS // step_ms + 8):
         if number == 1:
-            cluster.apply_steps(gang_item("w", nodes=3, gpus=1, work_type=work_type, priority=1))
+            cluster.apply_steps(add_gang_work("w", nodes=3, gpus=1, work_type=work_type, priority=1))
         cluster.apply_steps(*(gpu_item(f"t{number}-{n}", "training", config=f"c{n}", priority=99) for n in range(4)))
         schedule(cluster)
         if number and cluster.status("w") != "pending":
@@ -164,8 +166,8 @@ def test_a_stream_of_more_urgent_training_does_not_starve_a_gang(work_type: str)
     [("sweep", "training", False), ("sweep", "task", False), (f"training-{CONFIG}-g1-0", "training", True)],
 )
 def test_gangs_over_their_fair_share_yield_to_selfplay(work: str, work_type: str, goes_first: bool) -> None:
-    gangs = (gang_item(name, gpus=1, work_type=work_type) for name in ("first", work))
-    cluster = fleet(define_game_config(), gang_node("a", gpus=1), gang_node("b", gpus=1), *gangs)
+    gangs = (add_gang_work(name, gpus=1, work_type=work_type) for name in ("first", work))
+    cluster = fleet(define_game_config(), join_gang_node("a", gpus=1), join_gang_node("b", gpus=1), *gangs)
     schedule(cluster)
     members = start_gang(cluster, "first")
     cluster.apply_steps(gpu_item("s1"), gpu_item("s2"))
@@ -183,10 +185,13 @@ def test_gangs_over_their_fair_share_yield_to_selfplay(work: str, work_type: str
 
 
 def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:
-    cluster = fleet(join_node("nat", gpus=1), gang_item("w", gpus=1))
+    cluster = fleet(join_node("nat", gpus=1), add_gang_work("w", gpus=1))
     assert codes(cluster, "w") == {"gang_network"}
     cluster.apply_steps(
-        gang_node("far", "west", gpus=1), gang_node("a", gpus=1), gang_node("b", gpus=1), *busy("old", "b", "task")
+        join_gang_node("far", "west", gpus=1),
+        join_gang_node("a", gpus=1),
+        join_gang_node("b", gpus=1),
+        *busy("old", "b", "task"),
     )
     assert "east" in why(cluster, "w").sentence
     assert codes(cluster, "w") == {"gpu"}
@@ -194,7 +199,7 @@ def test_why_names_the_closest_network_and_the_late_or_failed_member() -> None:
     finish(cluster, cluster.job("old"))
     schedule(cluster)
     first, second = latest_members(cluster, "w")
-    cluster.apply_steps(ready(first))
+    cluster.apply_steps(report_member_ready(first))
     assert f"rank 1 on {second.peer}" in why(cluster, "w").sentence
     cluster.apply_steps(FailJob(first.job, first.fence, "user", "the program crashed"))
     assert "the program crashed" in why(cluster, "w").sentence

@@ -14,10 +14,10 @@ from statemachine.evaluation.progress import compute_plan_state, list_playable_m
 from statemachine.evaluation.samples import ScoreSample, build_sample
 from statemachine.schema.plans import ForfeitedMatch
 from statemachine.types import Format, MatchResult, Tally
-from tests.support.match_plans import count, plan, result
+from tests.support.match_plans import add_result, build_match_result, build_plan
 from tests.support.messages import mentions
 
-SEQUENTIAL = plan(Format.SEQUENTIAL, 2, games=400, elo=100)
+SEQUENTIAL = build_plan(Format.SEQUENTIAL, 2, games=400, elo=100)
 
 
 def groups(elo: float, number: int, rng: Random) -> ScoreSample:
@@ -58,31 +58,31 @@ def test_results_count_from_the_side_of_the_first_player_with_and_without_groups
     sums = {}
 
     def counts(*players: str) -> list[int]:
-        sample = build_first_player_score_sample(PlanScoreboard(plan(Format.FIXED, players), sums), "test")
+        sample = build_first_player_score_sample(PlanScoreboard(build_plan(Format.FIXED, players), sums), "test")
         return [number for _, number in sample.scores]
 
     assert counts("z", "a") == [0, 0]
-    count(sums, "test", MatchResult("a", "z", (Tally(1, 1, 3, 1, 0),), (0, 0, 1, 0, 1)))
+    add_result(sums, "test", MatchResult("a", "z", (Tally(1, 1, 3, 1, 0),), (0, 0, 1, 0, 1)))
     assert counts("z", "a") == [1, 0, 1, 0, 0]
-    count(sums, "test", result("a", "z", 1, 0, 1))
+    add_result(sums, "test", build_match_result("a", "z", 1, 0, 1))
     assert counts("z", "a") == [4, 1, 1], "games one by one, since not all came in groups"
     assert counts("a", "z") == [1, 1, 4]
 
 
 def test_a_fixed_test_plays_its_games_and_names_a_winner_when_the_interval_allows():
-    row = plan(Format.FIXED, 2, games=100)
+    row = build_plan(Format.FIXED, 2, games=100)
     sums = {}
-    count(sums, "test", result("p000", "p001", 20, 30))
+    add_result(sums, "test", build_match_result("p000", "p001", 20, 30))
     assert [m.missing for m in list_playable_matches(row, sums)] == [50]
     assert not compute_plan_state(row, sums).over
-    count(sums, "test", result("p000", "p001", 10, 40))
+    add_result(sums, "test", build_match_result("p000", "p001", 10, 40))
     assert (compute_plan_state(row, sums).over, compute_plan_state(row, sums).winner) == (True, "p001")
     assert list_playable_matches(row, sums) == []
-    even, even_sums = plan(Format.FIXED, 2, games=100), {}
-    count(even_sums, "test", result("p000", "p001", 52, 48))
+    even, even_sums = build_plan(Format.FIXED, 2, games=100), {}
+    add_result(even_sums, "test", build_match_result("p000", "p001", 52, 48))
     assert (compute_plan_state(even, even_sums).over, compute_plan_state(even, even_sums).winner) == (True, "")
     assert compute_plan_state(even, even_sums).meetings[0].note
-    count(even_sums, "test", result("p000", "p001", 80, 10))
+    add_result(even_sums, "test", build_match_result("p000", "p001", 80, 10))
     assert compute_plan_state(even, even_sums).winner == "p000"
 
 
@@ -99,7 +99,7 @@ def test_a_fixed_test_plays_its_games_and_names_a_winner_when_the_interval_allow
 )
 def test_a_sequential_test_ends_when_it_knows(won: int, lost: int, over: bool, winner: str, figures: list[int]):
     sums = {}
-    count(sums, "test", result("p000", "p001", won, lost))
+    add_result(sums, "test", build_match_result("p000", "p001", won, lost))
     reading = compute_plan_state(SEQUENTIAL, sums)
     assert (reading.over, reading.winner) == (over, winner)
     assert mentions(reading.meetings[0].note, *figures)
@@ -114,12 +114,12 @@ def test_equal_players_are_seldom_told_apart():
         sums = {}
         while not (reading := compute_plan_state(SEQUENTIAL, sums)).over:
             won = sum(rng.random() < 0.5 for _ in range(20))
-            count(sums, "test", result("p000", "p001", won, 20 - won))
+            add_result(sums, "test", build_match_result("p000", "p001", won, 20 - won))
         wrong += bool(reading.winner)
     assert wrong <= 20, "the allowed error is one in twenty"
 
 
 def test_a_test_of_somebody_who_cannot_play_is_over_with_the_reason():
-    row = plan(Format.FIXED, 2, ForfeitedMatch("test", "p001", "its file is broken"), games=10)
+    row = build_plan(Format.FIXED, 2, ForfeitedMatch("test", "p001", "its file is broken"), games=10)
     reading = compute_plan_state(row, {})
     assert (reading.over, reading.winner, reading.meetings[0].note) == (True, "p000", "its file is broken")

@@ -25,7 +25,16 @@ from statemachine.schema.peers import PREEMPTED, STOPPING
 from statemachine.settings import Retention, Timing
 from statemachine.types import Beat, Dimension, Evidence, Gpu, JobProgress, Needs
 from tests.statemachine.invariants import check_indexes, check_rows
-from tests.support.gangs import ADDRESS, PORT, gang_item, gang_node, latest_members, placed, ready, start_gang
+from tests.support.gangs import (
+    ADDRESS,
+    PORT,
+    add_gang_work,
+    assign_gang,
+    join_gang_node,
+    latest_members,
+    report_member_ready,
+    start_gang,
+)
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -51,12 +60,12 @@ TIMING = Timing(
 
 
 def queued(*steps: Step) -> StateMachineCluster:
-    nodes = (gang_node(name, gpus=1) for name in NODES)
-    return given(RaiseFeatureLevel(4), change_setting("timing", TIMING), *nodes, gang_item("w"), *steps)
+    nodes = (join_gang_node(name, gpus=1) for name in NODES)
+    return given(RaiseFeatureLevel(4), change_setting("timing", TIMING), *nodes, add_gang_work("w"), *steps)
 
 
 def running() -> tuple[StateMachineCluster, Job, Job]:
-    cluster = queued(placed("w", "a", "b"))
+    cluster = queued(assign_gang("w", "a", "b"))
     first, second = start_gang(cluster, "w")
     return cluster, first, second
 
@@ -82,7 +91,7 @@ def blamed_nodes(cluster: StateMachineCluster) -> set[str]:
 
 
 def test_each_member_has_its_own_job_fence_and_short_lease() -> None:
-    cluster = queued(placed("w", "b", "a"))
+    cluster = queued(assign_gang("w", "b", "a"))
     first, second = latest_members(cluster, "w")
     assert [(job.job, job.peer, job.rank) for job in (first, second)] == [("w.1", "b", 0), ("w.1.r1", "a", 1)]
     assert first.fence != second.fence
@@ -93,16 +102,16 @@ def test_each_member_has_its_own_job_fence_and_short_lease() -> None:
 @pytest.mark.parametrize(
     ("setup", "command", "code"),
     [
-        ((), placed("w", "a", "a"), Code.INVALID),
-        ((), placed("w", "a", "b", "c"), Code.INVALID),
+        ((), assign_gang("w", "a", "a"), Code.INVALID),
+        ((), assign_gang("w", "a", "b", "c"), Code.INVALID),
         ((), assign_work("w", "a"), Code.INVALID),
-        ((), placed("w", "a", "missing"), Code.NOT_FOUND),
+        ((), assign_gang("w", "a", "missing"), Code.NOT_FOUND),
         ((), PlaceGang("w", (MemberPlacement("a", 1), MemberPlacement("b", 7))), Code.STALE_INCARNATION),
-        ((DrainPeer("b", True),), placed("w", "a", "b"), Code.INELIGIBLE),
-        ((gang_node("far", "west"),), placed("w", "a", "far"), Code.INELIGIBLE),
-        ((join_node("x"), join_node("y")), placed("w", "x", "y"), Code.INELIGIBLE),
-        ((replace(gang_node("host"), role="ssh"),), placed("w", "a", "host"), Code.INELIGIBLE),
-        ((), gang_item("external", template=""), Code.INVALID),
+        ((DrainPeer("b", True),), assign_gang("w", "a", "b"), Code.INELIGIBLE),
+        ((join_gang_node("far", "west"),), assign_gang("w", "a", "far"), Code.INELIGIBLE),
+        ((join_node("x"), join_node("y")), assign_gang("w", "x", "y"), Code.INELIGIBLE),
+        ((replace(join_gang_node("host"), role="ssh"),), assign_gang("w", "a", "host"), Code.INELIGIBLE),
+        ((), add_gang_work("external", template=""), Code.INVALID),
     ],
 )
 def test_an_invalid_placement_creates_no_job(setup: tuple[Step, ...], command: Step, code: Code) -> None:
@@ -110,12 +119,12 @@ def test_an_invalid_placement_creates_no_job(setup: tuple[Step, ...], command: S
 
 
 def test_members_need_the_same_gpu_model() -> None:
-    join = gang_node("h100")
+    join = join_gang_node("h100")
     cluster = queued(
-        replace(join, facts=replace(join.facts, gpus=(Gpu("gpu0", "H100", 2**36),))), gang_item("g", gpus=1)
+        replace(join, facts=replace(join.facts, gpus=(Gpu("gpu0", "H100", 2**36),))), add_gang_work("g", gpus=1)
     )
-    cluster.assert_refused(placed("g", "a", "h100", gpus=("gpu0",)), Code.INELIGIBLE, "H100", "L4")
-    cluster.apply_steps(placed("g", "a", "b", gpus=("gpu0",)))
+    cluster.assert_refused(assign_gang("g", "a", "h100", gpus=("gpu0",)), Code.INELIGIBLE, "H100", "L4")
+    cluster.apply_steps(assign_gang("g", "a", "b", gpus=("gpu0",)))
 
 
 def test_an_external_worker_cannot_claim_a_gang() -> None:
@@ -123,20 +132,20 @@ def test_an_external_worker_cannot_claim_a_gang() -> None:
 
 
 def test_only_an_item_with_several_nodes_needs_level_4_or_changes_its_encoding() -> None:
-    assert required_feature_level(IdempotentCommand("r", 1, gang_item("w"))) == 4
-    assert required_feature_level(StartSearch("s", (Dimension("x", "0", "1"),), gang_item("w"), "loss")) == 4
-    assert required_feature_level(gang_item("w", nodes=1, gpus=2)) == 1
-    assert b"nodes" not in encode_command(gang_item("w", nodes=1, gpus=2))
+    assert required_feature_level(IdempotentCommand("r", 1, add_gang_work("w"))) == 4
+    assert required_feature_level(StartSearch("s", (Dimension("x", "0", "1"),), add_gang_work("w"), "loss")) == 4
+    assert required_feature_level(add_gang_work("w", nodes=1, gpus=2)) == 1
+    assert b"nodes" not in encode_command(add_gang_work("w", nodes=1, gpus=2))
 
 
 def test_no_member_runs_before_all_are_ready() -> None:
-    cluster = queued(placed("w", "a", "b"))
+    cluster = queued(assign_gang("w", "a", "b"))
     first, second = latest_members(cluster, "w")
     cluster.assert_refused(ReportMemberReady(first.job, first.fence), Code.INVALID)
-    cluster.apply_steps(ready(first), replace(ready(first), port=1))
+    cluster.apply_steps(report_member_ready(first), replace(report_member_ready(first), port=1))
     cluster.assert_refused(ReportJob(first.job, first.fence, "running"), Code.INVALID)
     cluster.assert_refused(succeeds(first), Code.INVALID)
-    cluster.apply_steps(ready(second))
+    cluster.apply_steps(report_member_ready(second))
     for member in latest_members(cluster, "w"):
         assert member.gang
         assert (member.gang.may_start, member.gang.address, member.gang.port) == (True, ADDRESS, PORT)
@@ -144,16 +153,16 @@ def test_no_member_runs_before_all_are_ready() -> None:
 
 def test_an_ordinary_job_has_no_barrier() -> None:
     cluster = queued(add_work("single"), assign_work("single", "a"))
-    cluster.assert_refused(ready(cluster.job("single")), Code.INVALID)
+    cluster.assert_refused(report_member_ready(cluster.job("single")), Code.INVALID)
 
 
 def test_a_gang_whose_member_is_late_is_released_with_a_backoff() -> None:
-    cluster = queued(placed("w", "a", "b"))
+    cluster = queued(assign_gang("w", "a", "b"))
     first, second = latest_members(cluster, "w")
-    cluster.apply_steps(ready(first))
+    cluster.apply_steps(report_member_ready(first))
     cluster.advance_time(TIMING.start_within_ms, beating=NODES)
     assert desired_states(cluster) == ["stop", "stop"]
-    assert cluster.apply_steps(ready(second)) == "stop"
+    assert cluster.apply_steps(report_member_ready(second)) == "stop"
     cluster.apply_steps(ReleaseJob(first.job, first.fence, "asked"), ReleaseJob(second.job, second.fence, "asked"))
     row = cluster.state.work["w"]
     assert (row.status, row.attempts, row.error_class) == ("pending", 0, "released")
@@ -163,7 +172,7 @@ def test_a_gang_whose_member_is_late_is_released_with_a_backoff() -> None:
 
 @pytest.mark.parametrize(("gang_lease_ms", "expected_ms"), [(12_000, 12_000), (1_000, 3 * TIMING.heartbeat_ms)])
 def test_a_gang_lease_lasts_at_least_three_heartbeats(gang_lease_ms: int, expected_ms: int) -> None:
-    cluster = queued(change_setting("timing", replace(TIMING, gang_lease_ms=gang_lease_ms)), placed("w", "a", "b"))
+    cluster = queued(change_setting("timing", replace(TIMING, gang_lease_ms=gang_lease_ms)), assign_gang("w", "a", "b"))
     assert [member.lease_ms for member in start_gang(cluster, "w")] == [expected_ms, expected_ms]
 
 
@@ -184,10 +193,13 @@ def test_only_the_first_of_two_silent_nodes_is_the_cause_of_the_stop() -> None:
 
 @pytest.mark.parametrize("after_agent_restart", [False, True])
 def test_members_with_different_checkpoints_do_not_start(after_agent_restart: bool) -> None:
-    cluster = queued(placed("w", "a", "b"))
+    cluster = queued(assign_gang("w", "a", "b"))
     first, second = latest_members(cluster, "w")
-    cluster.apply_steps(ready(first, digest_of("new")), *[ready(second, digest_of("new"))] * after_agent_restart)
-    assert cluster.apply_steps(ready(second, digest_of("old"))) == "stop"
+    cluster.apply_steps(
+        report_member_ready(first, digest_of("new")),
+        *[report_member_ready(second, digest_of("new"))] * after_agent_restart,
+    )
+    assert cluster.apply_steps(report_member_ready(second, digest_of("old"))) == "stop"
     assert desired_states(cluster) == ["stop", "stop"]
 
 
@@ -291,7 +303,7 @@ def test_all_members_of_the_next_attempt_receive_the_checkpoint_of_rank_0() -> N
     cluster.apply_steps(
         SaveCheckpoint(first.job, first.fence, digest_of("saved"), 9), fails(second, "lost"), fails(first)
     )
-    cluster.apply_steps(placed("w", "c", "b"))
+    cluster.apply_steps(assign_gang("w", "c", "b"))
     for peer in ("b", "c"):
         (assignment,) = node_job_assignments(cluster.state, peer)
         assert assignment.checkpoint is not None
@@ -323,7 +335,11 @@ def test_a_branch_cannot_ask_for_several_nodes_below_level_4() -> None:
 def test_a_branch_can_end_while_a_member_of_its_completed_gang_is_exiting() -> None:
     cluster, start = branch({"weight": "5"}, level=4)
     cluster.apply_steps(
-        start, gang_node("a"), gang_node("b"), gang_item("w", config=f"{CONFIG}.x"), placed("w", "a", "b")
+        start,
+        join_gang_node("a"),
+        join_gang_node("b"),
+        add_gang_work("w", config=f"{CONFIG}.x"),
+        assign_gang("w", "a", "b"),
     )
     cluster.apply_steps(succeeds(start_gang(cluster, "w")[0]), EndBranch(f"{CONFIG}.x", "cancelled", "a test"))
     assert cluster.status("w") == "completed"
@@ -336,10 +352,10 @@ def random_command(cluster: StateMachineCluster, rng: random.Random) -> Command:
         size = 2 + int(work[1]) % 2
         rare = (CancelWork(work), RetryWork(work), LeavePeer(peer, 1), DrainPeer(peer, rng.random() < 0.3, "", 1))
         new_item = add_work(work, "export", needs=Needs(nodes=size))
-        return rng.choice((*[new_item, gang_node(peer), placed(work, *rng.sample(NODES, size))] * 4, *rare))
+        return rng.choice((*[new_item, join_gang_node(peer), assign_gang(work, *rng.sample(NODES, size))] * 4, *rare))
     job = rng.choice(live if rng.random() < 0.9 else list(state.jobs.values()))
     error_class = rng.choice(("user", "oom", "stopped", "lost", "infrastructure"))
-    progress = (ready(job), ReportJob(job.job, job.fence, "running"), succeeds(job))
+    progress = (report_member_ready(job), ReportJob(job.job, job.fence, "running"), succeeds(job))
     trouble = (fails(job, error_class), ReleaseJob(job.job, job.fence, "no room"), StopJob(job.job, job.fence, "stop"))
     return rng.choice(trouble if rng.random() < (0.7 if job.desired == "stop" else 0.08) else progress)
 

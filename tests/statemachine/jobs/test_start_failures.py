@@ -14,7 +14,7 @@ from statemachine.settings import Limits, Timing
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Beat
 from tests.statemachine.invariants import check_indexes
-from tests.support.gangs import gang_item, gang_node, latest_members, placed, ready
+from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, latest_members, report_member_ready
 from tests.support.state_machine import (
     StateMachineCluster,
     Step,
@@ -39,7 +39,7 @@ TIMING = Timing(heartbeat_ms=2_000, grace_ms=1_000, start_within_ms=WINDOW_MS, l
 
 def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
     settings = change_setting("timing", TIMING), change_setting("limits", Limits(failures_before_hold=1_000))
-    cluster = given(RaiseFeatureLevel(level), *settings, *map(gang_node, NODES)).advance_time(1)
+    cluster = given(RaiseFeatureLevel(level), *settings, *map(join_gang_node, NODES)).advance_time(1)
     cluster.apply_steps(*steps)
     return cluster
 
@@ -92,16 +92,16 @@ def test_a_node_without_heartbeats_is_not_charged() -> None:
 
 
 def test_only_the_late_members_of_a_gang_are_charged() -> None:
-    cluster = cluster_with(gang_item("w", nodes=3), placed("w", *NODES))
+    cluster = cluster_with(add_gang_work("w", nodes=3), assign_gang("w", *NODES))
     members = latest_members(cluster, "w")
-    cluster.apply_steps(ready(members[1]))
+    cluster.apply_steps(report_member_ready(members[1]))
     cluster.advance_time(WINDOW_MS, beating=NODES)
     cluster.apply_steps(*(ReleaseJob(job.job, job.fence, "asked") for job in members))
     assert [counts(cluster, name).get("training") for name in NODES] == [1, None, 1]
 
 
 def test_members_that_stop_because_of_another_member_are_not_charged() -> None:
-    cluster = cluster_with(gang_item("w"), placed("w", "a", "b"))
+    cluster = cluster_with(add_gang_work("w"), assign_gang("w", "a", "b"))
     cluster.apply_steps(
         *(FailJob(job.job, job.fence, "infrastructure", "no port") for job in latest_members(cluster, "w"))
     )
@@ -109,9 +109,9 @@ def test_members_that_stop_because_of_another_member_are_not_charged() -> None:
 
 
 def test_the_member_without_the_checkpoint_is_charged_even_if_it_has_rank_0() -> None:
-    cluster = cluster_with(gang_item("w"), placed("w", "a", "b"))
+    cluster = cluster_with(add_gang_work("w"), assign_gang("w", "a", "b"))
     first, second = latest_members(cluster, "w")
-    cluster.apply_steps(ready(first), ready(second, digest_of("checkpoint")))
+    cluster.apply_steps(report_member_ready(first), report_member_ready(second, digest_of("checkpoint")))
     assert [counts(cluster, name).get("training") for name in "ab"] == [1, None]
 
 

@@ -9,7 +9,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob, RenewJobs, StopJob
 from statemachine.settings import Timing
 from statemachine.types import JobProgress
-from tests.support.gangs import gang_item, gang_node, latest_members, placed, start_gang
+from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, latest_members, start_gang
 from tests.support.state_machine import (
     StateMachineCluster,
     Step,
@@ -28,7 +28,7 @@ RENEWAL = RenewJobs((JobProgress("w.1", 1),))
 
 
 def cluster_with(*steps: Step, level: int = 5, timing: Timing = TIMING) -> StateMachineCluster:
-    nodes = (gang_node(name, feature_level=5) for name in "ab")
+    nodes = (join_gang_node(name, feature_level=5) for name in "ab")
     return given(RaiseFeatureLevel(level), change_setting("timing", timing), *nodes, *steps)
 
 
@@ -76,7 +76,7 @@ def test_an_external_worker_gets_the_full_lease_with_its_claim() -> None:
 
 
 def test_every_member_of_a_gang_has_a_start_lease() -> None:
-    cluster = cluster_with(gang_item("w"), placed("w", "a", "b"))
+    cluster = cluster_with(add_gang_work("w"), assign_gang("w", "a", "b"))
     assert [member.lease_ms for member in latest_members(cluster, "w")] == [WINDOW_MS, WINDOW_MS]
     assert [member.lease_ms for member in start_gang(cluster, "w")] == [LEASE_MS, LEASE_MS]
 

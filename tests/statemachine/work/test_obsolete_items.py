@@ -17,7 +17,7 @@ from statemachine.errors import Code
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.types import Evidence, Format, Input, Output, Take
 from statemachine.work.chains import NEXT_ITEM
-from tests.support.gangs import gang_item, gang_node, latest_members, placed
+from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, latest_members
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
@@ -52,7 +52,9 @@ POPULATION = StartPopulation(
 def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
     champion = *train_candidate("m0"), PromoteModel(CONFIG, digest_of("m0"), "", Evidence(kind="initial"))
     templates = define_template(), define_template("stateful", state=True)
-    return given(RaiseFeatureLevel(level), *templates, define_game_config(), *map(gang_node, "ab"), *champion, *steps)
+    return given(
+        RaiseFeatureLevel(level), *templates, define_game_config(), *map(join_gang_node, "ab"), *champion, *steps
+    )
 
 
 def cancelled(*steps: Step) -> tuple[Step, ...]:
@@ -143,7 +145,7 @@ def test_an_item_whose_input_does_not_exist_fails_after_one_job(level: int, stat
 
 
 def test_a_gang_whose_input_does_not_exist_fails_and_can_be_retried_after_an_upload() -> None:
-    cluster = cluster_with(gang_item("w", inputs=READS_FILE), placed("w", "a", "b"))
+    cluster = cluster_with(add_gang_work("w", inputs=READS_FILE), assign_gang("w", "a", "b"))
     cluster.apply_steps(
         *(FailJob(job.job, job.fence, "infrastructure", "no file") for job in latest_members(cluster, "w"))
     )

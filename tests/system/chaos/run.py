@@ -73,7 +73,7 @@ class Chaos:
     def __init__(self, folder: Path, jobs: int, agents: int, seed: int, every_s: float, ephemeral: int) -> None:
         """Set up a run in which `every_s` is the mean time between faults."""
         self.cluster = TestCluster(folder, voters=3, followers=agents, cpu_slots=2)
-        self.cluster.lay_out()
+        self.cluster.configure_nodes()
         self.ephemeral = EphemeralNodes(self.cluster, ephemeral)
         self.marks = folder / "marks"
         self.story = Story()
@@ -150,7 +150,7 @@ class Chaos:
             ended = self._ended(ended)
 
     def _ended(self, before: int) -> int:
-        for node in self.cluster.living():
+        for node in self.cluster.list_running_nodes():
             try:
                 counts = node.get("/status")["work_queue"]["by_status"]
             except (OSError, ValueError, KeyError):
@@ -190,7 +190,7 @@ class Chaos:
         self.story.tell("thawed", name)
 
     def _agents_up(self) -> list[NodeProcess]:
-        return [n for n in self.cluster.living() if n.role == "follower" and n.name not in self._frozen]
+        return [n for n in self.cluster.list_running_nodes() if n.role == "follower" and n.name not in self._frozen]
 
     def _freeze_agent(self) -> None:
         up = self._agents_up()
@@ -263,7 +263,7 @@ class Chaos:
             wait_until(lambda: not self._unsettled(), "all ledgers to be settled", 30.0)
         except AssertionError:
             problems += [f"a ledger still holds {entry}" for entry in self._unsettled()]
-        cluster.same_digest()
+        cluster.wait_for_same_digest()
 
         def lost_results() -> list[str]:
             return self.ephemeral.lost_results(leader.get("/state/dump")["tables"]["artifacts"])

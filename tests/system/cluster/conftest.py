@@ -14,7 +14,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
     made = TestCluster(tmp_path_factory.mktemp("cluster"))
     try:
         made.start()
-        made.seed()
+        made.apply_test_settings()
         yield made
     finally:
         made.stop()

@@ -128,7 +128,7 @@ def test_a_voter_on_a_read_only_disk_waits_until_it_can_write(voter: NodeProcess
 def test_voter_with_unwritable_journal_recovers_without_disrupting_others(tmp_path: Path) -> None:
     with small_disk(tmp_path / "v1", 160) as disk:
         cluster = TestCluster(tmp_path, followers=0)
-        cluster.lay_out()
+        cluster.configure_nodes()
         try:
             first, second, _ = cluster.nodes.values()
             first.log_file = tmp_path / "v1.log"
@@ -147,7 +147,7 @@ def test_voter_with_unwritable_journal_recovers_without_disrupting_others(tmp_pa
             assert "journal.db" in why_not(first, trouble(errno.ENOSPC))
             (disk / "filler").unlink()
             wait_until(lambda: is_ready(first), "the voter to return")
-            assert cluster.same_digest()
+            assert cluster.wait_for_same_digest()
         finally:
             cluster.stop()
 

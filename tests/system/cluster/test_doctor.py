@@ -30,7 +30,7 @@ def test_a_broken_follower_raises_an_alert_and_doctor_finds_the_cause_through_it
     variables.touch(mode=0o600)
     variables.write_text("PYTHONHOME=/nonexistent\n")
     cluster = TestCluster(tmp_path, voters=2, followers=1, token="the-root-token-of-this-cluster")
-    cluster.lay_out()
+    cluster.configure_nodes()
     voter, follower = cluster.nodes["v1"], cluster.nodes["f1"]
     # Nothing listens at the address that the follower advertises, as behind NAT.
     follower.flags += ("--program-env-file", str(variables), "--advertise", f"127.0.0.1:{free_ports(1)[0]}")

@@ -12,7 +12,7 @@ import pytest
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.security.tls import client_context
-from tests.support.background_load import Load
+from tests.support.background_load import BackgroundLoad
 from tests.support.node_processes import NodeProcess, TestCluster
 from tests.support.pki import Authority
 from tests.support.waiting import wait_until
@@ -25,7 +25,7 @@ TOKEN = "operators-own-secret"
 def plain(tmp_path: Path) -> Iterator[TestCluster]:
     """Yield three voters and a follower without TLS. The voters authenticate each other with the cluster secret."""
     cluster = TestCluster(tmp_path, voters=3, followers=1, cpu_slots=0, token=TOKEN)
-    cluster.lay_out()
+    cluster.configure_nodes()
     secret = tmp_path / "secret"
     secret.write_text("the voters' secret")
     secret.chmod(0o600)
@@ -54,7 +54,7 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
     http = [node.url for node in plain.nodes.values()]
     https = [url.replace("http:", "https:") for url in http]
     order = sorted(plain.nodes, reverse=True)
-    with Load(http, TOKEN, authority.ca) as load:
+    with BackgroundLoad(http, TOKEN, authority.ca) as load:
         for name in order:
             files = authority.issue(name, voter=name.startswith("v"))
             node = plain.nodes[name]
@@ -63,11 +63,11 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
             assert "tls_transition" in str(moving.get("/status")["complaints"])
             # The node now accepts both HTTP and HTTPS.
             assert httpx.get(f"https://127.0.0.1:{node.port}/health", verify=trust).status_code == 200
-            load.goes_on()
+            load.wait_for_progress()
         load.addresses = https
         for name in order:
             restart(plain, name, flags=plain.nodes[name].flags[:-1], trust=trust)
-            load.goes_on()
+            load.wait_for_progress()
     assert not load.failures
     for node in plain.nodes.values():
         refusal = httpx.get(f"http://127.0.0.1:{node.port}/health", timeout=5.0)
@@ -90,4 +90,4 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
         client.work_add(NewWork(work_id="through-the-follower", work_type="load"))
     for work in ("through-the-follower", *load.added[::20]):
         wait_until(lambda work=work: plain.nodes["v1"].get(f"/work/{work}"), f"{work} to be known")
-    plain.same_digest()
+    plain.wait_for_same_digest()

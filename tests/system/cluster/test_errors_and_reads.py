@@ -53,7 +53,7 @@ def test_a_cluster_list_that_differs_from_the_log_is_a_warning(cluster: TestClus
 
 def test_two_nodes_at_one_index_print_the_same_digest(cluster: TestCluster) -> None:
     cluster.nodes["f1"].post("/work/add", {"work_id": "seen-by-all", "work_type": "validation"})
-    (place,) = cluster.same_digest().items()
+    (place,) = cluster.wait_for_same_digest().items()
     assert place[0] > 0
 
 

@@ -67,7 +67,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def cluster(folder: Path) -> Iterator[TestCluster]:
     nodes = TestCluster(folder / "nodes", voters=3, followers=2, cpu_slots=1)
-    nodes.lay_out()
+    nodes.configure_nodes()
     for name in ("f1", "f2"):
         nodes.nodes[name].flags += ("--gang-network", "test", "--gang-interface", "lo")
     builtin = builtin_job_templates(nice=0)["training"]
@@ -233,4 +233,4 @@ def test_two_ranks_reach_the_weights_of_one_process_despite_a_failover(cluster: 
     view = wait_for_completion(cluster, "failover")
     assert (view["work"]["grants"], view["work"]["attempts"]) == (1, 1)
     assert_weights_of_one_process(cluster, folder, view)
-    cluster.same_digest()
+    cluster.wait_for_same_digest()

@@ -32,7 +32,7 @@ MOST_BYTES = {"http": 32 * 1024, "https": 128 * 1024}
 @pytest.fixture(params=["http", "https"])
 def node(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:
     cluster = TestCluster(tmp_path, voters=1, followers=0, cpu_slots=0)
-    cluster.lay_out()
+    cluster.configure_nodes()
     one = cluster.nodes["v1"]
     if request.param == "https":
         authority = Authority(tmp_path / "pki")

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.long("test-chaos")
 @pytest.fixture(scope="module")
 def voter(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     cluster = TestCluster(tmp_path_factory.mktemp("tls"), voters=1, followers=0, token="root-token-of-this-test")
-    cluster.lay_out()
+    cluster.configure_nodes()
     authority, voter = Authority(cluster.folder / "certs"), cluster.nodes["v1"]
     files = authority.issue("v1")
     voter.flags += ("--tls-ca", str(files.ca), "--tls-cert", str(files.cert), "--tls-key", str(files.key))

@@ -15,7 +15,7 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
-from tests.support.background_load import acknowledged
+from tests.support.background_load import submit_in_background
 from tests.support.node_processes import WORKLOAD, NodeProcess, TestCluster
 from tests.support.waiting import wait_until
 
@@ -55,7 +55,7 @@ def all_games(node: NodeProcess) -> int:
 def test_acknowledged_work_survives_the_death_of_the_leader_and_counts_once(cluster: TestCluster) -> None:
     follower = cluster.nodes["f1"]
     before = all_games(follower)
-    with acknowledged(follower, "k", "selfplay") as taken:
+    with submit_in_background(follower, "k", "selfplay") as taken:
         wait_until(lambda: len(taken) > 20, "some acknowledged items")
         leader = cluster.leader()
         leader.kill()
@@ -63,7 +63,7 @@ def test_acknowledged_work_survives_the_death_of_the_leader_and_counts_once(clus
         wait_until(lambda: len(taken) > at_kill + 20, "work to be taken again after the leader died")
     leader.start()
     wait_until(lambda: leader.get("/status")["ready"], "the killed voter to come back", 60.0)
-    cluster.same_digest()
+    cluster.wait_for_same_digest()
     known = {w["spec"]["work"] for w in _all_work(leader)}
     assert set(taken) <= known
     assert all_games(follower) == before
@@ -148,7 +148,7 @@ def test_stopped_leader_transfers_leadership_and_exits_within_10_seconds(cluster
     assert "leadership_handed_over" in leader.log
     leader.start()
     wait_until(lambda: leader.get("/status")["ready"], "the voter to come back", 60.0)
-    cluster.same_digest()
+    cluster.wait_for_same_digest()
 
 
 def test_all_voters_killed_at_once_lose_nothing_acknowledged(cluster: TestCluster) -> None:
@@ -165,7 +165,7 @@ def test_all_voters_killed_at_once_lose_nothing_acknowledged(cluster: TestCluste
         wait_until(lambda voter=voter: voter.get("/status")["ready"], f"{voter.name} to be ready", 60.0)
     known = {w["spec"]["work"] for w in _all_work(voters[0])}
     assert {f"all{n}" for n in range(20)} <= known
-    cluster.same_digest()
+    cluster.wait_for_same_digest()
 
 
 def test_idle_cluster_leaves_no_job_processes(cluster: TestCluster) -> None:

@@ -27,7 +27,7 @@ def test_the_simulation_removes_calls_and_kernel_files() -> None:
 
 def test_a_voter_flushes_the_drive_and_keeps_its_state_across_a_kill(tmp_path: Path) -> None:
     cluster, syncs = TestCluster(tmp_path, voters=1, followers=0), tmp_path / "syncs"
-    cluster.lay_out()
+    cluster.configure_nodes()
     voter = cluster.nodes["v1"]
     voter.preloaded, voter.environment = False, {**MACOS, "MACOS_SYNC_LOG": str(syncs)}
     voter.flags = ("--disk-floor-gib", "0")

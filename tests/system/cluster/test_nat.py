@@ -54,13 +54,13 @@ class HiddenCluster(NemesisCluster):
     followers: int = 2
     spares: tuple[str, ...] = ()
 
-    def lay_out(self) -> None:
+    def configure_nodes(self) -> None:
         if self.network is not None:
-            super().lay_out()
+            super().configure_nodes()
             return
         # Without namespaces, the followers advertise a port on which nothing listens.
         assert self.credentials is not None
-        TestCluster.lay_out(self)
+        TestCluster.configure_nodes(self)
         self.voting = self.names(self.voters, 0)
         for name, node in self.nodes.items():
             node.flags = self.credentials.flags(name, node.host, votes=name in self.voting)
@@ -69,7 +69,7 @@ class HiddenCluster(NemesisCluster):
             node.token, node.trust = self.credentials.token, self.credentials.context
 
     def start(self) -> None:
-        self.lay_out()
+        self.configure_nodes()
         for node in self.voter_nodes:
             node.start()
         leader = self.leader()
@@ -81,7 +81,7 @@ class HiddenCluster(NemesisCluster):
             if not node.alive:
                 node.start()
 
-    def seed(self) -> None:
+    def apply_test_settings(self) -> None:
         talker = self.folder / "talker.py"
         talker.write_text(TALKER)
         timing = st.Timing(
@@ -168,7 +168,7 @@ def hidden(folder: Path) -> Iterator[HiddenCluster]:
         made = HiddenCluster(folder, network=network, credentials=Credentials(folder))
         try:
             made.start()
-            made.seed()
+            made.apply_test_settings()
             yield made
         finally:
             made.stop()
@@ -178,7 +178,7 @@ def test_a_follower_with_an_unreachable_address_is_reached_through_its_channel(t
     cluster = HiddenCluster(tmp_path, credentials=Credentials(tmp_path))
     try:
         cluster.start()
-        cluster.seed()
+        cluster.apply_test_settings()
         _use_the_channel(cluster)
     finally:
         cluster.stop()

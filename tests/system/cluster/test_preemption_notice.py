@@ -37,13 +37,13 @@ time.sleep(600)
 def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TestCluster]:
     """Yield one voter and two followers that poll for a preemption notice at the parametrized interval."""
     made = TestCluster(tmp_path, voters=1, followers=2)
-    made.lay_out()
+    made.configure_nodes()
     for name in ("f1", "f2"):
         node = made.nodes[name]
         node.flags = (*node.flags, "--notice-file", str(tmp_path / f"{name}.notice"), "--notice-every-s", request.param)
     try:
         made.start_nodes()
-        made.seed()
+        made.apply_test_settings()
         yield made
     finally:
         made.stop()

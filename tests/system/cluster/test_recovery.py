@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.cli.app import app
-from tests.support.background_load import acknowledged
+from tests.support.background_load import submit_in_background
 from tests.support.node_processes import NodeProcess, TestCluster, free_ports
 from tests.support.waiting import TIMEOUT_SCALE, wait_until
 
@@ -45,7 +45,7 @@ def started(node: NodeProcess, **changes: Any) -> NodeProcess:
 
 def test_backup_under_load_is_consistent_and_can_be_restored(cluster: TestCluster, tmp_path: Path) -> None:
     node, file = cluster.nodes["f1"], tmp_path / "state.backup"
-    with acknowledged(cluster.nodes["v2"], "before", "validation") as added:
+    with submit_in_background(cluster.nodes["v2"], "before", "validation") as added:
         wait_until(lambda: len(added) > 20, "some acknowledged items")
         certain = set(added)
         taken = json.loads(cli("backup", str(file), "--json", "--api", node.url))
@@ -86,7 +86,7 @@ def test_cluster_recovers_from_the_last_of_three_voters(cluster: TestCluster) ->
     keep, follower = cluster.nodes["v2"], cluster.nodes["f1"]
     assert all(add(keep, f"kept{n}") for n in range(10))
     old = keep.get("/status")["cluster_id"]
-    cluster.same_digest()
+    cluster.wait_for_same_digest()
     kept = work_of(keep)
     for name in ("v1", "v3"):
         cluster.nodes[name].kill()

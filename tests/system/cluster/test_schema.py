@@ -145,8 +145,8 @@ def test_no_request_crashes_a_node_and_responses_match_the_schema(
     cluster: TestCluster, node: str, mode: str, stride: int, examples: int
 ) -> None:
     fuzz(operations(cluster.nodes[node].url)[::stride], mode, examples, conforms)
-    assert len(cluster.living()) == 2
-    for one in cluster.living():
+    assert len(cluster.list_running_nodes()) == 2
+    for one in cluster.list_running_nodes():
         assert one.get("/health")["healthy"], one.log
         assert "Traceback" not in one.log
 

@@ -39,11 +39,11 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TestCluster
     servers = [Sshd("asyncssh", folder / f"sshd-{name}") for name in ("h1", "h2")]
     made = TestCluster(folder, voters=1, followers=1, cpu_slots=0)
     try:
-        made.lay_out()
+        made.configure_nodes()
         gateway = made.nodes["f1"]
         gateway.flags += ("--ssh-key-file", str(servers[0].key_file))
         made.start_nodes()
-        made.seed()
+        made.apply_test_settings()
         play = folder / "play.py"
         play.write_text(PLAY)
         template = Template(

@@ -65,8 +65,8 @@ def clusters(tmp_path: Path) -> Iterator[tuple[TestCluster, TestCluster]]:
     old, new = TestCluster(tmp_path / "old", voters=1), TestCluster(tmp_path / "new", voters=1)
     try:
         old.start()
-        old.seed()
-        new.lay_out()
+        old.apply_test_settings()
+        new.configure_nodes()
         yield old, new
     finally:
         old.stop()

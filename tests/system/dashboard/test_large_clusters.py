@@ -7,13 +7,13 @@ from pathlib import Path
 from ringrift_cluster.api.app import create_app
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
-from tests.support.large_states import Size, grown
+from tests.support.large_states import ClusterSize, build_large_state
 from tests.system.dashboard.page import Page
 
 
 def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(page: Page, tmp_path: Path) -> None:
     voter = FakeVoter("node-0", tmp_path)
-    voter.adopt(grown(Size(nodes=500, configs=12, models=60, matches=240, waiting=0, busy=1)))
+    voter.adopt(build_large_state(ClusterSize(nodes=500, configs=12, models=60, matches=240, waiting=0, busy=1)))
     with serve_app(create_app(build_services(voter, {"node-0": "http://127.0.0.1:1"}))) as url:
         page.open(url)
         page.until(lambda: page.numbers("#at-work h2") == [2_000, 2_000], "all GPUs to be counted")

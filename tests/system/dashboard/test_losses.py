@@ -14,7 +14,7 @@ from statemachine.types import PeerFacts
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
-from tests.support.training_jobs import add_losses, begin_training
+from tests.support.training_jobs import add_losses, start_training_job
 from tests.system.dashboard.page import Page
 
 
@@ -34,8 +34,8 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
 ) -> None:
     node_id = replica.status().node_id
     replica.commit_commands(JoinPeer(node_id, 1, "boot", "voter", url, PeerFacts()))
-    replica.commit_commands(begin_training(replica.commit_commands, CONFIG, 6, node_id))
-    finish_command = begin_training(replica.commit_commands, CONFIG, 7, node_id)
+    replica.commit_commands(start_training_job(replica.commit_commands, CONFIG, 6, node_id))
+    finish_command = start_training_job(replica.commit_commands, CONFIG, 7, node_id)
     report_losses(services, 6, range(40))
     report_losses(services, 7, range(10))
     page.open(f"{url}/#config/{CONFIG}")

@@ -21,7 +21,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Evidence, Scope
-from tests.ringrift_cluster.api.conftest import CONFIG, train
+from tests.ringrift_cluster.api.conftest import CONFIG, train_model
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
@@ -42,7 +42,7 @@ def url(services: Services, browser: webdriver.Chrome) -> Iterator[str]:
 def promote(replica: MemoryReplica, number: int, digest: str) -> None:
     """Train a model that beats the champion, and promote it."""
     champion = replica.live_state().index.champions[CONFIG]
-    train(replica, number, digest)
+    train_model(replica, number, digest)
     replica.advance_time(10_000)
     result = build_pair_result(f"{digest}@policy-only", f"{champion}@policy-only", wins=9, losses=1)
     evidence = Evidence(kind="operator", note="stronger")

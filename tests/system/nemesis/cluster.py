@@ -59,7 +59,7 @@ class NemesisCluster(TestCluster):
     def names(voters: int, followers: int) -> list[str]:
         return [*(f"v{n + 1}" for n in range(voters)), *(f"f{n + 1}" for n in range(followers))]
 
-    def lay_out(self) -> None:
+    def configure_nodes(self) -> None:
         network = self.network
         assert network is not None
         secret = self.folder / "secret"
@@ -99,7 +99,7 @@ class NemesisCluster(TestCluster):
 
     def start(self) -> None:
         """Start the nodes. Voters start first because they issue the followers' join token."""
-        self.lay_out()
+        self.configure_nodes()
         for node in self.voter_nodes:
             node.start()
         leader = self.leader()
@@ -138,7 +138,7 @@ class NemesisCluster(TestCluster):
             assert node.process is not None
             os.kill(node.process.pid, number)
 
-    def seed(self) -> None:
+    def apply_test_settings(self) -> None:
         timing = st.Timing(
             heartbeat_ms=1_500,
             suspect_after_ms=6_000,

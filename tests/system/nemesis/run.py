@@ -48,7 +48,7 @@ def run(
         )
         try:
             cluster.start()
-            cluster.seed()
+            cluster.apply_test_settings()
             result = asyncio.run(_load(scenario, cluster, network, seconds, seed, rate))
         except AssertionError as error:
             # The cluster failed to start or to recover.
@@ -119,6 +119,6 @@ def _settled(cluster: NemesisCluster) -> dict[str, dict[str, Any]]:
         cluster.signal(node, signal.SIGCONT)
         wait_until(lambda node=node: node.alive, f"{node.name} to run (it ended: see its log)", 5.0)
         wait_until(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", READY_S)
-    cluster.same_digest(READY_S)
+    cluster.wait_for_same_digest(READY_S)
     dumped = cluster.leader().get("/state/dump")["tables"]
     return {name: dict(rows) for name, rows in dumped.items()}

@@ -13,7 +13,7 @@ from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, MatchResult, Tally
-from tests.ringrift_cluster.api.conftest import CONFIG, train
+from tests.ringrift_cluster.api.conftest import CONFIG, train_model
 from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.usefixtures("newest")
@@ -42,7 +42,7 @@ async def test_jobs_are_summed_by_config_and_node_since_a_moment(
 async def test_costs_are_reported_with_champion_gains(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     assert (await client.get("/costs")).json()["elo"] == {}
     better = "be" * 32
-    train(replica, 2, better)
+    train_model(replica, 2, better)
     for model, wins in ((DIGEST, 1), (better, 9)):
         replica.advance_time(4 * MINUTE)
         result = MatchResult(f"{model}@policy-only", "random", (Tally(1, 1, wins, 5, 0),))

@@ -13,7 +13,7 @@ from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.evaluation.elo import compute_rankings
 from statemachine.types import Evidence
-from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train
+from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train_model
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import build_pair_result
 
@@ -74,7 +74,7 @@ async def test_the_history_of_champions_stays_short_and_keeps_the_first_and_the_
     evidence = Evidence(kind="operator", note="tried")
     for number, digest in enumerate(made, 2):
         replica.advance_time(1_000)
-        train(replica, number, digest)
+        train_model(replica, number, digest)
         champion = replica.live_state().index.champions[CONFIG]
         replica.commit_commands(PromoteModel(config=CONFIG, model=digest, previous=champion, evidence=evidence))
         replica.commit_commands(

@@ -10,7 +10,7 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
-from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train
+from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train_model
 from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.usefixtures("newest")
@@ -20,7 +20,7 @@ OTHER = "0d" * 32
 @pytest.fixture
 def learnt(replica: MemoryReplica, newest: None) -> None:
     """Add a model with a recorded training run, and a model of another config."""
-    train(replica, 2, OTHER)
+    train_model(replica, 2, OTHER)
     replica.commit_commands(RegisterArtifact("e5" * 32, 5, "model", "hex8_3p", "gpu-1"))
 
 

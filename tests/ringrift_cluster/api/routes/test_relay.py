@@ -49,7 +49,7 @@ from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts, Scope
-from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbeats, populate
+from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbeats, populate_cluster
 from tests.support.http_server import serve_app
 from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until_async
@@ -188,7 +188,7 @@ async def test_a_model_answers_on_a_node_that_takes_work_to_whoever_may_submit(p
     idle = msgspec.structs.replace(PEER.facts, cpu_slots=0)
     for replica in (pair.voter.replica, pair.follower.replica):
         assert isinstance(replica, MemoryReplica)
-        populate(replica)
+        populate_cluster(replica)
         replica.commit_commands(
             JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", idle),
             JoinPeer("f1", 1, "b", "follower", "http://f1:1", PEER.facts),

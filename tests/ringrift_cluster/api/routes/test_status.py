@@ -61,7 +61,7 @@ async def test_legacy_loop_names_show_their_replacements(
         assert loops[name]["done_by"] in loops
         assert loops[name]["does"]
     assert loops["auto_scaling"]["done_by"] == "scaling"
-    replica.pretend(role="voter", leader_id="b")
+    replica.override_status(role="voter", leader_id="b")
     reaper = (await client.get("/status")).json()["loops"]["job_reaper"]
     assert reaper["running"] is False
     assert {"hung", "b"} <= set(re.findall(r"\w+", reaper["done_by"]))
@@ -86,14 +86,14 @@ async def test_a_part_that_fails_shows_on_the_status_page(client: httpx.AsyncCli
 
 
 async def test_a_node_that_knows_no_leader_follows_nothing(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.pretend(role="follower", leader_id=None)
+    replica.override_status(role="follower", leader_id=None)
     page = (await client.get("/status")).json()
     assert page["event_subscription_status"]["critical_failed"] == ["feedback_signals", "manager_events"]
     assert page["voter_quorum_ok"] is False
 
 
 async def test_health_does_not_depend_on_a_leader(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    replica.pretend(leader_id=None, role="candidate", ready=False)
+    replica.override_status(leader_id=None, role="candidate", ready=False)
     answer = await client.get("/health")
     assert (answer.status_code, answer.json()["status"]) == (200, "ok")
 
@@ -108,7 +108,7 @@ async def test_health_fails_when_a_loop_stands_still_or_the_replica_stopped(
     assert "consensus" in problem
     assert "31" in problem
     services.process.loop_ages = dict
-    replica.pretend(halted="the digest differs at 17")
+    replica.override_status(halted="the digest differs at 17")
     stopped = await client.get("/health")
     assert stopped.status_code == 503
     assert "the digest differs at 17" in stopped.json()["problems"][0]
@@ -119,11 +119,11 @@ async def test_readiness_gives_its_reason(
 ) -> None:
     ready = await client.get("/ready")
     assert (ready.status_code, ready.json()["ready"]) == (200, True)
-    replica.pretend(ready=False)
+    replica.override_status(ready=False)
     behind = await client.get("/ready")
-    replica.pretend(leader_id=None)
+    replica.override_status(leader_id=None)
     leaderless = await client.get("/ready")
-    replica.pretend(halted="it diverged")
+    replica.override_status(halted="it diverged")
     halted = await client.get("/ready")
     assert "it diverged" in halted.json()["reason"]
     services.process.closing = lambda: True
@@ -181,7 +181,7 @@ async def test_a_node_that_cannot_read_its_state_still_has_numbers_of_its_own(
         raise Halted("the digest differs at 17")
 
     monkeypatch.setattr(replica, "read", read)
-    replica.pretend(halted="the digest differs at 17")
+    replica.override_status(halted="the digest differs at 17")
     found = await numbers(client)
     assert found["ringrift_node_alive"] == 0
     assert "ringrift_work_queue_pending" not in found
@@ -213,20 +213,20 @@ def test_the_losses_of_each_configs_last_training_are_exported_and_other_texts_a
 async def test_cluster_health_depends_on_reachable_voters(replica: MemoryReplica) -> None:
     status = replica.status()
     assert classify_connectivity(status) == "healthy"
-    replica.pretend(voters_heard=("b",))
+    replica.override_status(voters_heard=("b",))
     assert classify_connectivity(replica.status()) == "partial"
-    replica.pretend(voters_heard=())
+    replica.override_status(voters_heard=())
     assert classify_connectivity(replica.status()) == "unavailable"
-    replica.pretend(node_id="gpu-1", role="follower", voters_heard=("b",))
+    replica.override_status(node_id="gpu-1", role="follower", voters_heard=("b",))
     assert classify_connectivity(replica.status()) == "healthy"
-    replica.pretend(leader_id=None)
+    replica.override_status(leader_id=None)
     assert classify_connectivity(replica.status()) == "unavailable"
 
 
 async def test_a_heartbeat_is_answered_once_it_was_applied(
     client: httpx.AsyncClient, replica: MemoryReplica, beat: Beat
 ) -> None:
-    replica.tick(50_000)
+    replica.advance_time(50_000)
     assert (await client.get("/peers?status=alive")).json()["peers"] == []
     answer = await client.post("/heartbeat", json={"peer": beat.peer, "incarnation": beat.incarnation})
     assert answer.json() == {"peer": "gpu-1", "index": replica.machine.index}

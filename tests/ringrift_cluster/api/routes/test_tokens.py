@@ -6,7 +6,7 @@ import httpx
 
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.types import Beat
-from tests.ringrift_cluster.api.guarded import bearer, proposed, sha
+from tests.ringrift_cluster.api.guarded import bearer, hash_secret, propose_with_token
 from tests.support.memory_replica import MemoryReplica
 
 
@@ -17,7 +17,7 @@ async def test_a_token_is_made_shown_once_used_and_revoked(door: httpx.AsyncClie
     assert (await door.get("/status", headers=own)).status_code == 200
     listed = await door.get("/tokens", headers=admin)
     assert made["secret"] not in listed.text
-    assert sha(made["secret"]) not in listed.text
+    assert hash_secret(made["secret"]) not in listed.text
     assert "grafana" in [row["name"] for row in listed.json()["tokens"]]
     dump = (await door.get("/state/dump", headers=admin)).text
     assert made["secret"] not in dump
@@ -29,7 +29,7 @@ async def test_a_token_is_made_shown_once_used_and_revoked(door: httpx.AsyncClie
 
 
 async def test_a_client_may_keep_the_secret_to_itself(door: httpx.AsyncClient) -> None:
-    body = {"name": "own", "scope": "read", "sha256": sha("own-secret"), "expires_seconds": 60}
+    body = {"name": "own", "scope": "read", "sha256": hash_secret("own-secret"), "expires_seconds": 60}
     for _ in range(2):
         made = (await door.post("/tokens", json=body, headers=bearer("admin"))).json()
         assert (made["secret"], made["expires_at_ms"] > 0) == ("", True)
@@ -37,14 +37,14 @@ async def test_a_client_may_keep_the_secret_to_itself(door: httpx.AsyncClient) -
 
 
 async def test_join_token_is_exchanged_for_a_node_token(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
-    body = {"node_id": "gpu-7", "sha256": sha("seven-secret")}
+    body = {"node_id": "gpu-7", "sha256": hash_secret("seven-secret")}
     joined = await door.post("/tokens/join", json=body, headers=bearer("join"))
     assert joined.json()["name"] == "node:gpu-7"
     assert replica.machine.state.tokens["node:gpu-7"].bought_with == "join"
     assert (await door.post("/tokens/join", json=body, headers=bearer("join"))).status_code == 200
     beat = RecordHeartbeats((Beat("gpu-7", 1),))
-    assert (await proposed(door, "seven", beat)).status_code == 200
-    stolen = {"node_id": "gpu-7", "sha256": sha("another")}
+    assert (await propose_with_token(door, "seven", beat)).status_code == 200
+    stolen = {"node_id": "gpu-7", "sha256": hash_secret("another")}
     answer = await door.post("/tokens/join", json=stolen, headers=bearer("join"))
     assert (answer.status_code, answer.json()["code"]) == (409, "conflict")
     not_a_join_token = await door.post("/tokens/join", json=stolen, headers=bearer("admin"))

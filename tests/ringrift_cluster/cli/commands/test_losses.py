@@ -14,15 +14,15 @@ from ringrift_cluster.cli.app import app
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
 from tests.support.messages import mentions
-from tests.support.training_jobs import add_losses, begin_training, work_of
+from tests.support.training_jobs import add_losses, start_training_job, training_work_id
 
 CONFIG = "hex8_2p"
 
 
 def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
     voter = FakeVoter("a", tmp_path)
-    voter.commit_commands(begin_training(voter.commit_commands, CONFIG, 1, "a"))
-    begin_training(voter.commit_commands, CONFIG, 2, "a")
+    voter.commit_commands(start_training_job(voter.commit_commands, CONFIG, 1, "a"))
+    start_training_job(voter.commit_commands, CONFIG, 2, "a")
     services = build_services(voter, {"a": "http://127.0.0.1:1"})
     told = [
         ScalarPoint(0, 1e9, {"policy_loss": 2.5, "value_loss": 1.0}),
@@ -46,5 +46,5 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
         assert str(tmp_path / "file") in losses(CONFIG, "--tensorboard", str(tmp_path / "file"), code=2)
         assert "square8_2p" in losses("square8_2p", code=5)
     assert [path.relative_to(out).parts[:2] for path in out.rglob("*tfevents*")] == [(CONFIG, "g2")]
-    found = LossFileReader(out.parent).read_points(CONFIG, work_of(CONFIG, 2))
+    found = LossFileReader(out.parent).read_points(CONFIG, training_work_id(CONFIG, 2))
     assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 2), (9, 1e9 + 60, 1)]

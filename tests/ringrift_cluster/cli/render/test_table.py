@@ -23,10 +23,10 @@ from statemachine.types import MatchResult, Tally, is_valid_id
 from tests.ringrift_cluster.cli.test_commands import CALLS
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.http_server import serve_app
-from tests.support.populated_state import NODES, gpus, populated
+from tests.support.populated_state import NODES, build_gpus, build_populated_state
 
 #: Substitutions for the arguments of CALLS in this cluster.
-HERE = {"gpu-1": NODES[0], "GPU-0": gpus(NODES[0])[0].uuid, "connect4_2p": "hex8_2p"}
+HERE = {"gpu-1": NODES[0], "GPU-0": build_gpus(NODES[0])[0].uuid, "connect4_2p": "hex8_2p"}
 #: tables that CALLS leaves out
 MORE = (
     ("elo", "--history"),
@@ -54,7 +54,7 @@ PREPARED = (
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     home = tmp_path_factory.mktemp("node")
     voter = FakeVoter("a", home)
-    voter.adopt(populated())
+    voter.adopt(build_populated_state())
     (home / "hosts.yaml").write_text(HOSTS)
     with serve_app(create_app(build_services(voter, {"a": "http://127.0.0.1:1"}))) as found:
         for words in (*PREPARED, ("fleet", "import", str(home / "hosts.yaml"))):

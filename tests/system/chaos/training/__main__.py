@@ -29,7 +29,7 @@ def run(folder: Path, faults: Sequence[str]) -> list[str]:
                 break
         else:
             site.take_training_job()
-            site.cluster.same_digest()
+            site.cluster.wait_for_same_digest()
     except AssertionError as error:
         alerts = [f"alert {alert['kind']}: {alert['sentence']}" for alert in site.status.get("alarms", ())]
         return [*site.problems, str(error), *alerts]

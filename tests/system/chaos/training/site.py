@@ -80,7 +80,7 @@ class Site:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.cluster = TestCluster(folder, voters=3, followers=3)
-        self.cluster.lay_out()
+        self.cluster.configure_nodes()
         self.nodes = self.cluster.nodes
         for name, node in self.nodes.items():
             # The log is outside the data directory, which the scenario may delete.
