@@ -74,11 +74,11 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
 
     voter = FakeVoter("a", tmp_path / "voter")
     voters = [VoterInfo(name, f"127.0.0.1:{n}", f"http://127.0.0.1:{n + 3}") for n, name in enumerate("abc", 1)]
-    voter.commit_commands(*(steps.node(name, feature_level=4) for name in "abc"), ConfigureVoters(tuple(voters)))
+    voter.commit_commands(*(steps.join_node(name, feature_level=4) for name in "abc"), ConfigureVoters(tuple(voters)))
     voter.commit_commands(RaiseFeatureLevel(2), RaiseFeatureLevel(3))
     for name in ("a", "gpu-1", "gpu-2"):
         voter.commit_commands(
-            steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me", host_key=OLD_KEY))
+            steps.change_setting(f"machine/{name}", Machine(address="127.0.0.1", user="me", host_key=OLD_KEY))
         )
     fleet = ReinstalledFleet(voter)
     monkeypatch.setenv("HOME", str(tmp_path))

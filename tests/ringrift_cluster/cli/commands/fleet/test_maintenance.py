@@ -74,11 +74,13 @@ class Site:
             VoterInfo(name, f"127.0.0.1:{index}", f"http://127.0.0.1:{port}")
             for index, (name, port) in enumerate(self.ports.items(), 1)
         ]
-        voter.commit_commands(*(steps.node(name, feature_level=4) for name in NAMES), ConfigureVoters(tuple(voters)))
+        voter.commit_commands(
+            *(steps.join_node(name, feature_level=4) for name in NAMES), ConfigureVoters(tuple(voters))
+        )
         voter.commit_commands(*(RaiseFeatureLevel(level) for level in (2, 3)))
         voter.commit_commands(CreateToken("node:gpu-1", Scope.NODE, hash_secret("node-secret"), "gpu-1"))
         for name in NAMES:
-            voter.commit_commands(steps.setting(f"machine/{name}", Machine(address="127.0.0.1", user="me")))
+            voter.commit_commands(steps.change_setting(f"machine/{name}", Machine(address="127.0.0.1", user="me")))
             self.install(name)
         for name in "abc":
             issue_node_certificate(self.own.certs, name, True, ("127.0.0.1",), 10)
@@ -217,9 +219,9 @@ def test_uninstall_removes_the_node_its_token_and_its_inventory_entry(site: Site
     assert state.tokens["node:gpu-1"].ended
     assert (site.folder / "gpu-1/data").is_dir()
     # The name now belongs to another machine, whose node the purge of the old machine must not affect.
-    site.voter.commit_commands(steps.node("gpu-1", feature_level=4))
+    site.voter.commit_commands(steps.join_node("gpu-1", feature_level=4))
     site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1")
-    site.voter.commit_commands(steps.setting("machine/gpu-1", Machine("127.0.0.2")))
+    site.voter.commit_commands(steps.change_setting("machine/gpu-1", Machine("127.0.0.2")))
     site.run("fleet", "uninstall", "gpu-1=me@127.0.0.1", "--purge")
     assert not (site.folder / "gpu-1").exists()
     assert not state.peers["gpu-1"].draining
@@ -270,7 +272,9 @@ def test_uninstall_refuses_a_machine_that_the_cluster_cannot_vouch_for(site: Sit
 
 
 def test_uninstall_refuses_a_billed_cloud_machine(site: Site) -> None:
-    site.voter.commit_commands(steps.setting("machine/gpu-1", Machine(address="127.0.0.1", rented=Rented(type="l4"))))
+    site.voter.commit_commands(
+        steps.change_setting("machine/gpu-1", Machine(address="127.0.0.1", rented=Rented(type="l4")))
+    )
     assert "fleet terminate gpu-1" in site.refuses("uninstall", "gpu-1")
 
 
