@@ -46,7 +46,7 @@ SOLD_OUT_RETRY_S = 600.0
 
 
 @dataclass(frozen=True)
-class ClusterAccess:
+class AutoscalerNodeSettings:
     """The connection details that are passed to new nodes, and this node's overrides of the autoscaling setting."""
 
     #: Returns the voters in the format of `--cluster`.
@@ -68,7 +68,11 @@ class ScalingPlanExecutor:
     """Executes scaling plans, and records the outcomes that the next plan depends on."""
 
     def __init__(
-        self, replica: Replica, access: ClusterAccess, monotonic_s: Callable[[], float], fresh_name: Callable[[], str]
+        self,
+        replica: Replica,
+        access: AutoscalerNodeSettings,
+        monotonic_s: Callable[[], float],
+        fresh_name: Callable[[], str],
     ) -> None:
         self._replica = replica
         self._writer = ScalingStateWriter(replica)

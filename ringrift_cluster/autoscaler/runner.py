@@ -16,7 +16,7 @@ from secrets import token_hex
 
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.execution import ClusterAccess, ScalingPlanExecutor
+from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings, ScalingPlanExecutor
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.policy import ScalingDecision
@@ -46,7 +46,7 @@ class Autoscaler:
     def __init__(
         self,
         replica: Replica,
-        access: ClusterAccess,
+        access: AutoscalerNodeSettings,
         *,
         provider: Callable[[tuple[str, ...]], Provider] = Provider,
         poll_interval_s: float = POLL_INTERVAL_S,

@@ -25,7 +25,7 @@ from executors.agent.concurrency import run_until_first_done
 from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services
 from ringrift_cluster.api.unjoined import serve_while_waiting
-from ringrift_cluster.autoscaler.execution import ClusterAccess
+from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.cross_site import accepted_host_names
@@ -432,11 +432,11 @@ class Node:
         services.files.gate.limiter.bytes_per_s = config.transfer_bytes_per_s
         return services
 
-    def _build_cluster_access(self, replica: RaftReplica) -> ClusterAccess:
+    def _build_cluster_access(self, replica: RaftReplica) -> AutoscalerNodeSettings:
         """Return the cluster connection details that the autoscaler passes to new machines."""
         config = self.config
         ca_path = config.tls.ca if config.tls is not None else None
-        return ClusterAccess(
+        return AutoscalerNodeSettings(
             cluster=lambda: format_voter_entries(replica.live_state().voters),
             tls_ca=ca_path.read_text(encoding="utf-8") if ca_path is not None else "",
             requires_join_token=config.auth_token is not None,

@@ -25,7 +25,7 @@ _STATE_FUNCTIONS: Mapping[Format, Callable[[PlanScoreboard], PlanState]] = {
 }
 
 
-def plan_results(state: State, plan: str) -> Results:
+def get_plan_results(state: State, plan: str) -> Results:
     """Return the totals of a plan's recorded matches."""
     return state.index.meetings.get(plan, {})
 

@@ -47,7 +47,7 @@ MIN_POPULATION = 4
 FINAL_STATUSES = frozenset(SearchStatus) - {SearchStatus.RUNNING}
 
 
-def evaluation_name(search: str, generation: int, candidate: int) -> str:
+def build_evaluation_item_name(search: str, generation: int, candidate: int) -> str:
     """Return the ID of the work item that evaluates a candidate."""
     return f"search/{search}/{generation}/{candidate}"
 
@@ -269,7 +269,10 @@ def _get_best_value(search: Search) -> str:
 
 
 def _cancel_evaluations(txn: Txn, search: Search, reason: str) -> None:
-    names = [evaluation_name(search.spec.search, search.generation, number) for number in range(len(search.values))]
+    names = [
+        build_evaluation_item_name(search.spec.search, search.generation, number)
+        for number in range(len(search.values))
+    ]
     for name in (*names, *list_confirmation_item_names(search)):
         item = txn.work.get(name)
         if item is not None and item.status in OPEN_WORK:

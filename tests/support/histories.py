@@ -96,7 +96,7 @@ from statemachine.commands.tokens import (
 )
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
-from statemachine.experiments.searches import evaluation_name
+from statemachine.experiments.searches import build_evaluation_item_name
 from statemachine.feature_levels import SPEED_MEASUREMENT, SUPPORTED_FEATURE_LEVEL
 from statemachine.machine import StateMachine
 from statemachine.schema import TABLE_LEVELS
@@ -458,7 +458,7 @@ def _searches(state: State, rng: random.Random) -> Iterator[Command]:
     values = tuple((str(rng.random()),) for _ in range(3))
     yield BeginGeneration(name, row.generation + 1, values, "state")
     for number in range(rng.randint(0, 3)):
-        yield add_work(evaluation_name(name, row.generation + 1, number), "search")
+        yield add_work(build_evaluation_item_name(name, row.generation + 1, number), "search")
         yield TellCandidate(name, row.generation + 1, number, str(rng.randint(-9, 9)))
     if rng.random() < 0.2:
         yield EndSearch(name, rng.choice(("completed", "cancelled", "failed")), "test")

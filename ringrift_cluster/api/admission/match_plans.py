@@ -22,7 +22,7 @@ from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, 
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
 from statemachine.evaluation.plans import TESTS
-from statemachine.evaluation.progress import list_playable_matches, plan_results
+from statemachine.evaluation.progress import get_plan_results, list_playable_matches
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import LIVE_WORK
@@ -139,7 +139,7 @@ def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[PlanDispl
         running_jobs = sum(
             state.work[item].status in LIVE_WORK for item in state.index.gauntlet_work.get(plan.spec.plan, ())
         )
-        plan_rows.append(PlanDisplayData(plan, dict(plan_results(state, plan.spec.plan)), names, running_jobs))
+        plan_rows.append(PlanDisplayData(plan, dict(get_plan_results(state, plan.spec.plan)), names, running_jobs))
     return plan_rows
 
 

@@ -49,8 +49,8 @@ from statemachine.errors import Code
 from statemachine.experiments import heuristics
 from statemachine.experiments.searches import (
     FAILED,
+    build_evaluation_item_name,
     count_confirmation_evaluations,
-    evaluation_name,
     map_parameter_names_to_values,
 )
 from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS
@@ -188,7 +188,7 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
             has_fitness = value not in ("", FAILED)
             fitness = float(value) if has_fitness else None
             status = "told" if has_fitness else value or unreported_status
-            work_id = evaluation_name(search.search, row.generation, number) if search.evaluation else ""
+            work_id = build_evaluation_item_name(search.search, row.generation, number) if search.evaluation else ""
             candidates.append(
                 Candidate(number, map_parameter_names_to_values(row, parameters), fitness, status, work_id)
             )

@@ -33,7 +33,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.evaluation.abtests import build_first_player_score_sample, build_sprt_for_plan
 from statemachine.evaluation.meetings import MatchState, PlanScoreboard, Results
 from statemachine.evaluation.plans import MEETING
-from statemachine.evaluation.progress import TEST, compute_plan_state, list_playable_matches, plan_results
+from statemachine.evaluation.progress import TEST, compute_plan_state, get_plan_results, list_playable_matches
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -86,7 +86,7 @@ def _explain_plan_interruption(state: State, plan: Plan) -> str:
 
 def _advance_plan(state: State, config: GameConfig, plan: Plan) -> list[Command]:
     name = plan.spec.plan
-    results = plan_results(state, name)
+    results = get_plan_results(state, name)
     unplayed = [forfeit.reason for forfeit in plan.forfeits if not forfeit.player]
     if not results and len(unplayed) >= MAX_UNPLAYED:
         return [EndPlan(plan=name, status=PlanStatus.ABANDONED, reason=unplayed[-1])]
@@ -117,7 +117,7 @@ def get_in_flight_game_limit_if_reached(state: State, config: GameConfig, plan: 
     """Return a sequential test's limit of games in flight if that keeps it from queuing a job, and otherwise 0."""
     if build_sprt_for_plan(plan) is None:
         return 0
-    results = plan_results(state, plan.spec.plan)
+    results = get_plan_results(state, plan.spec.plan)
     job_count, _ = _compute_next_job_count_and_size(state, config, plan, results, 1)
     if job_count > 0:
         return 0

@@ -31,7 +31,7 @@ from statemachine.commands.branches import EndBranch
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.populations import ROUNDS, EndRound, Round
 from statemachine.evaluation.elo import compute_rankings
-from statemachine.evaluation.progress import plan_results
+from statemachine.evaluation.progress import get_plan_results
 from statemachine.models.registry import participant_model_digest
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.plans import Plan, PlanStatus
@@ -140,7 +140,7 @@ def _evaluate_round(state: State, population: Population, number: int, plan: Pla
     if plan.status is not PlanStatus.COMPLETED:
         return Round(number)
     # Use only this round's matches, because the games that promoted a model overestimate its strength.
-    table = ConfigResults("", tuple(plan_results(state, plan.spec.plan).values()), {})
+    table = ConfigResults("", tuple(get_plan_results(state, plan.spec.plan).values()), {})
     ratings = {rating.participant: _RatedMember(rating.elo, rating.stderr) for rating in compute_rankings(table)}
     mean_elo = sum(rating.elo for rating in ratings.values()) / len(ratings)
     trainers = []

@@ -27,7 +27,7 @@ from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSe
 from statemachine.commands.work import AddWork
 from statemachine.experiments.searches import (
     FAILED,
-    evaluation_name,
+    build_evaluation_item_name,
     is_better_objective_value,
     is_confirmation_due,
     list_confirmation_item_names,
@@ -137,7 +137,7 @@ def _evaluate_candidates(state: State, search: Search) -> list[Command]:
     for number, value in enumerate(search.values):
         if value:
             continue
-        name = evaluation_name(spec.search, search.generation, number)
+        name = build_evaluation_item_name(spec.search, search.generation, number)
         item = state.work.get(name)
         if item is None:
             commands.append(_build_evaluation(state, search, name, search.candidates[number]))

@@ -20,7 +20,7 @@ from typing import Any
 from unittest import mock
 
 from ringrift_cluster.autoscaler.costs import RentalCosts, compute_rental_costs
-from ringrift_cluster.autoscaler.execution import ClusterAccess
+from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, ProviderFailed, ProviderInstance
 from ringrift_cluster.autoscaler.runner import Autoscaler
@@ -168,7 +168,7 @@ class Voter:
         self.report = TaskReport("scaling")
         self.scaler = Autoscaler(
             self,  # type: ignore[arg-type]
-            ClusterAccess(lambda: ("a=h:1/2",), requires_join_token=True),
+            AutoscalerNodeSettings(lambda: ("a=h:1/2",), requires_join_token=True),
             provider=lambda _: self._site.cloud,  # type: ignore[arg-type, return-value]
             poll_interval_s=STEP_S,
             monotonic_s=clock,

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import runner as scaling_runner
-from ringrift_cluster.autoscaler.execution import ClusterAccess
+from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_peer_facts
 from ringrift_cluster.autoscaler.provider import LaunchRequest, MachineTypeUnavailable, Provider, ProviderFailed
@@ -91,7 +91,7 @@ class Site:
 
     def another(self, *, poll_interval_s: float = 15.0, **place: Any) -> Autoscaler:
         """Create the autoscaler of the next leader."""
-        access = ClusterAccess(lambda: ("a=h:1/2",), **place)
+        access = AutoscalerNodeSettings(lambda: ("a=h:1/2",), **place)
         return Autoscaler(self.replica, access, provider=lambda command: self.cloud, poll_interval_s=poll_interval_s)  # type: ignore[arg-type, return-value]
 
     async def poll(self, scaler: Autoscaler | None = None, *, times: int = 1, each_ms: int = 0) -> None:
@@ -207,7 +207,9 @@ async def test_a_changed_setting_is_looked_at_without_delay(monkeypatch):
 
 async def test_a_provider_that_fails_is_named_beside_what_waits():
     site = Site(provider=("python3", "/no/such.py"), dry_run=True)
-    scaler = Autoscaler(site.replica, ClusterAccess(lambda: ()), provider=lambda _: Provider(("/no/provider",)))  # type: ignore[arg-type]
+    scaler = Autoscaler(
+        site.replica, AutoscalerNodeSettings(lambda: ()), provider=lambda _: Provider(("/no/provider",))
+    )  # type: ignore[arg-type]
     with pytest.raises(ProviderFailed):
         await site.poll(scaler)
     assert site.report.enabled

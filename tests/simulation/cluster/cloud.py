@@ -10,7 +10,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from ringrift_cluster.autoscaler.execution import ClusterAccess
+from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.autoscaler.instances import ProviderInstance
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.provider import LaunchRequest, ProviderFailed
@@ -146,7 +146,7 @@ class Scaling:
         self._replica: Any = LeaderReplica(world)
         self._autoscaler = Autoscaler(
             self._replica,
-            ClusterAccess(lambda: ("voter",), requires_join_token=True),
+            AutoscalerNodeSettings(lambda: ("voter",), requires_join_token=True),
             provider=lambda command: self._provider,
             monotonic_s=lambda: world.now_ms / 1_000,
             fresh_name=partial(_format_serial, world),

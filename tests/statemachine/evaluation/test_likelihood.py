@@ -15,7 +15,7 @@ from statemachine.commands.plans import OneSidedSprt, RecordPlanGames, StartPlan
 from statemachine.errors import Code
 from statemachine.evaluation.abtests import build_sprt_for_plan
 from statemachine.evaluation.likelihood import logistic_llr, normalized_llr
-from statemachine.evaluation.progress import compute_plan_state, plan_results
+from statemachine.evaluation.progress import compute_plan_state, get_plan_results
 from statemachine.evaluation.samples import ScoreSample
 from statemachine.evaluation.sprt import Sprt, evaluate_sprt
 from statemachine.types import Format, Tally
@@ -98,7 +98,7 @@ def test_a_test_keeps_the_method_of_the_level_at_which_it_started(level, exact, 
 def test_a_one_sided_test_names_the_player_to_keep(wins, losses, over, winner):
     cluster = given(RaiseFeatureLevel(4), ONE_SIDED)
     cluster.apply_steps(RecordPlanGames("m", "t", "test", build_pair_result("new", "base", wins, losses)))
-    outcome = compute_plan_state(cluster.state.plans["t"], plan_results(cluster.state, "t"))
+    outcome = compute_plan_state(cluster.state.plans["t"], get_plan_results(cluster.state, "t"))
     assert (outcome.over, outcome.winner) == (over, winner)
 
 

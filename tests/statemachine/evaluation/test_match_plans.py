@@ -11,7 +11,7 @@ from statemachine.commands.matches import VoidMatch
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordPlanGames, StartPlan
 from statemachine.errors import Code
 from statemachine.evaluation.plans import MAX_FORFEITS
-from statemachine.evaluation.progress import compute_plan_state, plan_results
+from statemachine.evaluation.progress import compute_plan_state, get_plan_results
 from statemachine.schema.matches import InPlan
 from statemachine.types import Format, MatchResult, Tally
 from tests.statemachine.invariants import check_indexes
@@ -71,7 +71,7 @@ def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
     cluster = played(cup(), "e1", "1.1", build_pair_result(B, "random", wins=2))
     (match,) = cluster.state.matches.values()
     assert (match.counted, match.gauntlet) == (InPlan("cup", "1.1"), "")
-    assert [*plan_results(cluster.state, "cup")] == [("1.1", *sorted((B, "random")))]
+    assert [*get_plan_results(cluster.state, "cup")] == [("1.1", *sorted((B, "random")))]
     assert len(cluster.state.standings) == 1
     check_indexes(cluster.state)
 
@@ -79,7 +79,7 @@ def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
 def test_an_evaluation_that_names_no_match_counts_for_the_ratings_alone():
     cluster = played(cup(), "e1", "", build_pair_result(B, "random", wins=2))
     assert [m.counted for m in cluster.state.matches.values()] == [UNSET]
-    assert plan_results(cluster.state, "cup") == {}
+    assert get_plan_results(cluster.state, "cup") == {}
 
 
 def test_a_result_that_does_not_fit_the_plan_is_refused():
@@ -96,7 +96,7 @@ def test_games_from_outside_count_once():
     found = RecordPlanGames("m1", "cup", "1.1", build_pair_result("random", B, wins=2), "arena")
     assert cluster.apply_steps(found) == {"match": "m1"}
     assert cluster.apply_steps(found) == {"match": "m1", "repeat": True}
-    (row,) = plan_results(cluster.state, "cup").values()
+    (row,) = get_plan_results(cluster.state, "cup").values()
     assert sum(t.games for t in row.tally) == 4
 
 
@@ -109,7 +109,7 @@ def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
         VoidMatch("m1", "broken engine"),
     )
     check_indexes(cluster.state)
-    (row, _) = plan_results(cluster.state, "cup").values()
+    (row, _) = get_plan_results(cluster.state, "cup").values()
     assert (row.matches, row.histogram) == (1, ())
     cluster.apply_steps(VoidMatch("m2", "broken engine"), VoidMatch("m3", "broken engine"))
     assert cluster.state.index.meetings == {}
@@ -124,7 +124,7 @@ def test_a_match_that_is_over_stays_as_it_is():
         RecordPlanGames("m2", "cup", "1.1", build_pair_result("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1"
     )
     played(cluster, "late", "1.1", build_pair_result("random", B, wins=9))
-    (row,) = plan_results(cluster.state, "cup").values()
+    (row,) = get_plan_results(cluster.state, "cup").values()
     assert row.matches == 1
     assert [m.counted for m in cluster.state.matches.values()] == [InPlan("cup", "1.1"), UNSET]
 
@@ -166,7 +166,7 @@ def test_games_that_end_after_the_plan_count_for_the_ratings_alone():
     cluster = cup()
     cluster.apply_steps(EndPlan("cup", "cancelled", "not needed"))
     played(cluster, "e1", "1.1", build_pair_result(B, "random", wins=2))
-    assert plan_results(cluster.state, "cup") == {}
+    assert get_plan_results(cluster.state, "cup") == {}
     assert len(cluster.state.standings) == 1
 
 
@@ -175,6 +175,8 @@ def test_a_plan_is_the_same_after_a_snapshot():
     twin = cluster.copy_via_snapshot()
     for one in (cluster, twin):
         played(one, "e2", "2.1", build_pair_result(A, "random", wins=1, losses=1))
-    readings = [compute_plan_state(one.state.plans["cup"], plan_results(one.state, "cup")) for one in (cluster, twin)]
+    readings = [
+        compute_plan_state(one.state.plans["cup"], get_plan_results(one.state, "cup")) for one in (cluster, twin)
+    ]
     assert readings[0] == readings[1]
     assert readings[0].meetings[0].over

@@ -15,7 +15,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.plans import EndPlan, RecordPlanGames, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.evaluation.progress import compute_plan_state, plan_results
+from statemachine.evaluation.progress import compute_plan_state, get_plan_results
 from statemachine.types import Evidence, Format, MatchResult
 from tests.support.state_machine import (
     CONFIG,
@@ -106,7 +106,8 @@ def test_a_long_match_is_split_and_pending_parts_are_limited() -> None:
     assert len(waiting(decided(cluster))) == 32
     assert play(cluster) >= 10_000 // 2 // 25
     assert (
-        compute_plan_state(cluster.state.plans["cup"], plan_results(cluster.state, "cup")).meetings[0].games == 10_000
+        compute_plan_state(cluster.state.plans["cup"], get_plan_results(cluster.state, "cup")).meetings[0].games
+        == 10_000
     )
     assert len(waiting(decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=10_000)))) == 4
 
@@ -158,7 +159,7 @@ def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
     assert play(cluster) == 2
     row = cluster.state.plans["cup"]
     assert row.winner == PLAYERS[1]
-    reading = compute_plan_state(row, plan_results(cluster.state, "cup"))
+    reading = compute_plan_state(row, get_plan_results(cluster.state, "cup"))
     (line,) = [line for line in reading.table if line.player == PLAYERS[0]]
     assert line.note == "bad checksum"
 
