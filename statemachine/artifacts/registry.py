@@ -12,11 +12,11 @@ from statemachine.artifacts import last_copies, replication
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
-    DoubtHolder,
     DropHolder,
     ForgetArtifact,
     RegisterArtifact,
     ReleaseHolder,
+    ReportCorruptCopy,
     RequestSync,
 )
 from statemachine.errors import Code, Refused
@@ -214,8 +214,8 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     return True
 
 
-@handles(DoubtHolder)
-def mark_copy_suspect(txn: Txn, cmd: DoubtHolder) -> bool:
+@handles(ReportCorruptCopy)
+def mark_copy_suspect(txn: Txn, cmd: ReportCorruptCopy) -> bool:
     """Mark a copy as suspect until its holder verifies it. Return False if the copy is already suspect or is gone."""
     row = txn.artifacts.require(cmd.digest)
     if cmd.holder not in row.holders or cmd.holder in row.doubted:

@@ -44,7 +44,7 @@ class ReleaseHolder(BaseCommand, frozen=True, tag="artifact.release"):
     peer: Id
 
 
-class DoubtHolder(BaseCommand, frozen=True, tag="artifact.doubt"):
+class ReportCorruptCopy(BaseCommand, frozen=True, tag="artifact.doubt"):
     """Report that a holder served corrupt data. The holder then verifies its copy."""
 
     required_level = BASE_LEVEL

@@ -18,10 +18,10 @@ from statemachine.artifacts import replication
 from statemachine.commands import decode_command
 from statemachine.commands.artifacts import (
     AddHolder,
-    DoubtHolder,
     DropHolder,
     ForgetArtifact,
     ReleaseHolder,
+    ReportCorruptCopy,
     RequestSync,
 )
 from statemachine.commands.peers import DrainPeer
@@ -424,7 +424,7 @@ def test_wrongly_suspected_holder_is_cleared_by_verification(tmp_path: Path) -> 
     async def go(made: StorageSite) -> None:
         one = made.node("one")
         digest = one.create_artifact(b"fine")
-        made.cluster.apply_commands(DoubtHolder(digest, "one", "somebody"))
+        made.cluster.apply_commands(ReportCorruptCopy(digest, "one", "somebody"))
         async with run_storage_maintenance(one):
             await wait_until_async(lambda: made.artifact_row(digest).doubted == ())
         assert made.artifact_row(digest).holders == ("one",)

@@ -24,12 +24,12 @@ from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
     AddModel,
-    DoubtHolder,
     DropHolder,
     ForgetArtifact,
     RegisterArtifact,
     ReleaseHolder,
     RemoveArtifacts,
+    ReportCorruptCopy,
     RequestSync,
 )
 from statemachine.commands.branches import (
@@ -349,7 +349,7 @@ def _files(state: State, rng: random.Random) -> Iterator[Command]:
             AddHolder(digest, name),
             DropHolder(digest, name),
             ReleaseHolder(digest, name),
-            DoubtHolder(digest, name, rng.choice(PEERS)),
+            ReportCorruptCopy(digest, name, rng.choice(PEERS)),
             RequestSync("a test"),
             ForgetArtifact(digest, "old"),
             RegisterArtifact(digest_of(f"set{rng.randrange(9)}"), 5, "dataset", CONFIGS[0], name),

@@ -33,7 +33,7 @@ from executors.storage.disk_errors import diagnose_error
 from executors.storage.store import BlobError
 from executors.types import Fetching, StorageStatus
 from statemachine.commands import Command
-from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder
+from statemachine.commands.artifacts import AddHolder, DropHolder, ReportCorruptCopy
 from statemachine.replica import ReplicaError
 from statemachine.settings import Artifacts
 from statemachine.state import State
@@ -213,7 +213,7 @@ class StorageService:
         arrived = sorted(transfers.arrived)[:MAX_PROPOSAL_COMMANDS]
         corrupt = sorted(transfers.wrong)[:MAX_PROPOSAL_COMMANDS]
         commands: list[Command] = [AddHolder(digest, self._store.peer) for digest in arrived]
-        commands += [DoubtHolder(digest, holder, self._store.peer) for digest, holder in corrupt]
+        commands += [ReportCorruptCopy(digest, holder, self._store.peer) for digest, holder in corrupt]
         absent = sorted(transfers.absent)[:MAX_PROPOSAL_COMMANDS]
         if transfers.object_store is not None:
             commands += [DropHolder(digest, transfers.object_store.name) for digest in absent]

@@ -16,10 +16,10 @@ from statemachine.commands import COMMAND_TYPES, Command, Effect, IdempotentComm
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
-    DoubtHolder,
     DropHolder,
     RegisterArtifact,
     ReleaseHolder,
+    ReportCorruptCopy,
 )
 from statemachine.commands.cluster import ChangeSetting, PauseCluster
 from statemachine.commands.gangs import ReportMemberReady
@@ -76,7 +76,7 @@ OTHERS: list[Command] = [
     RegisterArtifact("ab" * 32, 1, "model", "", "gpu-2"),
     AddGames("ab" * 32, 1, "hex8_2p", "gpu-2", 1),
     DrainGpu("gpu-2", "GPU-0", True),
-    DoubtHolder("ab" * 32, "gpu-1", "gpu-2"),
+    ReportCorruptCopy("ab" * 32, "gpu-1", "gpu-2"),
     AddHolder("ab" * 32, "gpu-2"),
     DropHolder("ab" * 32, "gpu-2"),
     ReleaseHolder("ab" * 32, "gpu-2"),

@@ -7,7 +7,7 @@ import pytest
 
 from executors.types import Fetching, StorageStatus
 from ringrift_cluster.api.context import Services
-from statemachine.commands.artifacts import AddHolder, DoubtHolder, RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import PeerFacts
@@ -29,7 +29,7 @@ def files(replica: MemoryReplica) -> None:
         RegisterArtifact(Y, 70, "notes", "", "w"),
         AddHolder(X, "s"),
         AddHolder(Y, S3),
-        DoubtHolder(X, "s", "w"),
+        ReportCorruptCopy(X, "s", "w"),
         ChangeSetting("artifacts", '{"copies": {"default": 1, "model": 0}}'),
     )
 

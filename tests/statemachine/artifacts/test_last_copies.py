@@ -11,7 +11,7 @@ from statemachine.alarms.current import active_alarms
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
-from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder, RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, LeavePeer
 from statemachine.query_results import Alarm
@@ -55,7 +55,7 @@ def test_only_verified_copies_on_remaining_holders_protect_a_file(seed):
     for _ in range(60):
         digest, holder = digest_of(str(rng.randrange(10))), rng.choice(holders)
         cluster.apply_steps(
-            rng.choice((AddHolder(digest, holder), DropHolder(digest, holder), DoubtHolder(digest, holder, "a")))
+            rng.choice((AddHolder(digest, holder), DropHolder(digest, holder), ReportCorruptCopy(digest, holder, "a")))
         )
     for name in cluster.state.peers:
         protecting = {"a", "b", "store:bucket"} - {name}
@@ -155,7 +155,7 @@ def test_a_model_that_stays_under_replicated_raises_an_alert():
     cluster.apply_steps(AddHolder(X, "s2"), RegisterArtifact(digest_of("new"), 1, "model", CONFIG, "w"))
     assert not raised()
     for harm, repair in (
-        (DoubtHolder(X, "s2", "w"), AddHolder(X, "s2")),
+        (ReportCorruptCopy(X, "s2", "w"), AddHolder(X, "s2")),
         (LeavePeer("s2", 1), AddHolder(X, "store:b")),
     ):
         cluster.apply_steps(harm)

@@ -6,7 +6,7 @@ from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
 from statemachine.alarms.current import active_alarms
 from statemachine.artifacts.registry import build_manifest_entry, list_holder_manifests
-from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder, ForgetArtifact, RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.peers import JoinPeer
 from statemachine.errors import Code
@@ -39,7 +39,7 @@ def test_a_manifest_counts_what_a_node_holds_by_kind_and_config():
     cluster = given(
         join_node("a", store_bytes=9_000), join_node("b"), file(X, "a"), file(Y, "a", 70), file(M, "a", 5, "model")
     )
-    cluster.apply_steps(AddHolder(X, "b"), AddHolder(X, S3), DoubtHolder(X, "b", "a"), AddHolder(Y, "worker"))
+    cluster.apply_steps(AddHolder(X, "b"), AddHolder(X, S3), ReportCorruptCopy(X, "b", "a"), AddHolder(Y, "worker"))
     games = Share("games", CONFIG, 1, 500)
     rows, after = list_holder_manifests(cluster.state, "", 10)
     assert rows == [
@@ -72,7 +72,7 @@ def test_a_file_of_a_manifest_says_what_its_config_and_counts_say():
     assert build_manifest_entry(row, "a") == File(
         "x.npz", X, 500, "games", CONFIG, "square8", 2, 10, row.created_at_ms, False
     )
-    cluster.apply_steps(DoubtHolder(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
+    cluster.apply_steps(ReportCorruptCopy(X, "a", "b"), RegisterArtifact(Y, 3, "file", "notes", "a"))
     assert build_manifest_entry(cluster.state.artifacts[X], "a").doubted
     brought = build_manifest_entry(cluster.state.artifacts[Y], "a")
     assert (brought.path, brought.board, brought.players, brought.game_count) == (Y, "", 0, 0)

@@ -8,11 +8,11 @@ from msgspec.structs import astuple, replace
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
-    DoubtHolder,
     DropHolder,
     ForgetArtifact,
     RegisterArtifact,
     ReleaseHolder,
+    ReportCorruptCopy,
     RequestSync,
 )
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
@@ -223,7 +223,7 @@ def test_of_two_nodes_that_release_the_last_two_copies_at_once_the_log_keeps_one
 
 def test_copies_on_dead_drained_or_unverified_holders_do_not_count():
     cluster = stored(("a", ""), ("b", ""))
-    cluster.apply_steps(DoubtHolder(X, "b", "c"))
+    cluster.apply_steps(ReportCorruptCopy(X, "b", "c"))
     cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
     cluster.apply_steps(AddHolder(X, "b"), DrainPeer("b", True))
     cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
@@ -252,7 +252,7 @@ def test_a_storage_node_keeps_what_is_wanted_there():
 
 def test_a_copy_in_an_object_store_allows_a_release_and_counts_as_a_lasting_one():
     cluster = stored(("a", ""), holders="a")
-    cluster.apply_steps(AddHolder(X, "store:bucket"), DoubtHolder(X, "store:bucket", "a"))
+    cluster.apply_steps(AddHolder(X, "store:bucket"), ReportCorruptCopy(X, "store:bucket", "a"))
     cluster.assert_refused(ReleaseHolder(X, "a"), Code.CONFLICT, X)
     cluster.apply_steps(AddHolder(X, "store:bucket"), ReleaseHolder(X, "a"))
     cluster = stored(("a", "storage"), holders="a")
@@ -262,14 +262,14 @@ def test_a_copy_in_an_object_store_allows_a_release_and_counts_as_a_lasting_one(
 
 def test_a_copy_is_marked_unverified_once_until_it_is_checked_again():
     cluster = given(registered("a"), registered("b"))
-    assert cluster.apply_steps(DoubtHolder(X, "a", "c")) is True
-    assert cluster.apply_steps(DoubtHolder(X, "a", "d")) is False
-    assert cluster.apply_steps(DoubtHolder(X, "nobody", "d")) is False
+    assert cluster.apply_steps(ReportCorruptCopy(X, "a", "c")) is True
+    assert cluster.apply_steps(ReportCorruptCopy(X, "a", "d")) is False
+    assert cluster.apply_steps(ReportCorruptCopy(X, "nobody", "d")) is False
     assert cluster.state.artifacts[X].doubted == ("a",)
     assert cluster.events("ArtifactDoubted") == [X]
     assert cluster.apply_steps(AddHolder(X, "a")) is True
     assert (cluster.state.artifacts[X].holders, cluster.state.artifacts[X].doubted) == (("a", "b"), ())
-    cluster.apply_steps(DoubtHolder(X, "b", "c"), DropHolder(X, "b"))
+    cluster.apply_steps(ReportCorruptCopy(X, "b", "c"), DropHolder(X, "b"))
     assert (cluster.state.artifacts[X].holders, cluster.state.artifacts[X].doubted) == (("a",), ())
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from statemachine.artifacts import replication
-from statemachine.commands.artifacts import AddHolder, DoubtHolder, RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer
 from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
@@ -60,7 +60,7 @@ def test_an_unverified_copy_does_not_count_and_is_the_last_source():
     cluster = fleet("s1", "s2")
     cluster.apply_steps(file(X, "s1"), AddHolder(X, "w"))
     assert planned(cluster) == []
-    cluster.apply_steps(DoubtHolder(X, "s1", "w"))
+    cluster.apply_steps(ReportCorruptCopy(X, "s1", "w"))
     (copy,) = replication.plan_copies(cluster.state).copies
     assert (copy.target, [name for name, _ in copy.sources]) == ("s2", ["w", "s1"])
 
@@ -125,7 +125,7 @@ def test_a_copy_in_the_store_counts_like_one_on_a_storage_node():
     assert carried(cluster) == [(Y, "s1", "")]
     cluster.apply_steps(AddHolder(Y, "s1"))
     assert carried(cluster) == []
-    cluster.apply_steps(DoubtHolder(X, S3, "w"))
+    cluster.apply_steps(ReportCorruptCopy(X, S3, "w"))
     assert carried(cluster) == [(X, "s1", ""), (X, S3, "s1")]
 
 

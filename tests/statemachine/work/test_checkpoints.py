@@ -9,7 +9,7 @@ import pytest
 
 from statemachine import queries
 from statemachine.commands import Command
-from statemachine.commands.artifacts import AddHolder, DoubtHolder, ForgetArtifact, RegisterArtifact
+from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact, ReportCorruptCopy
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
 from statemachine.commands.peers import DrainPeer, JoinPeer
@@ -163,7 +163,7 @@ def test_a_checkpoint_displaces_a_replicated_one_only_after_it_has_left_its_node
 
 def test_a_copy_that_is_reported_as_damaged_does_not_count_as_replicated() -> None:
     cluster = running(LEVEL_4, saved("w", ONE), AddHolder(ONE, "b"), saved("w", TWO), AddHolder(TWO, "b"))
-    cluster.apply_steps(DoubtHolder(TWO, "b", "a"), saved("w", THREE), AddHolder(THREE, "b"))
+    cluster.apply_steps(ReportCorruptCopy(TWO, "b", "a"), saved("w", THREE), AddHolder(THREE, "b"))
     assert ONE in kept(cluster)
 
 
