@@ -144,7 +144,7 @@ def test_a_table_shows_fields_formats_and_what_is_made_of_a_row():
 def test_the_tables_of_every_command_fit_80_columns(
     words: tuple[str, ...], url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    whole = Table.lines
+    whole = Table.render_lines
 
     def lines(table: Table, width: int) -> list[str]:
         kept = Table(table.names, [list(row) for row in table.rows])
@@ -152,6 +152,6 @@ def test_the_tables_of_every_command_fit_80_columns(
         check(kept, found, 80)
         return found
 
-    monkeypatch.setattr(Table, "lines", lines)
+    monkeypatch.setattr(Table, "render_lines", lines)
     done = CliRunner().invoke(app, [HERE.get(word, word) for word in words], env={"RINGRIFT_API": url})
     assert done.exit_code == 0, (done.output, done.exception)
