@@ -33,7 +33,7 @@ from statemachine.replica import CommittedProposal, NoLeader, ReplicaStatus
 from statemachine.settings import Autoscaling, Timing
 from statemachine.types import Beat
 from tests.simulation.raft.loop import Clock, VirtualLoop
-from tests.simulation.raft.world import Broken, World
+from tests.simulation.raft.world import InvariantError, World
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import add_work, change_setting, define_template, join_node
 
@@ -87,7 +87,7 @@ class Cloud:
     on_create: Callable[[], None] = lambda: None
 
     def odds(self, probability: float) -> bool:
-        return self.faults and self.world.chance(probability)
+        return self.faults and self.world.draw_bool(probability)
 
     def running(self) -> list[Rented]:
         self.machines = [one for one in self.machines if self.world.now < one.ended + LATE_S]
@@ -102,12 +102,12 @@ class Cloud:
         if self.odds(0.02):
             await asyncio.sleep(60.0)
             raise ProviderFailed("`list` did not end within 60 s")
-        await asyncio.sleep(self.world.between(0.1, 5.0))
+        await asyncio.sleep(self.world.draw_uniform(0.1, 5.0))
         if self.odds(0.05):
             raise ProviderFailed("internal error")
         if self.odds(0.03):
             return []
-        as_of = self.world.now - (self.world.between(0.0, LATE_S) if self.odds(0.5) else 0.0)
+        as_of = self.world.now - (self.world.draw_uniform(0.0, LATE_S) if self.odds(0.5) else 0.0)
         found = [ProviderInstance(one.name, str(one.number)) for one in self.machines if one.began <= as_of < one.ended]
         found = [one for one in found if not self.odds(0.1)] + [ProviderInstance(name, name) for name in self.strangers]
         return found + found[:1] if self.odds(0.1) else found
@@ -119,20 +119,20 @@ class Cloud:
             raise MachineTypeUnavailable("there are none")
         if self.odds(0.1):
             raise ProviderFailed("quota exceeded")
-        lag = self.world.between(0.0, LATE_S) if self.odds(0.3) else 0.0
-        boot = self.world.between(60.0, 50 * MINUTE_S) if self.odds(0.3) else 90.0
+        lag = self.world.draw_uniform(0.0, LATE_S) if self.odds(0.3) else 0.0
+        boot = self.world.draw_uniform(60.0, 50 * MINUTE_S) if self.odds(0.3) else 90.0
         began = self.world.now + lag
         never = wanted.type == "broken" or self.odds(0.02)
         made = Rented(wanted.name, len(self.asked), wanted.type, began, float("inf") if never else began + boot)
         if self.odds(0.1):
-            made.ended = began + self.world.between(60.0, 5 * HOUR_S)  # The cloud preempts the machine.
+            made.ended = began + self.world.draw_uniform(60.0, 5 * HOUR_S)  # The cloud preempts the machine.
         self.machines.append(made)
         if self.odds(0.15):
             raise ProviderFailed("the connection was closed")
         if self.odds(0.05):
             await asyncio.sleep(1800.0)
             raise ProviderFailed("`create` did not end within 1800 s")
-        await asyncio.sleep(self.world.between(1.0, 600.0))
+        await asyncio.sleep(self.world.draw_uniform(1.0, 600.0))
         return ProviderInstance(made.name, str(made.number))
 
     async def destroy(self, machine: ProviderInstance) -> None:
@@ -143,7 +143,7 @@ class Cloud:
         if self.odds(0.02):
             await asyncio.sleep(1800.0)
             raise ProviderFailed("`destroy` did not end within 1800 s")
-        await asyncio.sleep(self.world.between(1.0, 120.0))
+        await asyncio.sleep(self.world.draw_uniform(1.0, 120.0))
         if not self.odds(0.05):
             for one in self.running():
                 if one.name == machine.name:
@@ -245,7 +245,7 @@ class Site:
 
     def _step(self) -> None:
         world = self.world
-        if self.faults and world.chance(STEP_S / (2 * HOUR_S)):
+        if self.faults and world.draw_bool(STEP_S / (2 * HOUR_S)):
             self._kill_leader()
         if not self.leader:
             return
@@ -260,12 +260,12 @@ class Site:
         alive = {"n", *(one.name for one in running if one.joins <= world.now)}
         self.log.commit_commands(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(alive & state.peers.keys()))))
         self._waited = len(self._waiting)
-        if self.busy and len(self._waiting) < 25 and world.chance(STEP_S / HOUR_S):
+        if self.busy and len(self._waiting) < 25 and world.draw_bool(STEP_S / HOUR_S):
             names = [f"w{self._work + n}" for n in range(world.rng.randrange(1, 25))]
             self.log.commit_commands(*(add_work(name, template="run") for name in names))
             self._waiting += names
             self._work += len(names)
-        elif self._waiting and world.chance(STEP_S * len(alive) / (10 * MINUTE_S)):
+        elif self._waiting and world.draw_bool(STEP_S * len(alive) / (10 * MINUTE_S)):
             self.log.commit_commands(CancelWork(self._waiting.popleft()))
 
     def _run_first_job(self, name: str) -> None:
@@ -288,8 +288,8 @@ class Site:
             self.leader = self.world.rng.choice(others)
             self.log.override_status(term=self.log.reported_status.term + 1)
 
-        self.world.after(self.world.between(1.0, 60.0), lead)
-        self.world.after(self.world.between(61.0, 300.0), killed.start)
+        self.world.schedule_after(self.world.draw_uniform(1.0, 60.0), lead)
+        self.world.schedule_after(self.world.draw_uniform(61.0, 300.0), killed.start)
 
     # Invariants
 
@@ -302,21 +302,23 @@ class Site:
         self._unknown_since = since
         for one in unknown:
             if now - since[one.number] > 30 * MINUTE_S:
-                raise Broken(f"{one.name} has run for {now - since[one.number]:.0f} s and the log does not have it")
+                raise InvariantError(
+                    f"{one.name} has run for {now - since[one.number]:.0f} s and the log does not have it"
+                )
         rate = sum(PRICES[one.type] for one in running)
         self.cents.append(rate * STEP_S / HOUR_S)
         late = sum(PRICES[one.type] for one in unknown)
         if rate > self.policy.budget_cents + late:
-            raise Broken(f"machines cost {rate} cents an hour, and {self.policy.budget_cents} are allowed")
+            raise InvariantError(f"machines cost {rate} cents an hour, and {self.policy.budget_cents} are allowed")
         if len(running) > self.policy.max_nodes + len(unknown):
-            raise Broken(f"{len(running)} machines run, and {self.policy.max_nodes} are allowed")
+            raise InvariantError(f"{len(running)} machines run, and {self.policy.max_nodes} are allowed")
         if self.world.rng.random() < 0.05:
             self._check_costs(compute_rental_costs(state.rentals, state.now_ms))
         names = [one.name for one in running]
         if len(set(names)) < len(names):
-            raise Broken("a machine was made twice")
+            raise InvariantError("a machine was made twice")
         if self.cloud.wronged:
-            raise Broken(f"{self.cloud.wronged[0]} was ended, which is not ours")
+            raise InvariantError(f"{self.cloud.wronged[0]} was ended, which is not ours")
 
     def _check_need(self) -> None:
         """Check, when a machine is requested, that the work needs more machines than exist."""
@@ -338,9 +340,9 @@ class Site:
             # The cluster clock stops while there is no leader, and late machines are charged only from when they
             # appear.
             if counted < real * 0.97 - 5:
-                raise Broken(f"machines cost {real:.0f} cents, and {counted} are counted")
+                raise InvariantError(f"machines cost {real:.0f} cents, and {counted} are counted")
             if budget is not None and real > budget:
-                raise Broken(f"machines cost {real:.0f} cents in a day or month, and {budget} are allowed")
+                raise InvariantError(f"machines cost {real:.0f} cents in a day or month, and {budget} are allowed")
 
     def rest(self) -> None:
         """Remove all work and check that every machine is terminated."""
@@ -351,7 +353,7 @@ class Site:
         left = [one.name for one in self.cloud.running()]
         rows = [name for name, machine in self.log.machine.state.machines().items() if machine.rented is not None]
         if left or rows:
-            raise Broken(f"there is no work for 8 hours, and there are still {left}, and in the log {rows}")
+            raise InvariantError(f"there is no work for 8 hours, and there are still {left}, and in the log {rows}")
 
 
 def replace_policy(policy: Autoscaling, **fields: Any) -> Autoscaling:
@@ -372,7 +374,7 @@ def main() -> None:
             try:
                 site.run(given.hours)
                 site.rest()
-            except Broken as error:
+            except InvariantError as error:
                 broken += 1
                 print(f"seed {seed}, hour {(site.world.now - 1000) / HOUR_S:.2f}: {error}")
     hours = given.seeds * given.hours

@@ -32,12 +32,14 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="run this one alone")
     parser.add_argument("--once-broken", action="store_true", help="run the seeds that once broke")
     parser.add_argument("--trace", action="store_true", help="print what happens in --seed")
-    parser.add_argument("--only", type=numbers, help="of the seed's faults those with these numbers: 3,7,8 or none")
-    parser.add_argument("--faults", type=names, default=(), help="kinds of faults: crash,partition")
+    parser.add_argument(
+        "--only", type=parse_numbers, help="of the seed's faults those with these numbers: 3,7,8 or none"
+    )
+    parser.add_argument("--faults", type=parse_names, default=(), help="kinds of faults: crash,partition")
     parser.add_argument("--voters", type=int, default=0, help="3 or 5; left out, the seed chooses")
     parser.add_argument("--held-up", type=float, default=0.0, help="turns pause for up to so long, in seconds")
     parser.add_argument("--gangs", action="store_true", help="also run work items that need two nodes")
-    parser.add_argument("--disable", type=names, default=(), help=f"switch corrections off: {','.join(SWITCHES)}")
+    parser.add_argument("--disable", type=parse_names, default=(), help=f"switch corrections off: {','.join(SWITCHES)}")
     parser.add_argument("--whole", action="store_true", help="do not look for a shorter run that fails too")
     parser.add_argument(
         "--proof", action="store_true", help="switch off one correction after the other, or those of --disable"
@@ -48,10 +50,10 @@ def main() -> int:
         os.environ["PYTHONHASHSEED"] = "0"
         os.execv(sys.executable, [sys.executable, "-m", "tests.simulation.raft", *sys.argv[1:]])
     if args.proof:
-        return prove(args.seeds, args.first_seed, args.disable)
+        return prove_corrections_are_needed(args.seeds, args.first_seed, args.disable)
     if args.once_broken:
         started = time.perf_counter()
-        return summary(list(map(again, FAILED_SEEDS)), time.perf_counter() - started)
+        return print_summary(list(map(rerun_failed_seed, FAILED_SEEDS)), time.perf_counter() - started)
     options = Options(args.seconds, args.faults, args.only, args.disable, args.voters, args.held_up, args.gangs)
     seeds = range(args.first_seed, args.first_seed + args.seeds) if args.seed is None else [args.seed]
     run = partial(simulate, options=options, trace=args.trace)
@@ -63,23 +65,23 @@ def main() -> int:
         else:
             ended = stack.enter_context(ProcessPoolExecutor(args.jobs)).map(run, seeds)
         for outcome in ended:
-            outcomes.append(tell(outcome, options, args.whole or args.trace))
+            outcomes.append(report_outcome(outcome, options, args.whole or args.trace))
             if len(outcomes) % REPORT_EVERY == 0:
                 print(
                     f"{len(outcomes)} of {len(seeds)} seeds, {sum(bool(o.broken) for o in outcomes)} broken", flush=True
                 )
-    return summary(outcomes, time.perf_counter() - started)
+    return print_summary(outcomes, time.perf_counter() - started)
 
 
-def names(text: str) -> tuple[str, ...]:
+def parse_names(text: str) -> tuple[str, ...]:
     return tuple(name for name in text.split(",") if name)
 
 
-def numbers(text: str) -> tuple[int, ...]:
+def parse_numbers(text: str) -> tuple[int, ...]:
     return () if text == "none" else tuple(int(number) for number in text.split(","))
 
 
-def tell(outcome: Outcome, options: Options, whole: bool) -> Outcome:
+def report_outcome(outcome: Outcome, options: Options, whole: bool) -> Outcome:
     """Print the shortest run that still fails, and the command that reproduces it."""
     if outcome.broken:
         print(f"seed {outcome.seed} broke: {outcome.broken}", flush=True)
@@ -97,16 +99,16 @@ def tell(outcome: Outcome, options: Options, whole: bool) -> Outcome:
     return outcome
 
 
-def again(what: str) -> Outcome:
+def rerun_failed_seed(what: str) -> Outcome:
     """Rerun a seed that failed in the past."""
     seed, options = FAILED_SEEDS[what]
     outcome = simulate(seed, options)
     if outcome.broken:
         print(f"It is back: {what}")
-    return tell(outcome, options, whole=True)
+    return report_outcome(outcome, options, whole=True)
 
 
-def prove(seeds: int, first_seed: int, only: Sequence[str]) -> int:
+def prove_corrections_are_needed(seeds: int, first_seed: int, only: Sequence[str]) -> int:
     """Find, for each correction, the first seed that fails without it. Return 1 if a correction has no such seed.
 
     The same seed must pass with the correction enabled. Corrections that no run can exercise are covered by tests that
@@ -122,24 +124,24 @@ def prove(seeds: int, first_seed: int, only: Sequence[str]) -> int:
         caught = next((outcome for outcome in runs if outcome.broken), None)
         if caught is None:
             missed += 1
-            print(f"{name:11} {'-':>4} {'-':>10}  {switch.says:<46} nothing in {seeds} seeds", flush=True)
+            print(f"{name:11} {'-':>4} {'-':>10}  {switch.description:<46} nothing in {seeds} seeds", flush=True)
             continue
         control = simulate(caught.seed, replace(options, disabled=())).broken
         missed += control is not None
         noticed = f"{caught.broken}" + (f"; BUT WITH THE CORRECTION: {control}" if control else "")
-        print(f"{name:11} {caught.seed:>4} {caught.virtual_s:>8.1f} s  {switch.says:<46} {noticed}", flush=True)
-    for name, (says, tests) in BY_MESSAGES.items():
+        print(f"{name:11} {caught.seed:>4} {caught.virtual_s:>8.1f} s  {switch.description:<46} {noticed}", flush=True)
+    for name, (description, tests) in BY_MESSAGES.items():
         if only and name not in only:
             continue
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", tests]
         ran = subprocess.run(command, capture_output=True, text=True, check=False)
         missed += ran.returncode != 0
         result = (ran.stdout.strip().splitlines() or [ran.stderr])[-1].partition(" in ")[0]
-        print(f"{name:11} {'-':>4} {'messages':>10}  {says:<46} {result}: {tests}", flush=True)
+        print(f"{name:11} {'-':>4} {'messages':>10}  {description:<46} {result}: {tests}", flush=True)
     return 1 if missed else 0
 
 
-def summary(outcomes: list[Outcome], wall_s: float) -> int:
+def print_summary(outcomes: list[Outcome], wall_s: float) -> int:
     """Print a one-line summary of all runs and return the exit code."""
     broken = [o for o in outcomes if o.broken]
     virtual = sum(o.virtual_s for o in outcomes)

@@ -12,7 +12,7 @@ from tests.simulation.raft.follower import Follower
 from tests.simulation.raft.job_checks import JobChecks
 from tests.simulation.raft.operator import SETTINGS
 from tests.simulation.raft.voter import VoterMachine
-from tests.simulation.raft.world import Broken, World
+from tests.simulation.raft.world import InvariantError, World
 
 #: A leader whose last quorum contact was always this recent must not be deposed.
 HEALTHY_S = 0.3
@@ -21,7 +21,7 @@ QUIET_S = 1.5
 
 
 @dataclass(slots=True)
-class Checks:
+class InvariantChecks:
     """The log that all replicas must agree on, and the responses that clients received."""
 
     world: World
@@ -60,21 +60,21 @@ class Checks:
         assert node is not None
         machine, inside = node.machine, node.raft
         if machine.index != voter.seen:
-            self._compare_window(voter)
+            self._compare_applied_entries(voter)
         if inside.applied < voter.furthest:
-            raise Broken(f"{voter.name} went back from {voter.furthest} to {inside.applied}")
+            raise InvariantError(f"{voter.name} went back from {voter.furthest} to {inside.applied}")
         voter.furthest = inside.applied
         if inside.commit > node.journal.last_index or inside.applied > inside.commit:
-            raise Broken(f"{voter.name}: applied {inside.applied}, commit {inside.commit}")
+            raise InvariantError(f"{voter.name}: applied {inside.applied}, commit {inside.commit}")
         self._watch_role(voter)
 
-    def _compare_window(self, voter: VoterMachine) -> None:
+    def _compare_applied_entries(self, voter: VoterMachine) -> None:
         node = voter.node
         assert node is not None
         fresh = node.buffer.entries_after(voter.seen, limit=100_000, limit_bytes=1 << 40)
         if fresh is None:
             self.installs += 1
-            self._compare(voter.name, node.machine)
+            self._compare_chain_hash(voter.name, node.machine)
             self.world.log(f"{voter.name} took a snapshot, now at {node.machine.index}")
             fresh = node.buffer.entries_after(node.machine.index) or []
             voter.seen = node.machine.index
@@ -84,7 +84,7 @@ class Checks:
                 chain = self.job_checks.apply(applied.index, applied.term, applied.entry)
                 known = self.log[applied.index] = (applied.term, applied.entry, chain)
             if known != (applied.term, applied.entry, applied.chain):
-                raise Broken(
+                raise InvariantError(
                     f"{voter.name} applied another entry at {applied.index}: term {applied.term} against {known[0]}, "
                     f"{len(applied.entry)} bytes against {len(known[1])}"
                 )
@@ -103,10 +103,10 @@ class Checks:
                 self.world.log(f"{voter.name} leads term {status.term} at {status.applied}, commit {status.commit}")
             leader = self.leaders.setdefault(status.term, voter.name)
             if leader != voter.name:
-                raise Broken(f"{voter.name} and {leader} both lead term {status.term}")
+                raise InvariantError(f"{voter.name} and {leader} both lead term {status.term}")
             voter.led_at = self.world.now
             if node.raft.commit > voter.commit_seen:
-                self._on_majority(voter, node.raft.commit)
+                self._check_durable_on_majority(voter, node.raft.commit)
             # The status dates from the last turn, and the leader may have stepped down since.
             if node.raft.role == LEADER and contact_age_s(node, voter.clock()) >= HEALTHY_S:
                 voter.unhealthy_at = self.world.now
@@ -115,12 +115,12 @@ class Checks:
             since = max(self.disturbed_at, voter.unhealthy_at)
             quiet = self.world.now - since > QUIET_S and not self.disturbed_terms[node.raft.term]
             if quiet and node.proposals.rejection_reason is None and self.world.now - voter.led_at < HEALTHY_S:
-                raise Broken(f"{voter.name} was deposed in term {status.term} while a quorum answered it")
+                raise InvariantError(f"{voter.name} was deposed in term {status.term} while a quorum answered it")
         voter.role = status.role
         voter.commit_seen = node.raft.commit
         voter.list_seen = node.membership.configuration
 
-    def _on_majority(self, leader: VoterMachine, index: int) -> None:
+    def _check_durable_on_majority(self, leader: VoterMachine, index: int) -> None:
         """Check that an entry that the leader considers committed is durable on a majority of voters."""
         node = leader.node
         assert node is not None
@@ -131,14 +131,14 @@ class Checks:
         lists = [node.membership.configuration, leader.list_seen or node.membership.configuration]
         holding = [v.name for v in self.voters if v.holds(index, term)]
         if all(len(set(holding).intersection(known.names)) < known.quorum for known in lists):
-            raise Broken(
+            raise InvariantError(
                 f"{leader.name} counts entry {index} of term {term} as committed in term {node.raft.term}, "
                 f"but only the disks of {holding} hold it"
             )
 
-    def _compare(self, name: str, machine: StateMachine) -> None:
+    def _compare_chain_hash(self, name: str, machine: StateMachine) -> None:
         if machine.index and machine.index in self.log and self.log[machine.index][2] != machine.chain:
-            raise Broken(f"{name} stands at {machine.index} with another chain")
+            raise InvariantError(f"{name} stands at {machine.index} with another chain")
 
     # Followers
 
@@ -168,12 +168,12 @@ class Checks:
             node = voter.node
             assert node is not None
             machine = node.machine
-            self._compare(voter.name, machine)
+            self._compare_chain_hash(voter.name, machine)
             if machine.index < self.acknowledged_to:
-                raise Broken(f"{voter.name} is at {machine.index}, {self.acknowledged_to} was acknowledged")
+                raise InvariantError(f"{voter.name} is at {machine.index}, {self.acknowledged_to} was acknowledged")
         missing = SETTINGS.keys() - self.job_checks.machine.state.settings.keys()
         if missing:
-            raise Broken(f"the cluster runs without the settings {sorted(missing)}")
+            raise InvariantError(f"the cluster runs without the settings {sorted(missing)}")
         work = self.job_checks.machine.state.work
         by_request: dict[str, int] = {}
         for name in work:
@@ -182,13 +182,13 @@ class Checks:
                 by_request[request] = by_request.get(request, 0) + 1
         for request, times in by_request.items():
             if times > 1:
-                raise Broken(f"request {request} took effect {times} times")
+                raise InvariantError(f"request {request} took effect {times} times")
         for request, index in self.acknowledged.items():
             if request not in by_request:
-                raise Broken(f"request {request}, acknowledged at {index}, is lost")
+                raise InvariantError(f"request {request}, acknowledged at {index}, is lost")
         for item in self.refused:
             if item in work:
-                raise Broken(f"{item} took effect after its client was told that it certainly would not")
+                raise InvariantError(f"{item} took effect after its client was told that it certainly would not")
         wrong = self.job_checks.finish()
         if wrong:
-            raise Broken(wrong)
+            raise InvariantError(wrong)

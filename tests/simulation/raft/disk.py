@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from ringrift_cluster.raft.errors import DiskFailed
 from ringrift_cluster.raft.log import CONFIGURATION, JournalWriteBatch, StoredLog
 from ringrift_cluster.raft.messages import LogEntry
-from tests.simulation.raft.world import Broken
+from tests.simulation.raft.world import InvariantError
 
 FAST_S = (0.0002, 0.003)
 SLOW_S = (0.02, 0.3)
@@ -37,12 +37,12 @@ class Disk:
     def write(self, batch: JournalWriteBatch) -> None:
         if self.full:
             raise DiskFailed(f"{self.owner}: no space left on the device")
-        self._check(batch.metadata)
+        self._check_term_and_vote(batch.metadata)
         if batch.truncate_from is not None:
-            self._check_kept(batch.truncate_from, batch.entries)
+            self._check_committed_entries_are_kept(batch.truncate_from, batch.entries)
         if batch.clear:
             base = batch.entries[0][1]
-            self._check_kept(base + 1, batch.entries)
+            self._check_committed_entries_are_kept(base + 1, batch.entries)
             self.entries.clear()
             self.base = base
         if batch.truncate_from is not None:
@@ -64,19 +64,23 @@ class Disk:
         """Return the index of the last entry that contains a voter list, or None."""
         return max((i for i, (data, _, _) in self.entries.items() if data[0] == CONFIGURATION), default=None)
 
-    def _check(self, facts: dict[str, str]) -> None:
+    def _check_term_and_vote(self, facts: dict[str, str]) -> None:
         before, after = int(self.facts.get("term", "0")), int(facts.get("term", self.facts.get("term", "0")))
         if after < before:
-            raise Broken(f"{self.owner}: the term went back from {before} to {after}")
+            raise InvariantError(f"{self.owner}: the term went back from {before} to {after}")
         vote_before, vote_after = self.facts.get("vote", ""), facts.get("vote", self.facts.get("vote", ""))
         if after == before and vote_before and vote_after != vote_before:
-            raise Broken(f"{self.owner}: the vote of term {after} changed from {vote_before} to {vote_after or 'none'}")
+            raise InvariantError(
+                f"{self.owner}: the vote of term {after} changed from {vote_before} to {vote_after or 'none'}"
+            )
 
-    def _check_kept(self, first: int, anew: Sequence[LogEntry]) -> None:
+    def _check_committed_entries_are_kept(self, first: int, new_entries: Sequence[LogEntry]) -> None:
         """Check that a committed entry is never removed from the disk, even temporarily."""
-        written = {index for _, index, _ in anew}
+        written = {index for _, index, _ in new_entries}
         for _, index, term in self.entries.values():
             if index >= first and index not in written and self.committed(index, term):
-                raise Broken(f"{self.owner} removes entry {index} of term {term} from its disk, which is committed")
+                raise InvariantError(
+                    f"{self.owner} removes entry {index} of term {term} from its disk, which is committed"
+                )
 
     def close(self) -> None: ...

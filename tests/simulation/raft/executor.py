@@ -46,7 +46,7 @@ class Process:
         self.alive = True
         self._clock = clock
 
-    def honours(self) -> bool:
+    def has_valid_lease(self) -> bool:
         return self.alive and self._clock() < self.lease_ends_at - MARGIN_S
 
 
@@ -83,8 +83,8 @@ class Executor:
         await self._join()
         async with asyncio.TaskGroup() as group:
             self._group = group
-            group.create_task(self._beats())
-            group.create_task(self._passes())
+            group.create_task(self._send_heartbeats())
+            group.create_task(self._reconcile_forever())
 
     def die(self) -> None:
         """Simulate a power failure."""
@@ -107,7 +107,7 @@ class Executor:
                 return
             await asyncio.sleep(0.3)
 
-    async def _beats(self) -> None:
+    async def _send_heartbeats(self) -> None:
         while True:
             await asyncio.sleep(BEAT_S * self._rng.uniform(0.8, 1.2))
             sent_at = self._clock()
@@ -127,11 +127,11 @@ class Executor:
 
     # Passes
 
-    async def _passes(self) -> None:
+    async def _reconcile_forever(self) -> None:
         while True:
             await asyncio.sleep(self._rng.uniform(0.1, 0.3))
             try:
-                seen = await self._replica.read(self._view)
+                seen = await self._replica.read(self._read_own_jobs)
             except ReplicaError:
                 continue
             incarnation, jobs = seen.value
@@ -144,14 +144,14 @@ class Executor:
                     process.alive = False
             fit = self._replica.status().contact_age_ms <= OLD_VIEW_MS
             for row, work in jobs:
-                self._obey(row, work, fit)
+                self._reconcile_job(row, work, fit)
 
-    def _view(self, state: State) -> tuple[int, list[tuple[Job, Work]]]:
+    def _read_own_jobs(self, state: State) -> tuple[int, list[tuple[Job, Work]]]:
         peer = state.peers.get(self._node)
         rows = [state.jobs[name] for name in sorted(state.index.live_jobs_of(self._node))]
         return peer.incarnation if peer else -1, [(row, state.work[row.work]) for row in rows]
 
-    def _obey(self, row: Job, work: Work, fit: bool) -> None:
+    def _reconcile_job(self, row: Job, work: Work, fit: bool) -> None:
         process = self._held.get(row.job)
         if process is not None:
             if row.desired is Desired.STOP:
@@ -160,21 +160,23 @@ class Executor:
         if (row.job, row.fence) in self._over:
             return
         if row.desired is Desired.STOP or row.actual is Actual.RUNNING:
-            self._conduct(row, self._end(ReleaseJob(row.job, row.fence, "asked"), row))
+            self._start_job_task(row, self._report_to_cluster(ReleaseJob(row.job, row.fence, "asked"), row))
             return
         if row.gang and not row.gang.may_start:
             if row.fence not in self._at_barrier:
                 self._at_barrier.add(row.fence)
-                self._group.create_task(self._end(ReportMemberReady(row.job, row.fence, "", "127.0.0.1", 1), row))
+                self._group.create_task(
+                    self._report_to_cluster(ReportMemberReady(row.job, row.fence, "", "127.0.0.1", 1), row)
+                )
             return
         lease_ends_at = self._heard_at + row.lease_ms / 1000
         if not fit or self._clock() >= lease_ends_at - MARGIN_S:
             return
         process = self._held[row.job] = Process(self._node, row, work, self._clock, lease_ends_at)
         self._job_checks.start(process)
-        self._conduct(row, self._attempt(process, row))
+        self._start_job_task(row, self._run_attempt(process, row))
 
-    def _conduct(self, row: Job, attempt: Awaitable[None]) -> None:
+    def _start_job_task(self, row: Job, attempt: Awaitable[None]) -> None:
         self._over.add((row.job, row.fence))
 
         async def conduct() -> None:
@@ -183,23 +185,25 @@ class Executor:
 
         self._group.create_task(conduct())
 
-    async def _attempt(self, process: Process, row: Job) -> None:
-        said = self._group.create_task(self._end(ReportJob(row.job, row.fence, Actual.RUNNING), row))
+    async def _run_attempt(self, process: Process, row: Job) -> None:
+        said = self._group.create_task(self._report_to_cluster(ReportJob(row.job, row.fence, Actual.RUNNING), row))
         ends_at = self._clock() + self._rng.uniform(0.1, 2.0)
-        while self._clock() < ends_at and process.honours():
+        while self._clock() < ends_at and process.has_valid_lease():
             left = min(ends_at, process.lease_ends_at - MARGIN_S) - self._clock()
             await asyncio.sleep(min(max(left, 0.001), 0.2))
-        stopped = not process.honours()
+        stopped = not process.has_valid_lease()
         process.alive = False
         await said
         if stopped:
-            await self._end(FailJob(row.job, row.fence, "stopped", "stopped, or its lease was over"), row)
+            await self._report_to_cluster(FailJob(row.job, row.fence, "stopped", "stopped, or its lease was over"), row)
         elif self._rng.random() < 0.15:
-            await self._end(FailJob(row.job, row.fence, self._rng.choice(["user", "infrastructure"]), "failed"), row)
+            await self._report_to_cluster(
+                FailJob(row.job, row.fence, self._rng.choice(["user", "infrastructure"]), "failed"), row
+            )
         else:
-            await self._end(_completion(process, self._rng), row)
+            await self._report_to_cluster(_build_completion(process, self._rng), row)
 
-    async def _end(self, command: Command, row: Job) -> None:
+    async def _report_to_cluster(self, command: Command, row: Job) -> None:
         """Report the result until it is acknowledged. Sometimes repeat it, as if the response had been lost."""
         result = await self._propose(command)
         if self._rng.random() < 0.2:
@@ -217,7 +221,7 @@ class Executor:
                 await asyncio.sleep(self._rng.uniform(0.05, 0.3))
 
 
-def _completion(process: Process, rng: Random) -> CompleteJob:
+def _build_completion(process: Process, rng: Random) -> CompleteJob:
     spec = process.spec
     digest = hashlib.sha256(f"{process.job} {process.fence}".encode()).hexdigest()
     match spec.work_type:

@@ -55,7 +55,7 @@ class PlannedFault:
     seed: int
 
 
-def draw(seed: int, until_s: float, kinds: Iterable[str] = ()) -> list[PlannedFault]:
+def draw_fault_plan(seed: int, until_s: float, kinds: Iterable[str] = ()) -> list[PlannedFault]:
     """Generate the faults of one run, restricted to `kinds` if given."""
     rng = Random(f"faults {seed}")
     known = [k for k in WEIGHTS if k in (set(kinds) or WEIGHTS)]

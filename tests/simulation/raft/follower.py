@@ -60,7 +60,7 @@ class Follower:
         self.lives += 1
         self.paused = False
         self.seen = self.snapshots = 0
-        clock = Clock(self._world, self._rate, self._world.between(1.0, 1000.0))
+        clock = Clock(self._world, self._rate, self._world.draw_uniform(1.0, 1000.0))
         loop = self._loop = VirtualLoop(self._world, clock)
         loop.enter()
         main = loop.create_task(self._main(clock))

@@ -111,18 +111,18 @@ class Http:
         answered: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
 
         def reply(answer: Answer | None) -> None:
-            self._world.after(self._network.delay(), lambda: arrive(answer))
+            self._world.schedule_after(self._network.delay(), lambda: arrive(answer))
 
         def arrive(answer: Answer | None) -> None:
             if answered.done():
                 return
             if not self._network.reachable(self._owner, host):
                 # A response that is blocked by a partition arrives after the partition heals.
-                self._world.after(0.2, lambda: arrive(answer))
+                self._world.schedule_after(0.2, lambda: arrive(answer))
             elif answer is None:
                 answered.set_exception(httpx.ReadError("the connection broke"))
             else:
-                answer.cut_short = answer.pipe is None and self._world.chance(0.01)
+                answer.cut_short = answer.pipe is None and self._world.draw_bool(0.01)
                 answer.patience_s = patience.read
                 answered.set_result(answer)
 

@@ -26,7 +26,7 @@ class Running(Protocol):
     first_job: str
     fence: int
 
-    def honours(self) -> bool:
+    def has_valid_lease(self) -> bool:
         """Return whether the process runs under a lease that its executor currently considers valid."""
         ...
 
@@ -55,14 +55,14 @@ class JobChecks:
         commands = decode_entry(entry).commands
         results = machine.apply(index, term, entry)
         for command, result in zip(commands, results, strict=True):
-            self._take(command, result, index)
+            self._record_completion(command, result, index)
         if machine.internal_errors:
             self._world.fail(f"entry {index}: a transition failed unforeseen: {results}")
         if commands:
-            self._look(index)
+            self._check_job_invariants(index)
         return machine.chain
 
-    def _take(self, command: Command, result: Result, index: int) -> None:
+    def _record_completion(self, command: Command, result: Result, index: int) -> None:
         inner = command.command if isinstance(command, IdempotentCommand) else command
         if not isinstance(inner, CompleteJob) or isinstance(result, Rejected):
             return
@@ -77,7 +77,7 @@ class JobChecks:
         if row.spec.work_type == "selfplay":
             self.games[row.spec.config] = self.games.get(row.spec.config, 0) + inner.counts.get("games", 0)
 
-    def _look(self, index: int) -> None:
+    def _check_job_invariants(self, index: int) -> None:
         """Check that each item has at most one live attempt, fences are unique, and game counts match the reports."""
         state = self.machine.state
         held: dict[str, str] = {}
@@ -123,7 +123,7 @@ class JobChecks:
 
     def start(self, process: Running) -> None:
         """Record a process start, and check that no other machine holds a valid lease for the same item."""
-        self._running = [r for r in self._running if r.honours()]
+        self._running = [r for r in self._running if r.has_valid_lease()]
         for other in self._running:
             if other.work == process.work and other.first_job != process.first_job:
                 self._world.fail(

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, TypeVar, cast
 
-from tests.simulation.raft.world import Broken, World
+from tests.simulation.raft.world import InvariantError, World
 
 T = TypeVar("T")
 
@@ -69,7 +69,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         failure = context.get("exception")
         if failure is not None and not self._dead:
-            raise Broken(f"{context.get('message')}: {type(failure).__name__}: {failure}") from failure
+            raise InvariantError(f"{context.get('message')}: {type(failure).__name__}: {failure}") from failure
 
     # Callbacks
 
@@ -103,7 +103,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
         # A drifting clock may read slightly less than `when` at that time. Always advance time, or a task that sleeps
         # for the remainder would never finish.
-        self._world.at(max(self._clock.when(when), self._world.now) + RESOLUTION_S, due)
+        self._world.schedule_at(max(self._clock.when(when), self._world.now) + RESOLUTION_S, due)
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None: ...
@@ -111,7 +111,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def _soon(self) -> None:
         if not self._due and not self.paused and not self._dead:
             self._due = True
-            self._world.at(self._world.now, self._run)
+            self._world.schedule_at(self._world.now, self._run)
 
     def _run(self) -> None:
         self._due = False
@@ -157,7 +157,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             except OSError as error:
                 future.set_exception(error)
 
-        self._world.after(self._world.between(0.001, 0.02), work)
+        self._world.schedule_after(self._world.draw_uniform(0.001, 0.02), work)
         return future
 
     # The machine

@@ -14,7 +14,7 @@ from statemachine.types import VoterInfo
 from tests.simulation.raft.voter import VoterMachine
 
 if TYPE_CHECKING:
-    from tests.simulation.raft.cluster import Cluster
+    from tests.simulation.raft.cluster import SimulatedRaftCluster
 
 Then = Callable[[], None]
 ROUNDS = 5
@@ -29,7 +29,7 @@ def _nothing() -> None: ...
 class Membership:
     """Membership changes with one spare machine: joins with an empty disk alternate with removals."""
 
-    def __init__(self, cluster: Cluster, size: int, make: Callable[[str, bool], VoterMachine]) -> None:
+    def __init__(self, cluster: SimulatedRaftCluster, size: int, make: Callable[[str, bool], VoterMachine]) -> None:
         self._cluster = cluster
         self._size = size
         self._make = make
@@ -48,7 +48,7 @@ class Membership:
         return tuple(v.node for v in row.voters) if row.index else tuple(f"v{i + 1}" for i in range(self._size))
 
     @property
-    def at_rest(self) -> bool:
+    def is_stable(self) -> bool:
         """Return whether every running machine is a voter that has had time to connect and is not being removed."""
         if self._cluster.world.now - self._changed_at < CONNECTED_S:
             return False
@@ -82,18 +82,18 @@ class Membership:
         whole = len(known) == len(names) >= self._size
         return not self.replacing and row.index > 0 and voter.name in names and whole and not under_way
 
-    def wiped(self, voter: VoterMachine, after_s: float) -> None:
+    def on_disk_wiped(self, voter: VoterMachine, after_s: float) -> None:
         """Simulate an operator who, after a delay, removes the wiped voter and adds it again as a new voter."""
         self.replacing = voter.name
         self.wipes += 1
-        self._cluster.world.after(after_s, lambda: self._replace(voter))
+        self._cluster.world.schedule_after(after_s, lambda: self._replace(voter))
 
     def _replace(self, voter: VoterMachine) -> None:
         self.orders += 1
         self._cluster.world.log(f"remove voter {voter.name}, which lost its disk")
-        self._remove(voter.name, f"change-{self.orders}", FOREVER, lambda: self._come_back(voter))
+        self._remove(voter.name, f"change-{self.orders}", FOREVER, lambda: self._rejoin_with_empty_disk(voter))
 
-    def _come_back(self, voter: VoterMachine) -> None:
+    def _rejoin_with_empty_disk(self, voter: VoterMachine) -> None:
         if voter.alive:
             self._cluster.crash(voter)
         if voter in self._cluster.voters:
@@ -122,10 +122,10 @@ class Membership:
             return
         if leader is not None and voter.node is not None:
             joins = VoterInfo(voter.name, f"{voter.name}:1", "", voter.node.membership.log_id)
-            done = self._answer(lambda: self._add(voter, request, rounds - 1, then), then)
+            done = self._build_response_handler(lambda: self._add(voter, request, rounds - 1, then), then)
             self._call(leader, lambda node: membership_change.add_voter(node, joins, request, 3.0, done), done)
         else:
-            self._cluster.world.after(0.5, lambda: self._add(voter, request, rounds - 1, then))
+            self._cluster.world.schedule_after(0.5, lambda: self._add(voter, request, rounds - 1, then))
 
     def _remove(self, name: str, request: str, rounds: int, then: Then = _nothing) -> None:
         leader = self._cluster.leader()
@@ -135,12 +135,12 @@ class Membership:
             then()
             return
         if leader is not None and leader.name == name:
-            self._cluster.switch_to_receiver(None)
+            self._cluster.transfer_leadership(None)
         if leader is not None and leader.name != name:
-            done = self._answer(lambda: self._remove(name, request, rounds - 1, then), then)
+            done = self._build_response_handler(lambda: self._remove(name, request, rounds - 1, then), then)
             self._call(leader, lambda node: membership_change.remove_voter(node, name, request, done), done)
         else:
-            self._cluster.world.after(0.5, lambda: self._remove(name, request, rounds - 1, then))
+            self._cluster.world.schedule_after(0.5, lambda: self._remove(name, request, rounds - 1, then))
 
     def order_removal(self, leader: VoterMachine, name: str) -> None:
         """Send a removal request to this leader once, without waiting for the response."""
@@ -158,11 +158,11 @@ class Membership:
             if leader.life != life:
                 done(OutcomeUnknown("the leader died"))
             else:
-                self._cluster.world.after(0.5, lost)
+                self._cluster.world.schedule_after(0.5, lost)
 
-        self._cluster.world.after(0.5, lost)
+        self._cluster.world.schedule_after(0.5, lost)
 
-    def _answer(self, again: Callable[[], None], then: Then) -> Callable[[Outcome], None]:
+    def _build_response_handler(self, again: Callable[[], None], then: Then) -> Callable[[Outcome], None]:
         answered = False
 
         def done(outcome: Outcome) -> None:
@@ -176,11 +176,11 @@ class Membership:
                 self._cluster.world.log(f"the voters are {', '.join(sorted(outcome.names))} from {outcome.index} on")
                 then()
             else:
-                self._cluster.world.after(0.4, again)
+                self._cluster.world.schedule_after(0.4, again)
 
         return done
 
-    def left(self, voter: VoterMachine) -> None:
+    def on_voter_removed(self, voter: VoterMachine) -> None:
         """Turn a removed voter into the spare machine. Its disk is wiped when it rejoins."""
         if voter.name == self.replacing:
             return

@@ -17,7 +17,7 @@ class Connection:
     pair: tuple[str, str]
     up: bool = True
     #: Frames in flight, by sender. Each delivery takes the oldest frame.
-    active_downloads: dict[str, deque[bytes]] = field(default_factory=lambda: defaultdict(deque))
+    frames_in_flight: dict[str, deque[bytes]] = field(default_factory=lambda: defaultdict(deque))
     #: The number of deliveries that a partition blocked, by sender.
     stalled: Counter[str] = field(default_factory=Counter)
     #: delivery time of the last frame by sender
@@ -63,15 +63,15 @@ class Network:
         """Heal all partitions and deliver the blocked frames."""
         self.cuts.clear()
         self.slowness = 1.0
-        self.carry_on()
+        self.resend_blocked_frames()
 
-    def carry_on(self) -> None:
+    def resend_blocked_frames(self) -> None:
         """Resend blocked frames. Frames on links that are still partitioned keep waiting."""
         for connection in list(self.connections.values()):
             stalled, connection.stalled = connection.stalled, Counter()
             for sender, count in stalled.items():
                 for _ in range(count):
-                    self._carry(connection, sender)
+                    self._schedule_delivery(connection, sender)
 
     def delay(self) -> float:
         """Return the latency of the next message in seconds."""
@@ -85,10 +85,10 @@ class Network:
         if connection is not None:
             if isinstance(message, AppendEntries):
                 self.entries_sent += len(message.entries)
-            connection.active_downloads[sender].append(encode(message))
-            self._carry(connection, sender)
+            connection.frames_in_flight[sender].append(encode(message))
+            self._schedule_delivery(connection, sender)
 
-    def _carry(self, connection: Connection, sender: str) -> None:
+    def _schedule_delivery(self, connection: Connection, sender: str) -> None:
         receiver = connection.pair[0] if connection.pair[1] == sender else connection.pair[1]
         world = self._world
         when = max(world.now + self.delay(), connection.last_at.get(sender, 0.0))
@@ -101,6 +101,6 @@ class Network:
                 connection.stalled[sender] += 1
                 return
             self.messages += 1
-            self._deliver(sender, receiver, decode(connection.active_downloads[sender].popleft()))
+            self._deliver(sender, receiver, decode(connection.frames_in_flight[sender].popleft()))
 
-        world.at(when, arrive)
+        world.schedule_at(when, arrive)

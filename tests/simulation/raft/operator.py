@@ -64,7 +64,7 @@ class Operator:
         for name, value in SETTINGS.items():
             self._order(ChangeSetting(name, settings_codec.encode(value)), rounds=1_000)
         if self._world.gangs:
-            self._world.after(1.0, self._add_gang)
+            self._world.schedule_after(1.0, self._add_gang)
 
     def _add_gang(self) -> None:
         """Keep a few gangs queued, which compete with the pipeline for the nodes."""
@@ -73,7 +73,7 @@ class Operator:
         if state.cluster.supports(GANGS) and (group is None or len(group.queue) < 2):
             name = f"gang-{self._orders}"
             self._order(AddWork(name, "gang", priority=90, template="program", needs=Needs(nodes=2)))
-        self._world.after(0.7, self._add_gang)
+        self._world.schedule_after(0.7, self._add_gang)
 
     def act(self, rng: Random) -> None:
         """Send one command that an operator might issue during an incident."""
@@ -85,17 +85,17 @@ class Operator:
             case "drain" if peers:
                 peer = rng.choice(peers)
                 self._order(DrainPeer(peer, True, "a test", state.now_ms + 500))
-                self._world.after(rng.uniform(0.5, 2.0), lambda: self._order(DrainPeer(peer, False)))
+                self._world.schedule_after(rng.uniform(0.5, 2.0), lambda: self._order(DrainPeer(peer, False)))
             case "pause":
                 self._order(PauseCluster(True, "a test"), rounds=1)
-                self._world.after(rng.uniform(0.3, 1.5), lambda: self._order(PauseCluster(False)))
+                self._world.schedule_after(rng.uniform(0.3, 1.5), lambda: self._order(PauseCluster(False)))
             case "cancel" if open_items:
                 self._order(CancelWork(rng.choice(open_items), "a test"))
             case "stop" if live:
                 job = state.jobs[rng.choice(live)]
                 self._order(StopJob(job.job, job.fence, "a test"))
 
-    def calm(self) -> None:
+    def resume_work(self) -> None:
         """Resume work, because a delayed pause command may have arrived after the matching resume command."""
         self._order(PauseCluster(False), rounds=1_000)
 
@@ -108,9 +108,9 @@ class Operator:
     def _order(self, command: Command, rounds: int = 10) -> None:
         self._orders += 1
         order = IdempotentCommand(f"order-{self._orders}", FAR_MS, command)  # type: ignore[arg-type]
-        self._attempt(encode_command(order), rounds)
+        self._send_attempt(encode_command(order), rounds)
 
-    def _attempt(self, order: bytes, rounds: int) -> None:
+    def _send_attempt(self, order: bytes, rounds: int) -> None:
         """Resend the same encoded command to available voters until a response confirms that it took effect."""
         alive = [v for v in self._voters if v.alive]
         done = False
@@ -121,8 +121,8 @@ class Operator:
 
         def again() -> None:
             if not done and rounds > 1:
-                self._attempt(order, rounds - 1)
+                self._send_attempt(order, rounds - 1)
 
         if alive:
             self._world.rng.choice(alive).call(lambda node: node.submit([order], 1.0, answer))
-        self._world.after(self._world.between(0.4, 1.2), again)
+        self._world.schedule_after(self._world.draw_uniform(0.4, 1.2), again)

@@ -46,7 +46,7 @@ class Pipe:
 
     def write_body(self, body: bytes) -> None:
         if body and not self.closed:
-            if self._world.chance(0.001):
+            if self._world.draw_bool(0.001):
                 self.break_off()
             else:
                 self._unread += len(body)
@@ -68,13 +68,13 @@ class Pipe:
     def _set_out(self, body: bytes | None) -> None:
         self._under_way.append(body)
         self._last_at = max(self._world.now + self._network.delay(), self._last_at)
-        self._world.at(self._last_at, self._arrive)
+        self._world.schedule_at(self._last_at, self._arrive)
 
     def _arrive(self) -> None:
         if self.closed:
             return
         if not self._network.reachable(*self._ends):
-            self._world.after(AGAIN_S, self._arrive)
+            self._world.schedule_after(AGAIN_S, self._arrive)
             return
         self._arrived.append(self._under_way.popleft())
         self._wake()

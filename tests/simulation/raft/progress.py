@@ -13,7 +13,7 @@ from tests.simulation.raft.world import World
 
 #: The round-trip time for one snapshot part.
 PART_S = 0.004
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 #: The time within which a connected voter must learn of a commit, including a snapshot transfer.
 CATCH_UP_S = 2.5
 
@@ -31,7 +31,7 @@ class _Span:
     installed: int
 
 
-class Progress:
+class ReplicationProgressCheck:
     """Checks replication progress between each leader and every other voter."""
 
     def __init__(
@@ -46,23 +46,23 @@ class Progress:
         self.caught_up = 0
 
     def start(self) -> None:
-        self._look()
-        self._world.after(LOOK_S, self.start)
+        self._check_progress()
+        self._world.schedule_after(POLL_INTERVAL_S, self.start)
 
-    def _look(self) -> None:
+    def _check_progress(self) -> None:
         leader = self._leader()
         spans, self._spans = self._spans, {}
-        if leader is None or leader.node is None or leader.node.raft.role != LEADER or not _well(leader):
+        if leader is None or leader.node is None or leader.node.raft.role != LEADER or not _is_healthy(leader):
             return
         now = self._world.now
         for voter in self._voters:
-            fresh = self._span(leader, voter)
+            fresh = self._start_span(leader, voter)
             if fresh is None:
                 continue
             pair = (leader.name, voter.name)
             span = spans.get(pair, fresh)
             same = (span.term, span.lives) == (fresh.term, fresh.lives) and span.connection is fresh.connection
-            if same and now - span.since >= _patience_s(leader, voter, span):
+            if same and now - span.since >= _catch_up_timeout_s(leader, voter, span):
                 assert voter.node is not None
                 if voter.node.raft.applied < span.goal:
                     self._world.fail(
@@ -73,11 +73,11 @@ class Progress:
                 same = False
             self._spans[pair] = span if same else fresh
 
-    def _span(self, leader: VoterMachine, voter: VoterMachine) -> _Span | None:
+    def _start_span(self, leader: VoterMachine, voter: VoterMachine) -> _Span | None:
         """Start a new period, or return None if a fault separates the leader and the voter."""
         network = self._network
         connection = network.connection(leader.name, voter.name)
-        if voter is leader or voter.node is None or leader.node is None or connection is None or not _well(voter):
+        if voter is leader or voter.node is None or leader.node is None or connection is None or not _is_healthy(voter):
             return None
         if network.slowness > 1.0 or not network.reachable(leader.name, voter.name):
             return None
@@ -88,11 +88,11 @@ class Progress:
         return _Span(self._world.now, raft.commit, raft.term, connection, (leader.life, voter.life), installed)
 
 
-def _well(voter: VoterMachine) -> bool:
+def _is_healthy(voter: VoterMachine) -> bool:
     return not voter.paused and voter.disk.fsync_s == FAST_S and not voter.disk.full
 
 
-def _patience_s(leader: VoterMachine, voter: VoterMachine, span: _Span) -> float:
+def _catch_up_timeout_s(leader: VoterMachine, voter: VoterMachine, span: _Span) -> float:
     """Return the time allowed to catch up, including two snapshot transfers if the voter fetches snapshots."""
     assert leader.node is not None
     assert voter.node is not None

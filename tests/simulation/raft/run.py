@@ -21,11 +21,11 @@ from ringrift_cluster.controllers import manager
 from ringrift_cluster.raft import pysyncobj_adapter
 from ringrift_cluster.raft.pysyncobj_adapter import environment
 from statemachine import state
-from tests.simulation.raft.cluster import Cluster
-from tests.simulation.raft.fault_plan import PlannedFault, draw
+from tests.simulation.raft.cluster import SimulatedRaftCluster
+from tests.simulation.raft.fault_plan import PlannedFault, draw_fault_plan
 from tests.simulation.raft.faults import Faults
-from tests.simulation.raft.switches import without
-from tests.simulation.raft.world import BEGAN_AT, Broken, World
+from tests.simulation.raft.switches import disable_corrections
+from tests.simulation.raft.world import START_TIME_S, InvariantError, World
 
 #: The duration of a run, and of the fault-free period at its end.
 VIRTUAL_S = 20.0
@@ -54,20 +54,20 @@ class Options:
     gangs: bool = False
 
     def plan(self, seed: int) -> list[PlannedFault]:
-        drawn = draw(seed, self.virtual_s - QUIET_S, self.kinds)
+        drawn = draw_fault_plan(seed, self.virtual_s - QUIET_S, self.kinds)
         return [s for s in drawn if self.only is None or s.number in self.only]
 
     def as_arguments(self) -> str:
         """Return the command-line arguments that reproduce these options."""
-        said = f" --seconds {self.virtual_s:g}" if self.virtual_s != VIRTUAL_S else ""
-        said += f" --faults {','.join(self.kinds)}" if self.kinds else ""
-        said += f" --voters {self.size}" if self.size else ""
-        said += f" --held-up {self.held_up_s:g}" if self.held_up_s else ""
-        said += " --gangs" if self.gangs else ""
-        said += f" --disable {','.join(self.disabled)}" if self.disabled else ""
+        arguments = f" --seconds {self.virtual_s:g}" if self.virtual_s != VIRTUAL_S else ""
+        arguments += f" --faults {','.join(self.kinds)}" if self.kinds else ""
+        arguments += f" --voters {self.size}" if self.size else ""
+        arguments += f" --held-up {self.held_up_s:g}" if self.held_up_s else ""
+        arguments += " --gangs" if self.gangs else ""
+        arguments += f" --disable {','.join(self.disabled)}" if self.disabled else ""
         if self.only is not None:
-            said += f" --only {','.join(map(str, self.only)) or 'none'}"
-        return said
+            arguments += f" --only {','.join(map(str, self.only)) or 'none'}"
+        return arguments
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,12 +98,12 @@ def simulate(seed: int, options: Options = Options(), *, trace: bool = False) ->
     broken: str | None = None
     with (
         tempfile.TemporaryDirectory(dir=_MEMORY if _MEMORY.is_dir() else None) as directory,
-        _scaled_down(),
-        without(options.disabled),
+        _scale_down_constants(),
+        disable_corrections(options.disabled),
     ):
-        cluster = Cluster(world, size, Path(directory))
+        cluster = SimulatedRaftCluster(world, size, Path(directory))
         try:
-            _play(cluster, options, options.plan(seed))
+            _run_phases(cluster, options, options.plan(seed))
         except Exception as error:
             broken = f"{type(error).__name__}: {error}"
             world.log(broken)
@@ -113,7 +113,13 @@ def simulate(seed: int, options: Options = Options(), *, trace: bool = False) ->
             cluster.end()
             events._set_running_loop(None)
     outcome = Outcome(
-        seed, broken, world.history, world.now - BEGAN_AT, time.process_time() - started, _counts(cluster), world.now
+        seed,
+        broken,
+        world.history,
+        world.now - START_TIME_S,
+        time.process_time() - started,
+        _collect_event_counts(cluster),
+        world.now,
     )
     gc.enable()
     if seed % CLEAN_EVERY == 0:
@@ -121,7 +127,7 @@ def simulate(seed: int, options: Options = Options(), *, trace: bool = False) ->
     return outcome
 
 
-def _counts(cluster: Cluster) -> dict[str, int]:
+def _collect_event_counts(cluster: SimulatedRaftCluster) -> dict[str, int]:
     checks = cluster.checks
     job_checks = checks.job_checks
     return {
@@ -147,7 +153,7 @@ def _counts(cluster: Cluster) -> dict[str, int]:
 
 
 @contextmanager
-def _scaled_down() -> Iterator[None]:
+def _scale_down_constants() -> Iterator[None]:
     """Scale the product's constants down for a small, short-lived cluster, and replace threads with inline calls."""
 
     async def inline(func: Callable[..., Any], *args: Any, **options: Any) -> Any:
@@ -168,30 +174,30 @@ def _scaled_down() -> Iterator[None]:
         yield
 
 
-def _play(cluster: Cluster, options: Options, plan: Sequence[PlannedFault]) -> None:
+def _run_phases(cluster: SimulatedRaftCluster, options: Options, plan: Sequence[PlannedFault]) -> None:
     world = cluster.world
     cluster.start()
     faults = Faults(cluster, plan)
     faults.start()
-    world.run_until(BEGAN_AT + options.virtual_s - QUIET_S)
+    world.run_until(START_TIME_S + options.virtual_s - QUIET_S)
     faults.stop()
-    cluster.calm()
+    cluster.end_all_faults()
     end = world.now + QUIET_S
     world.run_until(end - 4.0)
-    cluster.hand_over_busy()
+    cluster.check_transfer_under_load()
     world.run_until(end - 3.2)
-    cluster.send_much()
+    cluster.check_entries_are_sent_once()
     world.run_until(end - 2.0)
     for client in cluster.clients:
         client.stopped = True
     world.run_until(end)
-    patience = world.now + 10.0
-    while world.now < patience and (cluster.unfinished() or not all(c.idle for c in cluster.clients)):
+    deadline_s = world.now + 10.0
+    while world.now < deadline_s and (cluster.describe_unconverged_nodes() or not all(c.idle for c in cluster.clients)):
         world.run_until(world.now + 0.1)
-    unfinished = cluster.unfinished()
+    unfinished = cluster.describe_unconverged_nodes()
     if unfinished:
-        raise Broken(f"not converged after the faults: {unfinished}")
+        raise InvariantError(f"not converged after the faults: {unfinished}")
     if not all(c.idle for c in cluster.clients):
-        raise Broken("a client waits for an answer for ever")
+        raise InvariantError("a client waits for an answer for ever")
     names = cluster.membership.names()
     cluster.checks.finish([v for v in cluster.voters if v.name in names])

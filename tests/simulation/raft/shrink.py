@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from tests.simulation.raft.run import Options, Outcome, simulate
-from tests.simulation.raft.world import BEGAN_AT
+from tests.simulation.raft.world import START_TIME_S
 
 #: bounds of the search
 TRIES = 60
@@ -20,7 +20,7 @@ def shrink(broken: Outcome, options: Options) -> tuple[Outcome, Options]:
     Any failure counts, because a run with fewer faults may reveal the same bug in a different way.
     """
     tries, until = TRIES, time.monotonic() + SECONDS
-    failed_at_s = broken.failed_at - BEGAN_AT
+    failed_at_s = broken.failed_at - START_TIME_S
     # Faults injected after the failure cannot have caused it.
     kept = [s.number for s in options.plan(broken.seed) if s.at_s <= failed_at_s]
     best, found = _again(broken.seed, options, kept)

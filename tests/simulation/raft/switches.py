@@ -41,7 +41,7 @@ from statemachine.types import VoterInfo
 class Switch:
     """The patches that disable a correction, and the faults that expose its absence fastest."""
 
-    says: str
+    description: str
     #: (class or module, attribute, replacement)
     patches: Sequence[tuple[object, str, Any]]
     kinds: tuple[str, ...] = ()
@@ -52,7 +52,7 @@ class Switch:
 
 
 @contextmanager
-def without(names: Sequence[str]) -> Iterator[None]:
+def disable_corrections(names: Sequence[str]) -> Iterator[None]:
     """Run with the named corrections off."""
     with ExitStack() as stack:
         for name in names:
@@ -85,7 +85,7 @@ def _append_whole(voter: Voter, peer: str, append: AppendEntries) -> None:
 _take_reply = guard.on_append_reply
 
 
-def _go_back(voter: Voter, peer: str, reply: AppendReply) -> None:
+def _rewind_on_every_success(voter: Voter, peer: str, reply: AppendReply) -> None:
     """Reset the next index from each successful reply, ignoring entries in flight."""
     _take_reply(voter, peer, reply)
     if reply.success and reply.term == voter.raft.term and voter.raft.role == LEADER:
@@ -115,7 +115,7 @@ def _back_off_by_one(voter: Voter, peer: str, append: AppendEntries) -> None:
     _on_append(voter, peer, append)
 
 
-def _go_where_told(voter: Voter, peer: str, reply: AppendReply) -> None:
+def _rewind_on_every_rejection(voter: Voter, peer: str, reply: AppendReply) -> None:
     """Rewind on every rejection, including those caused by other appends in flight."""
     raft = voter.raft
     if reply.success or reply.term != raft.term or raft.role != LEADER or peer not in raft.match_index:
@@ -170,7 +170,7 @@ def _emit_now(voter: Voter, peer: str, message: Message) -> None:
 # G9
 
 
-def _begin_at_once(voter: Voter, now: float) -> bool:
+def _start_election_without_prevote(voter: Voter, now: float) -> bool:
     """Start an election on timeout without a pre-vote."""
     if voter.raft.role == LEADER or voter.raft.election_deadline >= now:
         return False
@@ -189,7 +189,7 @@ def _tick_whenever(self: VoterSyncObj, *, election: bool) -> None:
 # G13
 
 
-def _never_mind(self: ProposalQueue, peer: str) -> None:
+def _drop_forwarded_proposals(self: ProposalQueue, peer: str) -> None:
     """Never complete proposals that were forwarded over a broken connection."""
     self._forwarded = {n: (leader, p) for n, (leader, p) in self._forwarded.items() if leader != peer}
 
@@ -201,12 +201,12 @@ def _no_deadline(self: ProposalQueue, now: float) -> None:
 # G14
 
 
-def _believe_the_name(self: Membership, own: VoterInfo | None) -> bool:
+def _match_record_by_name(self: Membership, own: VoterInfo | None) -> bool:
     """Accept any node with a voter's name, regardless of its log."""
     return own is not None
 
 
-def _welcome_the_name(self: Membership, hello: Hello) -> HandshakeResponse:
+def _accept_peer_by_name(self: Membership, hello: Hello) -> HandshakeResponse:
     known = self.configuration.find_voter(hello.node_id) is not None
     return WELCOME if known else _choose_handshake_response(self, hello)
 
@@ -214,12 +214,12 @@ def _welcome_the_name(self: Membership, hello: Hello) -> HandshakeResponse:
 _choose_handshake_response = Membership._choose_handshake_response
 
 
-def _any_number_at_once(voter: Voter, what: str) -> ReplicaError | None:
+def _allow_concurrent_changes(voter: Voter, what: str) -> ReplicaError | None:
     """Accept every membership change without checks."""
     return None if voter.raft.role == LEADER else NoLeader(f"{what} is for the leader")
 
 
-def _at_any_time(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> None:
+def _skip_change_preconditions(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> None:
     """Append a voter list without waiting for the previous change."""
 
 
@@ -258,13 +258,13 @@ SWITCHES: dict[str, Switch] = {
     "G1": Switch(
         "a follower truncates on every append", [(guard, "on_append_entries", _append_whole)], ("succession",)
     ),
-    "G2": Switch("a success sets nextIndex back", [(guard, "on_append_reply", _go_back)]),
+    "G2": Switch("a success sets nextIndex back", [(guard, "on_append_reply", _rewind_on_every_success)]),
     "G3": Switch(
         "replies of an earlier term count", [(guard, "on_append_reply", _take_any_term)], ("stale_reply",), size=5
     ),
     "G4": Switch(
         "a rejection backs off by one entry",
-        [(guard, "on_append_entries", _back_off_by_one), (guard, "on_append_reply", _go_where_told)],
+        [(guard, "on_append_entries", _back_off_by_one), (guard, "on_append_reply", _rewind_on_every_rejection)],
         ("diverge",),
     ),
     "G5": Switch(
@@ -280,21 +280,24 @@ SWITCHES: dict[str, Switch] = {
     ),
     "G7": Switch("acks and votes leave before their fsync", [(guard, "send_when_durable", _emit_now)]),
     "G9": Switch(
-        "elections ask nobody first", [(prevote, "may_start_election", _begin_at_once)], ("return_late",), size=3
+        "elections ask nobody first",
+        [(prevote, "may_start_election", _start_election_without_prevote)],
+        ("return_late",),
+        size=3,
     ),
     "G9-late": Switch("the library goes by a later time", [(VoterSyncObj, "tick", _tick_whenever)], held_up_s=0.05),
     "G13": Switch(
         "callbacks may never come",
         [
-            (ProposalQueue, "fail_proposals_forwarded_to", _never_mind),
+            (ProposalQueue, "fail_proposals_forwarded_to", _drop_forwarded_proposals),
             (ProposalQueue, "fail_expired_proposals", _no_deadline),
         ],
     ),
     "G14": Switch(
         "a voter is its name, not its log",
         [
-            (Membership, "_record_matches_own_log", _believe_the_name),
-            (Membership, "_choose_handshake_response", _welcome_the_name),
+            (Membership, "_record_matches_own_log", _match_record_by_name),
+            (Membership, "_choose_handshake_response", _accept_peer_by_name),
         ],
         ("return_empty",),
         size=3,
@@ -302,8 +305,8 @@ SWITCHES: dict[str, Switch] = {
     "G14-two": Switch(
         "voters change while a change is under way",
         [
-            (membership_change, "find_error_preventing_change", _any_number_at_once),
-            (membership_change, "find_unmet_precondition", _at_any_time),
+            (membership_change, "find_error_preventing_change", _allow_concurrent_changes),
+            (membership_change, "find_unmet_precondition", _skip_change_preconditions),
         ],
         ("two_changes",),
         size=5,

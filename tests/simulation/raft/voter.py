@@ -46,7 +46,7 @@ LIMITS = RaftLimits(
 
 
 @dataclass(slots=True)
-class Life:
+class VoterIncarnation:
     """The in-memory state of a machine from startup until it crashes."""
 
     node: Voter
@@ -85,7 +85,7 @@ class VoterMachine:
         #: The machine's previous disk, if it was lost.
         self.lost: Disk | None = None
         self.node: Voter | None = None
-        self._life: Life | None = None
+        self._life: VoterIncarnation | None = None
         #: The incarnation number, which identifies events from before a restart.
         self.life = 0
         self.paused = False
@@ -137,7 +137,7 @@ class VoterMachine:
             timing=RaftTiming(),
             limits=LIMITS,
         )
-        clock = self.clock = Clock(world, self._rate, world.between(1.0, 1000.0))
+        clock = self.clock = Clock(world, self._rate, world.draw_uniform(1.0, 1000.0))
         environment.clock = clock
         self.node = Voter(config, self.disk, SnapshotDir(self.directory), self, clock=clock, rng=world.rng)
         loop = VirtualLoop(world, clock)
@@ -146,7 +146,7 @@ class VoterMachine:
         server = VoterHttp(loop, clock, replica)
         http = Http(world, self._network, self.name, self._servers)
         controllers = Policies(self, world, replica, cast(httpx.AsyncClient, http), clock)
-        self._life = Life(self.node, loop, server, controllers)
+        self._life = VoterIncarnation(self.node, loop, server, controllers)
         loop.create_task(server.beats.run())
         loop.create_task(controllers.run())
         self.seen = self.furthest = self.node.machine.index
@@ -173,10 +173,10 @@ class VoterMachine:
         """Discard all unsynced state. A batch that is being written may or may not survive."""
         node = self.node
         assert node is not None
-        if self._busy and not self.disk.full and self._world.chance(0.5):
+        if self._busy and not self.disk.full and self._world.draw_bool(0.5):
             node.sync_journal()
         if self._working:
-            self._tear()
+            self._truncate_partial_files()
         self._end()
 
     def end(self) -> None:
@@ -195,7 +195,7 @@ class VoterMachine:
         """Return whether an entry is on the disk or was on the lost disk. A lost log never votes again."""
         return self.disk.holds(index, term) or (self.lost is not None and self.lost.holds(index, term))
 
-    def welcomed(self, hello: Hello, answer: HandshakeResponse) -> bool:
+    def on_handshake_response(self, hello: Hello, answer: HandshakeResponse) -> bool:
         """Process a peer's handshake response and return whether the connection can proceed."""
         assert self.node is not None
         try:
@@ -223,7 +223,7 @@ class VoterMachine:
             if report.failures:
                 self._world.fail(f"{self.name}: the controller {report.name} failed: {report.last_error}")
 
-    def _tear(self) -> None:
+    def _truncate_partial_files(self) -> None:
         """Leave behind a partial copy of the file that another thread was writing."""
         for draft in (*self.directory.glob("*.tmp"), *self.directory.glob("*.part")):
             with draft.open("r+b") as out:
@@ -267,21 +267,21 @@ class VoterMachine:
         if life != self.life:
             return
         self.wake()
-        self._world.after(TICK_S, lambda: self._tick(life))
+        self._world.schedule_after(TICK_S, lambda: self._tick(life))
 
     def _check_space(self, life: int) -> None:
         if life != self.life or self.node is None:
             return
         low = f"{self.name} has too little free space" if self.disk.low else None
         self.call(lambda node: node.refuse_commands(low))
-        self._world.after(SPACE_CHECK_S, lambda: self._check_space(life))
+        self._world.schedule_after(SPACE_CHECK_S, lambda: self._check_space(life))
 
     def wake(self) -> None:
         if self.node is None or self.paused or self._busy or self._turn_due:
             return
         self._turn_due = True
         life = self.life
-        self._world.after(0.00002 + 0.00028 * self._world.rng.random(), lambda: self._turn(life))
+        self._world.schedule_after(0.00002 + 0.00028 * self._world.rng.random(), lambda: self._turn(life))
 
     def pause(self) -> None:
         self.paused = True
@@ -336,15 +336,17 @@ class VoterMachine:
             self._watch(self)
         if dirty or self.node.has_pending_batch:
             self._busy = True
-            self._world.after(self._world.between(*self.disk.fsync_s), lambda: self._synced(life, durable))
+            self._world.schedule_after(
+                self._world.draw_uniform(*self.disk.fsync_s), lambda: self._on_fsync_finished(life, durable)
+            )
         else:
             self._commit(durable, committed=committed)
 
-    def _synced(self, life: int, durable: list[Callable[[], None]]) -> None:
+    def _on_fsync_finished(self, life: int, durable: list[Callable[[], None]]) -> None:
         if life != self.life or self.node is None:
             return
         if self.paused:
-            self._world.after(0.01, lambda: self._synced(life, durable))
+            self._world.schedule_after(0.01, lambda: self._on_fsync_finished(life, durable))
             return
         self.enter()
         self._busy = False
@@ -381,7 +383,7 @@ class VoterMachine:
                 job.run()
                 self.call(lambda _: job.finish())
 
-            self._world.after(self._world.between(0.002, 0.2), work)
+            self._world.schedule_after(self._world.draw_uniform(0.002, 0.2), work)
         if node.has_unwritten_changes or node.has_unapplied_entries or self._heard or self._calls or self._durable:
             self.wake()
 
@@ -401,12 +403,15 @@ def handshake(world: World, network: Network, a: VoterMachine, b: VoterMachine) 
         hello_a, hello_b = a.node.membership.build_hello(b""), b.node.membership.build_hello(b"")
         state["a"] = (hello_a, b.node.membership.accept_or_reject_peer(hello_a))
         state["b"] = (hello_b, a.node.membership.accept_or_reject_peer(hello_b))
-        a.when_durable(lambda: b.when_durable(lambda: world.after(0.001, finish)))
+        a.when_durable(lambda: b.when_durable(lambda: world.schedule_after(0.001, finish)))
 
     def finish() -> None:
         if not same() or a.node is None or b.node is None or network.connection(a.name, b.name):
             return
-        let_in = [a.welcomed(state["b"][0], state["a"][1]), b.welcomed(state["a"][0], state["b"][1])]
+        let_in = [
+            a.on_handshake_response(state["b"][0], state["a"][1]),
+            b.on_handshake_response(state["a"][0], state["b"][1]),
+        ]
         if not all(let_in) or a.node is None or b.node is None:
             return
         network.open(a.name, b.name)
@@ -415,4 +420,4 @@ def handshake(world: World, network: Network, a: VoterMachine, b: VoterMachine) 
         a.wake()
         b.wake()
 
-    world.after(world.between(0.0005, 0.003), greet)
+    world.schedule_after(world.draw_uniform(0.0005, 0.003), greet)

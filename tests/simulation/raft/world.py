@@ -7,10 +7,10 @@ import random
 from collections.abc import Callable
 
 #: The initial virtual time. Times in the history are relative to it.
-BEGAN_AT = 1000.0
+START_TIME_S = 1000.0
 
 
-class Broken(AssertionError):  # noqa: N818 - describes the run
+class InvariantError(AssertionError):
     """An invariant does not hold."""
 
 
@@ -21,23 +21,23 @@ class World:
         self.seed = seed
         self.held_up_s = held_up_s
         self.gangs = gangs
-        self.now = BEGAN_AT
+        self.now = START_TIME_S
         self.history: list[str] = []
         self.rng = random.Random(seed)
         self._trace = trace
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
-        self._broken: Broken | None = None
+        self._broken: InvariantError | None = None
 
     def clock(self) -> float:
         return self.now
 
-    def at(self, when: float, event: Callable[[], None]) -> None:
+    def schedule_at(self, when: float, event: Callable[[], None]) -> None:
         self._count += 1
         heapq.heappush(self._events, (max(when, self.now), self._count, event))
 
-    def after(self, delay: float, event: Callable[[], None]) -> None:
-        self.at(self.now + delay, event)
+    def schedule_after(self, delay: float, event: Callable[[], None]) -> None:
+        self.schedule_at(self.now + delay, event)
 
     def run_until(self, end: float) -> None:
         while self._events and self._events[0][0] <= end:
@@ -49,16 +49,16 @@ class World:
 
     def fail(self, sentence: str) -> None:
         """Fail the run from inside a task, where an exception would reach only the code that awaits the task."""
-        self._broken = self._broken or Broken(sentence)
+        self._broken = self._broken or InvariantError(sentence)
 
     def log(self, text: str) -> None:
-        line = f"{self.now - BEGAN_AT:9.4f} {text}"
+        line = f"{self.now - START_TIME_S:9.4f} {text}"
         self.history.append(line)
         if self._trace:
             print(line)
 
-    def chance(self, probability: float) -> bool:
+    def draw_bool(self, probability: float) -> bool:
         return self.rng.random() < probability
 
-    def between(self, low: float, high: float) -> float:
+    def draw_uniform(self, low: float, high: float) -> float:
         return self.rng.uniform(low, high)
