@@ -98,11 +98,11 @@ class ObjectStore(Protocol):
         """Store a file's metadata, which marks the file as owned by this cluster."""
         ...
 
-    async def contents(self) -> BucketContents:
+    async def list_contents(self) -> BucketContents:
         """List all files and their metadata objects."""
         ...
 
-    async def describe(self, contents: BucketContents, digest: str) -> OrphanedCopy:
+    async def describe_orphan(self, contents: BucketContents, digest: str) -> OrphanedCopy:
         """Read the latest metadata of a file in `contents`."""
         ...
 
@@ -150,15 +150,15 @@ class ArtifactDownloader:
     rng: random.Random = field(default_factory=random.Random)
     clock_s: Callable[[], float] = time.monotonic
     #: Digests of fetched files that have not yet been reported to the cluster.
-    arrived: set[str] = field(default_factory=set)
+    unreported_fetched_files: set[str] = field(default_factory=set)
     #: The (digest, holder) pairs of corrupt copies that have not yet been reported.
-    wrong: set[tuple[str, str]] = field(default_factory=set)
+    unreported_corrupt_copies: set[tuple[str, str]] = field(default_factory=set)
     #: Digests of files that are missing from the object store and have not yet been reported.
-    absent: set[str] = field(default_factory=set)
+    unreported_missing_objects: set[str] = field(default_factory=set)
     #: The time until which a holder that sent a corrupt copy is skipped, by (digest, holder).
     _excluded_until_s: dict[tuple[str, str], float] = field(default_factory=dict)
-    #: Set when `arrived`, `wrong` or `absent` has entries to report.
-    to_report: asyncio.Event = field(default_factory=asyncio.Event)
+    #: Set when one of the three `unreported_` sets has entries.
+    has_unreported_changes: asyncio.Event = field(default_factory=asyncio.Event)
     fetched_bytes: int = 0
     fetched_files: int = 0
     #: Downloads in progress, by digest.
@@ -211,8 +211,8 @@ class ArtifactDownloader:
                     finally:
                         self.fetched_bytes += download.received_bytes
                         del self.active_downloads[digest]
-                self.arrived.add(digest)
-                self.to_report.set()
+                self.unreported_fetched_files.add(digest)
+                self.has_unreported_changes.set()
             return path
 
     async def _fetch_from_any_source(
@@ -297,9 +297,9 @@ class ArtifactDownloader:
             await download.fetch(digest, source)
         except (FileTooLarge, WrongDigest):
             log.error("event=wrong_bytes digest=%s holder=%s", digest, name)
-            self.wrong.add((digest, name))
+            self.unreported_corrupt_copies.add((digest, name))
             self._excluded_until_s[digest, name] = self.clock_s() + CORRUPT_HOLDER_EXCLUSION_S
-            self.to_report.set()
+            self.has_unreported_changes.set()
             raise
         await self.blobs.run_in_thread(self.blobs.add_verified_file, download.path, digest)
         self.backoff.record_success(name)
@@ -311,8 +311,8 @@ class ArtifactDownloader:
             return await self._download_from_source(digest, object_store.name, partial(object_store.open, digest))
         except NotInObjectStore as error:
             errors.append(str(error))
-            self.absent.add(digest)
-            self.to_report.set()
+            self.unreported_missing_objects.add(digest)
+            self.has_unreported_changes.set()
         except (FileTooLarge, WrongDigest) as error:
             errors.append(f"{object_store.name}: {error}")
         except BlobError as error:

@@ -145,8 +145,8 @@ class BlobStore:
         #: The maximum total size of the store. 0 means no limit.
         self.quota_bytes = quota_bytes
         #: The total size of all files, measured at the last directory scan and updated incrementally since then.
-        self.taken_bytes = 0
-        #: The number of stored files, without partial files and orphans. It is kept up to date like `taken_bytes`.
+        self.used_bytes = 0
+        #: The number of stored files, without partial files and orphans. It is kept up to date like `used_bytes`.
         self.file_count = 0
         #: A lock per digest, held by the fetch that writes the file. The agents for a node and its SSH hosts share a
         #: store.
@@ -200,8 +200,8 @@ class BlobStore:
                 other_bytes += path.stat().st_size
         files = self.list_stored_files()
         self.file_count = len(files)
-        self.taken_bytes = other_bytes + sum(file.size_bytes for file in files)
-        return self.taken_bytes
+        self.used_bytes = other_bytes + sum(file.size_bytes for file in files)
+        return self.used_bytes
 
     def _iter_stored_paths(self) -> Iterator[Path]:
         return (f for d in self.root.iterdir() if len(d.name) == 2 for f in d.iterdir() if len(f.name) == 64)
@@ -256,7 +256,7 @@ class BlobStore:
             sync_directory(self.root)
         with self._namespace_lock:
             self._deleting.discard(digest)
-            self.taken_bytes += partial.stat().st_size
+            self.used_bytes += partial.stat().st_size
             is_new = not final.exists()
             partial.replace(final)
             self.file_count += is_new
@@ -288,7 +288,7 @@ class BlobStore:
         with contextlib.suppress(FileNotFoundError):
             size_bytes = path.stat().st_size
             path.unlink()
-            self.taken_bytes -= size_bytes
+            self.used_bytes -= size_bytes
             self.file_count -= 1
         metadata_path(path).unlink(missing_ok=True)
         self.awaiting_metadata.discard(digest)

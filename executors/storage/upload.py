@@ -146,7 +146,7 @@ class UploadReceiver:
     def check_quota(self, size_bytes: int) -> None:
         """Raise QuotaExceeded if another `size_bytes` would not fit within the store's quota."""
         blobs = self._blobs
-        if blobs.quota_bytes and blobs.taken_bytes + size_bytes > blobs.quota_bytes:
+        if blobs.quota_bytes and blobs.used_bytes + size_bytes > blobs.quota_bytes:
             raise QuotaExceeded(
                 f"storing {size_bytes} more bytes would exceed the store's quota of {blobs.quota_bytes} bytes"
             )

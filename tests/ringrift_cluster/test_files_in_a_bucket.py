@@ -136,7 +136,7 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
             await wait_until_async(lambda: made.artifact_row(missing).holders == ("gate",))
             await wait_until_async(lambda: store.name in made.artifact_row(kept).holders)
             async with asyncio.timeout(30):
-                while list((await store.contents()).files) != [kept]:
+                while list((await store.list_contents()).files) != [kept]:
                     await asyncio.sleep(0.05)
 
     run(go)
@@ -195,7 +195,7 @@ def test_node_with_stale_state_deletes_no_registered_object(
         made.cluster.apply_commands(AddHolder(known, store.name))
         gate.replica_client._replica = StaleCluster(made.cluster, "gate", RULES)
         async with run_storage_maintenance(gate):
-            while list((await store.contents()).files) != [known]:
+            while list((await store.list_contents()).files) != [known]:
                 await asyncio.sleep(0.01)
         assert made.artifact_row(known).holders == ("gate", store.name)
 

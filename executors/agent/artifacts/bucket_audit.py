@@ -105,7 +105,7 @@ class BucketAudit:
     async def _audit_bucket(self) -> None:
         # Read the cluster state before listing the bucket, because a file is uploaded before it is reported.
         digests = await self._cluster.read(partial(read_artifact_digests, holder=self.name))
-        contents = await self._object_store.contents()
+        contents = await self._object_store.list_contents()
         unlisted = contents.files.keys() - digests.known
         self.contents = contents
         self._orphans = {digest for digest in unlisted if not contents.belongs_to_this_cluster(digest)}
@@ -166,7 +166,7 @@ class BucketAudit:
         contents = self.contents
         if not contents:
             return []
-        return await _send_concurrent_requests(partial(self._object_store.describe, contents), digests)
+        return await _send_concurrent_requests(partial(self._object_store.describe_orphan, contents), digests)
 
     async def purge_orphans(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises BlobError and ReplicaError."""

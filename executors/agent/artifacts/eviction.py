@@ -200,7 +200,7 @@ class ArtifactInventory:
         projects = self._store.projects
         limit_bytes = blobs.quota_bytes - wanted_bytes - (projects.size_bytes if projects is not None else 0)
         if (
-            blobs.taken_bytes <= limit_bytes
+            blobs.used_bytes <= limit_bytes
             or await self._store.run_in_disk_pool(blobs.measure_used_bytes) <= limit_bytes
         ):
             return
@@ -208,14 +208,14 @@ class ArtifactInventory:
             await self.evict(wanted_bytes)
             return
         files = await self._store.run_in_disk_pool(blobs.list_stored_files)
-        excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICTION_TARGET_FRACTION))
+        excess_bytes = blobs.used_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICTION_TARGET_FRACTION))
         now = self._clock.boot_s()
         unused_since_s = self._clock.wall_ms() / 1000 - self._store.options.evict_min_age_s
         candidates: list[StoredFile] = []
         for file in sorted(files, key=lambda file: file.used_s):
             if excess_bytes <= 0 or len(candidates) >= MAX_PROPOSAL_COMMANDS:
                 break
-            if file.used_s > unused_since_s or file.digest in self._store.transfers.arrived:
+            if file.used_s > unused_since_s or file.digest in self._store.transfers.unreported_fetched_files:
                 continue  # The cluster may not know about this copy yet.
             if self._refused_until_s.get(file.digest, 0.0) <= now and blobs.begin_delete(file.digest):
                 candidates.append(file)
@@ -262,10 +262,10 @@ class ArtifactInventory:
     async def evict_until_file_fits(self, digest: str, size_bytes: int) -> bool:
         """Evict files until a new file fits within the quota. Return False if it still does not fit."""
         blobs = self._store.blobs
-        if not blobs.quota_bytes or blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
+        if not blobs.quota_bytes or blobs.used_bytes + size_bytes <= blobs.quota_bytes:
             return True
         await self.evict(size_bytes)
-        if blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
+        if blobs.used_bytes + size_bytes <= blobs.quota_bytes:
             return True
         self._fail(
             f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._orphan_quota_hint()}"

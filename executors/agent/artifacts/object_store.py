@@ -219,7 +219,7 @@ class S3ObjectStore:
         await self._verify_prefix_ownership()
         await self._write_object(_metadata_key(self._cluster_id, record.artifact.digest), metadata.encode(record))
 
-    async def contents(self) -> BucketContents:
+    async def list_contents(self) -> BucketContents:
         """List all files and their metadata objects, whichever cluster owns the prefix."""
         import obstore
 
@@ -239,7 +239,7 @@ class S3ObjectStore:
                         contents.metadata.setdefault(match[2], {})[match[1]] = entry
         return contents
 
-    async def describe(self, contents: BucketContents, digest: str) -> OrphanedCopy:
+    async def describe_orphan(self, contents: BucketContents, digest: str) -> OrphanedCopy:
         """Read the latest metadata of a file in `contents`, or detect its format if it has none."""
         file, versions = contents.files[digest], contents.metadata.get(digest)
         record, head = ArtifactMetadata(""), b""

@@ -185,7 +185,7 @@ class SshHostStorage:
         self._replica = replica
         self._store_peer = store_peer
         self._produced_digests: set[str] = set()
-        self._has_new_files = store.transfers.to_report
+        self._has_new_files = store.transfers.has_unreported_changes
 
     def queue_registered_files(self, digests: Iterable[str]) -> None:
         """Queue files that the cluster has registered under the SSH host's name for transfer to the gateway."""
@@ -216,7 +216,7 @@ class SshHostStorage:
             self._has_new_files.clear()
 
     async def _move_registrations_to_gateway(self) -> None:
-        arrived = self._store.transfers.arrived
+        arrived = self._store.transfers.unreported_fetched_files
         while self._produced_digests or arrived:
             produced, fetched = (
                 sorted(self._produced_digests)[:MAX_PROPOSAL_COMMANDS],

@@ -110,7 +110,7 @@ class StorageService:
         blobs, transfers = self._store.blobs, self._transfers
         return StorageStatus(
             files=blobs.file_count,
-            used_bytes=blobs.taken_bytes,
+            used_bytes=blobs.used_bytes,
             quota_bytes=blobs.quota_bytes,
             listed_at_ms=self.inventory.listed_at_ms,
             copied=self.replicator.copied,
@@ -159,8 +159,8 @@ class StorageService:
             digest: at_s for digest, at_s in self._staged.items() if digest not in listed and at_s > oldest_s
         }
         if listed:
-            self._transfers.arrived.update(listed)
-            self._transfers.to_report.set()
+            self._transfers.unreported_fetched_files.update(listed)
+            self._transfers.has_unreported_changes.set()
         if not self._staged:
             self._has_staged.clear()
 
@@ -207,24 +207,28 @@ class StorageService:
 
     async def _report_transfer_results(self) -> None:
         transfers = self._transfers
-        await transfers.to_report.wait()
+        await transfers.has_unreported_changes.wait()
         await asyncio.sleep(REPORT_BATCH_WINDOW_S)
-        transfers.to_report.clear()
-        arrived = sorted(transfers.arrived)[:MAX_PROPOSAL_COMMANDS]
-        corrupt = sorted(transfers.wrong)[:MAX_PROPOSAL_COMMANDS]
+        transfers.has_unreported_changes.clear()
+        arrived = sorted(transfers.unreported_fetched_files)[:MAX_PROPOSAL_COMMANDS]
+        corrupt = sorted(transfers.unreported_corrupt_copies)[:MAX_PROPOSAL_COMMANDS]
         commands: list[Command] = [AddHolder(digest, self._store.peer) for digest in arrived]
         commands += [ReportCorruptCopy(digest, holder, self._store.peer) for digest, holder in corrupt]
-        absent = sorted(transfers.absent)[:MAX_PROPOSAL_COMMANDS]
+        absent = sorted(transfers.unreported_missing_objects)[:MAX_PROPOSAL_COMMANDS]
         if transfers.object_store is not None:
             commands += [DropHolder(digest, transfers.object_store.name) for digest in absent]
         try:
             await self._replica.propose(commands)
-            transfers.absent.difference_update(absent)
-            transfers.arrived.difference_update(arrived)
-            transfers.wrong.difference_update(corrupt)
+            transfers.unreported_missing_objects.difference_update(absent)
+            transfers.unreported_fetched_files.difference_update(arrived)
+            transfers.unreported_corrupt_copies.difference_update(corrupt)
         finally:
-            if transfers.arrived or transfers.wrong or transfers.absent:
-                transfers.to_report.set()
+            if (
+                transfers.unreported_fetched_files
+                or transfers.unreported_corrupt_copies
+                or transfers.unreported_missing_objects
+            ):
+                transfers.has_unreported_changes.set()
 
     async def _run_storage_check(self) -> None:
         """Run the storage tasks that are due, then wait for the next check."""

@@ -55,7 +55,11 @@ def node(root: Path, **more: Any) -> OrderedDownloader:
 def test_a_holder_that_serves_wrong_bytes_is_left_and_reported(tmp_path: Path, holder: Callable[..., Holder]) -> None:
     one, wrong, good = node(tmp_path), holder(DATA[:-1] + b"?"), holder()
     assert fetch(one, wrong.address, good.address).read_bytes() == DATA
-    assert (one.wrong, one.arrived, one.to_report.is_set()) == ({(DIGEST, "n0")}, {DIGEST}, True)
+    assert (one.unreported_corrupt_copies, one.unreported_fetched_files, one.has_unreported_changes.is_set()) == (
+        {(DIGEST, "n0")},
+        {DIGEST},
+        True,
+    )
 
 
 def test_the_holder_that_completes_anothers_wrong_bytes_is_not_blamed(
@@ -63,7 +67,7 @@ def test_the_holder_that_completes_anothers_wrong_bytes_is_not_blamed(
 ) -> None:
     one, torn, good = node(tmp_path), holder(bytes(len(DATA)), break_after=120_000), holder()
     assert fetch(one, torn.address, good.address).read_bytes() == DATA
-    assert one.wrong == set()
+    assert one.unreported_corrupt_copies == set()
     assert good.ranges[-1] is None, "the whole file had to come from one that is right"
 
 
@@ -71,7 +75,7 @@ def test_what_an_earlier_process_left_unfinished_blames_nobody(tmp_path: Path, h
     one, good = node(tmp_path), holder()
     (tmp_path / "partial" / f"fetch-{DIGEST}").write_bytes(bytes(1000))
     assert fetch(one, good.address).read_bytes() == DATA
-    assert (one.wrong, good.ranges) == (set(), ["bytes=1000-", None])
+    assert (one.unreported_corrupt_copies, good.ranges) == (set(), ["bytes=1000-", None])
 
 
 def test_holder_that_sent_wrong_bytes_is_not_asked_again(tmp_path: Path, holder: Callable[..., Holder]) -> None:

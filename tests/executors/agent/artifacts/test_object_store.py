@@ -37,7 +37,7 @@ def place(url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Bucket:
 
 
 async def listed(store: S3ObjectStore) -> list[str]:
-    return list((await store.contents()).files)
+    return list((await store.list_contents()).files)
 
 
 def test_a_file_is_put_found_listed_and_deleted(place: Bucket, tmp_path: Path) -> None:

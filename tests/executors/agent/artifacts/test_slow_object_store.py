@@ -125,12 +125,12 @@ async def test_fetch_from_the_bucket_resumes_a_partial_download(bucket: SlowBuck
             with pytest.raises(FetchFailed):
                 await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
         bucket.silent_after = None
-        assert not transfers.wrong
+        assert not transfers.unreported_corrupt_copies
         transfers = ArtifactDownloader(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
         path = await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
         assert path.read_bytes() == DATA
         assert bucket.asked[-1].startswith("GET bytes=")
-        assert not transfers.wrong
+        assert not transfers.unreported_corrupt_copies
 
 
 async def test_an_unfinished_file_that_was_damaged_here_is_fetched_whole(bucket: SlowBucket, tmp_path: Path) -> None:
@@ -141,7 +141,7 @@ async def test_an_unfinished_file_that_was_damaged_here_is_fetched_whole(bucket:
     async with httpx.AsyncClient(trust_env=False) as http:
         transfers = ArtifactDownloader(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
         assert (await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])).read_bytes() == DATA
-        assert not transfers.wrong
+        assert not transfers.unreported_corrupt_copies
 
 
 @pytest.mark.parametrize(("excepted", "asked"), [("", "proxy"), ("127.0.0.1", "bucket")])
