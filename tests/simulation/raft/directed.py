@@ -342,7 +342,7 @@ def two_changes(cluster: SimulatedRaftCluster, rng: Random) -> Script:
     unreachable peers (three of five).
     """
     cast = _choose_participants(cluster, rng, 4)
-    if not cast or not cluster.membership.at_rest:
+    if not cast or not cluster.membership.is_stable:
         return
     first, kept, gone, also, *left = cast
     cluster.world.log(f"{first.name} reaches {kept.name} alone and is to remove {gone.name} and {also.name}")
@@ -359,7 +359,7 @@ def two_changes(cluster: SimulatedRaftCluster, rng: Random) -> Script:
 def return_unapplied(cluster: SimulatedRaftCluster, rng: Random) -> Script:
     """Crash a voter whose log contains a voter list that it has not applied."""
     cast = _choose_participants(cluster, rng, 2)
-    if not cast or not cluster.membership.at_rest:
+    if not cast or not cluster.membership.is_stable:
         return
     first, crashes, leaves, *_ = cast
     if first.node is None:
