@@ -71,7 +71,7 @@ test-slow: $(STAMP) ## run the slow cases of ordinary tests: pip, SSH variants, 
 test-fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests (EXAMPLES=100)
 	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/system/cluster/test_schema.py \
 		tests/ringrift_cluster/raft/test_hostile_peers.py \
-		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py
+		tests/ringrift_cluster/raft/test_connection_floods.py tests/ringrift_cluster/connections/test_limits.py
 	$(LONG_TESTS)
 
 test-learning: $(STAMP) ## test heuristic tuning end to end, and the remaining engine modes of the self-play templates

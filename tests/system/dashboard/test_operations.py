@@ -31,7 +31,7 @@ from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.fleet import Fleet
 from tests.support.http_server import serve_app
 from tests.system.dashboard.page import DIALOG, Page, numbers
-from tests.system.dashboard.test_everywhere import TOO_WIDE
+from tests.system.dashboard.test_all_views import TOO_WIDE
 
 pytestmark = pytest.mark.long("test-dashboard")
 
