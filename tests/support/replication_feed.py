@@ -30,31 +30,31 @@ class FeedStream:
         self._ready: list[StreamBatch] = []
         self.pipe = pipe
 
-    async def next(self) -> StreamBatch:
+    async def read_batch(self) -> StreamBatch:
         while not self._ready:
             async with asyncio.timeout(10.0):
                 self._ready = self._messages.decode_batches(await anext(self._chunks))
         return self._ready.pop(0)
 
-    async def until(self, holds: Callable[[StreamBatch], bool]) -> StreamBatch:
+    async def read_until(self, holds: Callable[[StreamBatch], bool]) -> StreamBatch:
         """Return the next message that satisfies the predicate."""
-        while not holds(batch := await self.next()):
+        while not holds(batch := await self.read_batch()):
             pass
         return batch
 
-    async def entries(self, count: int) -> list[int]:
+    async def read_entry_indexes(self, count: int) -> list[int]:
         """Return the indexes of the next `count` entries."""
         found: list[int] = []
         while len(found) < count:
-            found += [frame.index for frame in (await self.next()).frames]
+            found += [frame.index for frame in (await self.read_batch()).frames]
         return found
 
-    async def rest(self) -> list[StreamBatch]:
+    async def read_remaining_batches(self) -> list[StreamBatch]:
         """Return all remaining messages until the voter closes the stream."""
         found = []
         while True:
             try:
-                found.append(await self.next())
+                found.append(await self.read_batch())
             except StopAsyncIteration:
                 return found
 
@@ -66,12 +66,12 @@ class FeedServer:
         self.voter = FakeVoter("a", directory, keep=options.pop("keep", 1000))
         self.router = ReplicationApp(self.voter, **options)
         #: Whether the clients' token is valid.
-        self.good = True
+        self.is_token_valid = True
         self._app = Streaming(self._admitting)
         self.http = httpx.AsyncClient(transport=self._app, base_url="http://a")
 
     async def _admitting(self, scope: Any, receive: Any, send: Any) -> None:
-        scope["extensions"][TOKEN_VALID] = lambda: self.good
+        scope["extensions"][TOKEN_VALID] = lambda: self.is_token_valid
         await self.router(scope, receive, send)
 
     def commit(self, *names: str) -> None:
@@ -82,18 +82,18 @@ class FeedServer:
         (found,) = [a for a in self.voter.window.entries_after(index - 1) or [] if a.index == index]
         return found.chain.hex()
 
-    async def ask(self, after: int = 0, chain: str = ZERO, **more: Any) -> httpx.Response:
+    async def request_entries(self, after: int = 0, chain: str = ZERO, **more: Any) -> httpx.Response:
         return await self.http.get("/feed/entries", params={"after": after, "chain": chain, **more})
 
-    async def message(self, after: int = 0, chain: str = ZERO) -> StreamBatch:
+    async def fetch_batch(self, after: int = 0, chain: str = ZERO) -> StreamBatch:
         """Request a stream of zero duration and return its only message."""
-        response = await self.ask(after, chain)
+        response = await self.request_entries(after, chain)
         assert response.status_code == 200, response.text
         (batch,) = protocol.MessageDecoder().decode_batches(response.content)
         return batch
 
     @asynccontextmanager
-    async def listening(
+    async def open_stream(
         self, after: int = 0, chain: str = ZERO, seconds: float = 60.0, cluster: str = ""
     ) -> AsyncIterator[FeedStream]:
         params: dict[str, str | float] = {"after": after, "chain": chain, "seconds": seconds, "cluster": cluster}
