@@ -64,7 +64,7 @@ class InvalidGameRecordError(Exception):
 _decode = msgspec.json.Decoder(Position).decode
 
 
-def read(output: bytes) -> tuple[Position, ...]:
+def parse_game_positions(output: bytes) -> tuple[Position, ...]:
     """Parse the positions of one game. Raises InvalidGameRecordError."""
     lines = [line for line in output.splitlines() if line.strip()]
     if not lines:
@@ -104,7 +104,10 @@ def render_board_text(position: Position) -> list[str]:
     move = set(position.move)
     step = 2 if position.grid == "hex" else 1
     columns = max(map(len, position.board))
-    lines = [[" " * (width + 2)] * columns for _ in range(step * len(position.board) + (columns if step == 2 else 0))]
+    line_count = step * len(position.board)
+    if position.grid == "hex":
+        line_count += columns  # Each column starts one line lower than the column to its left.
+    lines = [[" " * (width + 2)] * columns for _ in range(line_count)]
     for row, cells in enumerate(position.board):
         for column, cell in enumerate(cells):
             if cell != OUTSIDE:

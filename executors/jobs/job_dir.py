@@ -152,7 +152,7 @@ class JobDir:
         """
         private = environment.private_directory_variables(self.path).values() if template.private else ()
         checkpoint = self._checkpoints / id_to_file_name(self.work)
-        self.commit = process_control.create_job_dir(
+        self.source_commit = process_control.create_job_dir(
             self.path, tuple(private), template.tree, checkpoint, template.leave_out
         )
         place_inputs(
@@ -160,15 +160,15 @@ class JobDir:
         )
 
     @property
-    def commit(self) -> str:
+    def source_commit(self) -> str:
         """The Git commit of the source tree, or an empty string if it is unknown."""
         try:
             return (self.path / "commit").read_text()
         except OSError:
             return ""
 
-    @commit.setter
-    def commit(self, commit: str) -> None:
+    @source_commit.setter
+    def source_commit(self, commit: str) -> None:
         if commit:
             (self.path / "commit").write_text(commit)
 

@@ -33,7 +33,7 @@ def has_files(directory: Path) -> bool:
     return not directory.is_symlink() and any(files for _, _, files in os.walk(directory))
 
 
-def size_bytes(path: Path) -> int:
+def measure_total_bytes(path: Path) -> int:
     """Return the size of a file, or the total size of the files in a directory. Raises OSError."""
     if not path.is_dir():
         return path.stat().st_size

@@ -74,7 +74,9 @@ def parse_member(text: str) -> Member:
         raise SettingsError(
             f"Invalid cluster entry {text!r}: the HTTP and Raft ports must differ and be between 1 and 65535."
         )
-    name = match["id"] if match["id"] is not None else (host if not match["port"] else format_host_port(host, port))
+    name = match["id"]
+    if name is None:
+        name = format_host_port(host, port) if match["port"] else host
     if not NODE_ID.match(name):
         raise SettingsError(
             f"Invalid node ID {name!r} in cluster entry {text!r}; use id=host:port with an ID that starts with a"

@@ -36,7 +36,7 @@ def nested(depth: int) -> str:
 @pytest.mark.parametrize(
     ("parse", "error"),
     [
-        (positions.read, positions.InvalidGameRecordError),
+        (positions.parse_game_positions, positions.InvalidGameRecordError),
         (engine_protocol.parse_response, engine_protocol.EngineResponseError),
         (outcome.decode_result, UNDECODABLE),
         (

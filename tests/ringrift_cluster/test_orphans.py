@@ -399,7 +399,7 @@ def test_a_node_reports_its_states_after_a_restore_only_when_it_has_listed_its_b
         nodes.cluster.machine.begin_new_cluster("restored", FIRST, "a test")
         await node.storage.inventory.reconcile()
         with monkeypatch.context() as patch:
-            patch.setattr(S3ObjectStore, "contents", fail_listing)
+            patch.setattr(S3ObjectStore, "list_contents", fail_listing)
             await audit(node)
         assert nodes.cluster.state.cluster.orphaned_states == {"s": ()}
         await audit(node)

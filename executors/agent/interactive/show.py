@@ -155,7 +155,7 @@ def run_show_program(
         # The shim truncates a log that grows too long, and keeps a part of it in a second file.
         if stdout_path.stat().st_size > MAX_BYTES or stdout_path.with_name("stdout.log.1").exists():
             raise GameDisplayError(f"the show program printed more than {MAX_BYTES >> 20} MiB")
-        return positions.read(stdout_path.read_bytes())
+        return positions.parse_game_positions(stdout_path.read_bytes())
     except (TrialError, InvalidGameRecordError, OSError) as error:
         raise GameDisplayError(str(error)) from error
     finally:

@@ -188,7 +188,7 @@ class Trial:
             path = self.folder.find_output_path(output.path) if is_inside_out_dir(output.path) else None
             if path is None:
                 return (), f"result.json lists the output {output.path!r}, which is not in out/"
-            outputs.append(Made(output.path, output.kind, directory_archive.size_bytes(path), output.counts))
+            outputs.append(Made(output.path, output.kind, directory_archive.measure_total_bytes(path), output.counts))
         return tuple(outputs), ""
 
 

@@ -295,7 +295,7 @@ class SshDriver:
             # These errors are permanent: retrying the work item would fail in the same way.
             permanent_error = {kind.__name__: kind for kind in (ProgramNotInstalled, ValueError)}.get(error.kind)
             raise permanent_error(str(error)) if permanent_error else error from error
-        folder.commit = str(response["commit"])
+        folder.source_commit = str(response["commit"])
 
     async def start_shim(
         self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]

@@ -37,7 +37,7 @@ def test_lines_of_text_stay_as_they_are() -> None:
 )
 def test_invalid_game_is_rejected_with_a_reason(printed: bytes, why: str | None) -> None:
     with pytest.raises(InvalidGameRecordError, match=why):
-        positions.read(printed)
+        positions.parse_game_positions(printed)
 
 
 @pytest.mark.parametrize(

@@ -140,10 +140,10 @@ async def test_node_transfers_respect_the_rate_limit() -> None:
 
     pace = RateLimiter(1_000.0, lambda: now[0], sleep)
     for _ in range(10):
-        await pace.take(500)
+        await pace.wait_for_bandwidth(500)
     assert 104.9 <= now[0] <= 105.1
     free = RateLimiter(0.0, lambda: now[0], sleep)
-    await free.take(10**12)
+    await free.wait_for_bandwidth(10**12)
     assert now[0] <= 105.1
 
 

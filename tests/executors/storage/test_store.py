@@ -22,8 +22,8 @@ def fetch(blobs: BlobStore, *addresses: str, size: int = len(DATA), times: int =
     async def go() -> list[Path]:
         async with httpx.AsyncClient(timeout=5.0) as client:
             transfers = ArtifactDownloader(blobs, client, rng=random.Random(1))
-            monkey = transfers._order
-            transfers._order = lambda digest, given: sorted(monkey(digest, given))  # type: ignore[method-assign]
+            monkey = transfers._order_holders_for_this_node
+            transfers._order_holders_for_this_node = lambda digest, given: sorted(monkey(digest, given))  # type: ignore[method-assign]
             return await asyncio.gather(*(transfers.fetch_once(DIGEST, size, holders) for _ in range(times)))
 
     return asyncio.run(go())[0]

@@ -85,7 +85,7 @@ def test_one_generation_is_played_trained_gated_replayed_and_played_against(tmp_
         for actual, expected in zip(player(rows.observation[:5]), (logits, log_scores.exp()), strict=True):
             assert np.allclose(actual, expected, atol=tolerance)
 
-    replay = positions.read(b"\n".join(map(msgspec.json.encode, show.read(shard, 4))))
+    replay = positions.parse_game_positions(b"\n".join(map(msgspec.json.encode, show.read(shard, 4))))
     assert sorted(replay[-1].value) == pytest.approx(sorted(rows.score[-1]), abs=0.01)
     assert replay[0].board == OpenSpielView(game).position(game.start(1)).board
 

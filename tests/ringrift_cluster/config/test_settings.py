@@ -414,8 +414,8 @@ def test_node_with_a_token_ignores_the_user_token_in_the_environment(given, join
     settings = load_node_settings({**given, "tls_ca": "own.crt"})
     for name in ("RINGRIFT_AUTH_TOKEN", "RINGRIFT_AUTH_TOKEN_FILE"):
         found = resolve_shell_fallbacks(settings, {name: "me", "RINGRIFT_TLS_CA": "ca.crt"}, joined=joined)
-        assert (found.taken, found.token) == ({}, "")
-        about_token, about_authority = found.said
+        assert (found.settings, found.root_token_variable) == ({}, "")
+        about_token, about_authority = found.warnings
         assert mentions(about_token, name)
         assert mentions(about_authority, "RINGRIFT_TLS_CA")
 

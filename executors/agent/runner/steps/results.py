@@ -92,7 +92,7 @@ async def reject_duplicate_games(runner: JobContext, outcome: JobOutcome) -> Non
 
 async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
     if outcome.success is not None:
-        resources, commit = runner.resources, runner.folder.commit
+        resources, commit = runner.resources, runner.folder.source_commit
         if commit and not runner.job.version and resources.replica.feature_level >= CODE_VERSIONS:
             other_metrics = list(outcome.success.metrics.items())[: MAX_METRICS - 1]
             outcome.success = replace(outcome.success, metrics={**dict(other_metrics), COMMIT: commit})
