@@ -73,8 +73,8 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
 #: The controllers that keep running while the cluster is paused.
 RUN_WHILE_PAUSED = frozenset({"holds"})
 #: Maximum number of commands and bytes per proposal. A Raft log entry can hold twice as many bytes.
-BATCH = 64
-BATCH_BYTES = MAX_COMMAND_BYTES
+MAX_BATCH_COMMANDS = 64
+MAX_BATCH_BYTES = MAX_COMMAND_BYTES
 #: How often a node that is not the leader checks whether it has become the leader.
 LEADER_POLL_INTERVAL_S = 0.25
 #: Minimum delay between two runs of a controller. On a busy cluster, every Raft log entry wakes the controllers.
@@ -155,7 +155,7 @@ class ControllerManager:
                 await asyncio.sleep(LEADER_POLL_INTERVAL_S)
                 continue
             report.record_success(self._wall_s())
-            has_backlog = run.command_count >= BATCH and not run.has_persistent_rejection
+            has_backlog = run.command_count >= MAX_BATCH_COMMANDS and not run.has_persistent_rejection
             if has_backlog:
                 await asyncio.sleep(max(MIN_PAUSE_S, BUSY_SLEEP_FACTOR * run.duration_s))
                 continue
@@ -187,7 +187,9 @@ class ControllerManager:
 
     def _batch_commands(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
         encoded_commands = self._encode_commands(name, commands)
-        return split_into_batches(encoded_commands, lambda encoded: len(encoded[1]), BATCH, BATCH_BYTES)
+        return split_into_batches(
+            encoded_commands, lambda encoded: len(encoded[1]), MAX_BATCH_COMMANDS, MAX_BATCH_BYTES
+        )
 
     def _encode_commands(self, name: str, commands: Sequence[Command]) -> Iterator[tuple[Command, bytes]]:
         """Yield each command with its encoding.

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from executors.jobs.templates import parse_config_key
 
 #: For boards whose name does not include a width, the width of a square with the same number of cells.
-WIDTHS = {"hexagonal": 22}
+EQUIVALENT_BOARD_WIDTHS = {"hexagonal": 22}
 #: A smaller fraction of a GPU is treated as zero.
 EPSILON = 1e-6
 #: Default config weights for user-submitted work items, used if no GPU config has settings.
@@ -41,8 +41,8 @@ def infer_board_size_class(config: str) -> int:
     """Infer the board size class from a config's name, or return 0. The cell count doubles with each class."""
     board = parse_config_key(config).get("board", "")
     width_match = re.search(r"[0-9]{1,3}$", board)
-    if board in WIDTHS:
-        width = WIDTHS[board]
+    if board in EQUIVALENT_BOARD_WIDTHS:
+        width = EQUIVALENT_BOARD_WIDTHS[board]
     elif width_match:
         width = int(width_match[0])
     else:

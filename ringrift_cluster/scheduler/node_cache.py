@@ -40,7 +40,7 @@ from statemachine.types import Needs
 #: How long config shares and GPU sharing limits are cached. Both are derived from finished jobs and gating matches.
 CACHE_TTL_MS = 10_000
 #: Maximum number of nodes whose job capacity is computed in one pass.
-MAX_COUNTED = 1_000
+MAX_NODES_COUNTED_PER_PASS = 1_000
 
 
 class _CachedNode(NamedTuple):
@@ -118,7 +118,7 @@ class NodeCache:
         targets = self._job_targets.setdefault(needs, {})
         if len(targets) < len(self._nodes):
             uncounted_nodes = (name for name in self._nodes if name not in targets)
-            for name in list(islice(uncounted_nodes, MAX_COUNTED)):
+            for name in list(islice(uncounted_nodes, MAX_NODES_COUNTED_PER_PASS)):
                 targets[name] = count_selfplay_jobs_fitting_node(
                     state, self._nodes[name].peer, needs, self._get_max_jobs_per_gpu
                 )

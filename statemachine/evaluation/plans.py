@@ -33,7 +33,7 @@ from statemachine.transitions import handles
 from statemachine.types import Format, MatchResult
 
 #: The A/B test formats, which have exactly two players.
-TESTS = frozenset({Format.SEQUENTIAL, Format.FIXED})
+AB_TEST_FORMATS = frozenset({Format.SEQUENTIAL, Format.FIXED})
 #: The evaluation parameter that identifies the match within a plan.
 MEETING = "meeting"
 FINAL_STATUSES = frozenset(PlanStatus) - {PlanStatus.RUNNING}
@@ -79,7 +79,7 @@ def start_plan(
         raise Refused(Code.CONFLICT, f"{cmd.plan!r} is already the name of a gauntlet; choose another ID")
     if len(set(cmd.players)) < len(cmd.players):
         raise Refused(Code.INVALID, f"plan {cmd.plan!r} lists the same player more than once")
-    if cmd.format in TESTS and len(cmd.players) > 2:
+    if cmd.format in AB_TEST_FORMATS and len(cmd.players) > 2:
         raise Refused(
             Code.INVALID, f"a {cmd.format} test requires 2 players, but plan {cmd.plan!r} lists {len(cmd.players)}"
         )

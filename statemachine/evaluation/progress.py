@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from statemachine.evaluation import brackets, rounds
 from statemachine.evaluation.abtests import build_first_player_score_sample, decide_ab_test
 from statemachine.evaluation.meetings import MatchState, PlanScoreboard, PlanState, Results
-from statemachine.evaluation.plans import TESTS
+from statemachine.evaluation.plans import AB_TEST_FORMATS
 from statemachine.schema.plans import Plan
 from statemachine.state import State
 from statemachine.types import Format
@@ -33,7 +33,7 @@ def get_plan_results(state: State, plan: str) -> Results:
 def compute_plan_state(plan: Plan, results: Results) -> PlanState:
     """Return a plan's matches, its standings, and whether it is finished."""
     record = PlanScoreboard(plan, results)
-    if plan.spec.format in TESTS:
+    if plan.spec.format in AB_TEST_FORMATS:
         return _compute_ab_test_state(record)
     return _STATE_FUNCTIONS[plan.spec.format](record)
 

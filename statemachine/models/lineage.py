@@ -94,10 +94,9 @@ def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -
 def _iter_jobs_of_all_attempts(state: State, items: list[Work]) -> Iterator[Job]:
     """Yield the jobs that still exist of every attempt of these work items, including all members of gangs."""
     for item in items:
-        for attempt in range(1, item.grants + 1):
-            job = state.jobs.get(f"{item.work}.{attempt}")
-            if job is not None:
-                yield from gang_members.list_gang_members(state.jobs, job)
+        jobs = [state.jobs.get(f"{item.work}.{attempt}") for attempt in range(1, item.grants + 1)]
+        for job in filter(None, jobs):
+            yield from gang_members.list_gang_members(state.jobs, job)
 
 
 def _is_training_state(state: State, file: Artifact) -> bool:

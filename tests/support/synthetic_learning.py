@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.experiments.population_rules import initial_values, parse_setting_range
+from ringrift_cluster.controllers.experiments.population_rules import draw_initial_setting_values, parse_setting_range
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.branches import BranchSpec
@@ -75,7 +75,7 @@ class Learners(Fleet):
 
     def start(self, members: int, machine_ms: int, text: str = "1e-4..1e-2,log", seed: int = 1) -> None:
         """Start a population that varies the learning rate, with a total budget of `machine_ms`."""
-        rates = initial_values(parse_setting_range(RATE, text), members, Random(seed))
+        rates = draw_initial_setting_values(parse_setting_range(RATE, text), members, Random(seed))
         changes = [{RATE: msgspec.json.encode(rate).decode()} for rate in rates]
         specs = (BranchSpec(f"{NAME}-{n}", GAME, "rates", one, shares_games=True) for n, one in enumerate(changes, 1))
         self.apply_command(StartPopulation(tuple(specs), {RATE: text}, machine_ms, seed))

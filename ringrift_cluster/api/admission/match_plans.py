@@ -21,7 +21,7 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.plans import EndPlan, OneSidedSprt, RecordPlanGames, StartPlan, StartPlan2
 from statemachine.errors import Code
 from statemachine.evaluation.meetings import MatchState, Results
-from statemachine.evaluation.plans import TESTS
+from statemachine.evaluation.plans import AB_TEST_FORMATS
 from statemachine.evaluation.progress import get_plan_results, list_playable_matches
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
@@ -100,7 +100,7 @@ def find_plan(state: State, name: str, *, tests: bool) -> Plan:
 
 
 def is_ab_test(row: Plan) -> bool:
-    return row.spec.format in TESTS
+    return row.spec.format in AB_TEST_FORMATS
 
 
 def paginate_gauntlets_or_plans(
@@ -223,9 +223,9 @@ def parse_tournament_format(text: str) -> Format:
     matches = [
         candidate
         for candidate in Format
-        if candidate not in TESTS and letters and candidate.replace("-", "").startswith(letters)
+        if candidate not in AB_TEST_FORMATS and letters and candidate.replace("-", "").startswith(letters)
     ]
     if len(matches) != 1:
-        valid_formats = ", ".join(candidate for candidate in Format if candidate not in TESTS)
+        valid_formats = ", ".join(candidate for candidate in Format if candidate not in AB_TEST_FORMATS)
         raise Problem(Code.INVALID, f"unknown tournament format {text!r}; expected one of {valid_formats}")
     return matches[0]

@@ -27,7 +27,7 @@ from statemachine.types import Tally
 #: games as it has played itself.
 MIN_GAMES = 192
 #: Maximum number of calibration work items that are pending or running concurrently.
-IN_FLIGHT = 2
+MAX_ITEMS_IN_FLIGHT = 2
 
 
 class Calibration(Struct, frozen=True):
@@ -79,7 +79,7 @@ def build_calibration_evaluations(state: State, test: Gauntlet, calibration: Cal
     """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
     unfinished = [item for item in calibration.items if item.finished_at_ms == 0]
-    _, names = list_numbered_items_and_next_names(state, calibration.stem, IN_FLIGHT - len(unfinished))
+    _, names = list_numbered_items_and_next_names(state, calibration.stem, MAX_ITEMS_IN_FLIGHT - len(unfinished))
     pairing = Pairing(test.spec.config, player, player, calibration.missing_games)
     return build_next_evaluation_items(state, pairing, names, unfinished)
 

@@ -46,7 +46,7 @@ from statemachine.tallies import total_games
 #: while the last jobs finish.
 JOBS_PER_SLOT = 4
 #: Number of permanently failed evaluations that a short match tolerates while its other evaluations make progress.
-MAX_FAILED = 3
+MAX_FAILED_EVALUATIONS = 3
 #: A plan without any results is abandoned after this many matches could not be played.
 MAX_UNPLAYED = 8
 #: Maximum length, in characters, of the reason for a forfeit.
@@ -175,7 +175,7 @@ def _advance_match(
     failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
         is_progressing = meeting.games or count_unfinished_game_groups(items)
-        tolerated = concurrency.count_tolerated_failures(items, MAX_FAILED) if is_progressing else 0
+        tolerated = concurrency.count_tolerated_failures(items, MAX_FAILED_EVALUATIONS) if is_progressing else 0
         forfeit = _find_forfeiting_player(failed, a, b, results, tolerated)
         if forfeit is not None:
             player, reason = forfeit

@@ -25,16 +25,16 @@ from statemachine.types import Dimension
 #: The significance level: the maximum fraction of rounds in which equally strong branches appear to differ.
 SIGNIFICANCE_LEVEL = 0.05
 #: A mutation multiplies or divides a value on a logarithmic scale by this factor.
-FACTOR = 2.0
+LOG_STEP_FACTOR = 2.0
 #: A mutation moves a value on a linear scale by this fraction of its range. Doubling covers the same fraction of two
 #: orders of magnitude.
-STEP = 0.15
+LINEAR_STEP_FRACTION = 0.15
 #: Maximum step as a fraction of the range. In a narrow range, longer steps would reach only the bounds.
-MAX_STEP = 1 / 3
+MAX_STEP_FRACTION = 1 / 3
 #: Maximum magnitude of a bound. Larger integers cannot be represented exactly everywhere.
 MAX_MAGNITUDE = 10**15
 #: Minimum number of significant digits in a generated value.
-DIGITS = 3
+MIN_SIGNIFICANT_DIGITS = 3
 
 
 class MemberReplacement(NamedTuple):
@@ -181,9 +181,9 @@ class _RangeScale:
     def move_value_by_one_step(self, number: float, up: bool) -> str:
         """Return the value one step above or below `number`, reversing the direction if a bound is too close."""
         number = self.clamp_to_range(number)
-        step = STEP
+        step = LINEAR_STEP_FRACTION
         if self.setting.log:
-            step = min(math.log(FACTOR) / self.length, MAX_STEP)
+            step = min(math.log(LOG_STEP_FACTOR) / self.length, MAX_STEP_FRACTION)
         position = self.number_to_position(number)
         if up:
             direction = 1
@@ -203,7 +203,7 @@ class _RangeScale:
         if self.setting.integer:
             number = round(number)
         tolerance = (self.high - self.low) / 100
-        for digits in range(DIGITS, 18):
+        for digits in range(MIN_SIGNIFICANT_DIGITS, 18):
             text = f"{number:.{digits}g}"
             rounded = float(text)
             if self.low <= rounded <= self.high and abs(rounded - number) <= tolerance:

@@ -39,14 +39,14 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
 #: Number of games in a baseline check, rounded up to whole groups.
-GAMES = 40
+BASELINE_CHECK_GAMES = 40
 #: Allow one retry, because the first node may be at fault.
-ATTEMPTS = 2
+MAX_ATTEMPTS = 2
 #: Error classes that the model may have caused. Other errors are attributed to the node, and the gating match then
 #: retries the candidate elsewhere.
 MODEL_ERROR_CLASSES = frozenset({"user", "no_output"})
 MAX_REASON = 500
-REPLACED = "the node became unreachable, so the match was queued again for another node"
+REQUEUED_REASON = "the node became unreachable, so the match was queued again for another node"
 
 
 class BaselineCheckResult(NamedTuple):
@@ -86,11 +86,17 @@ def _validate_candidates(state: State, key: str, config: GameConfig) -> list[Com
     for digest in models:
         items, next_name = list_validation_items_and_next_name(state, key, digest)
         commands += [CancelWork(item.work, LOST_INPUT_REASON) for item in items if has_lost_input(state, item)]
-        commands += [CancelWork(item.work, REPLACED) for item in items[:-1] if item.status in OPEN_WORK]
+        commands += [CancelWork(item.work, REQUEUED_REASON) for item in items[:-1] if item.status in OPEN_WORK]
         if digest in next_players and is_available(state, digest):
-            pairing = Pairing(key, rated_player_name(digest, config), config.gate.baselines[0], GAMES, groups=GAMES)
+            pairing = Pairing(
+                key,
+                rated_player_name(digest, config),
+                config.gate.baselines[0],
+                BASELINE_CHECK_GAMES,
+                groups=BASELINE_CHECK_GAMES,
+            )
             new_items = build_next_evaluation_items(state, pairing, [next_name])
-            commands += [replace(item, max_attempts=ATTEMPTS) for item in new_items]
+            commands += [replace(item, max_attempts=MAX_ATTEMPTS) for item in new_items]
     return commands
 
 

@@ -108,17 +108,17 @@ async def test_a_paused_cluster_is_left_as_it_is_until_it_goes_on() -> None:
 
 async def test_a_controller_with_a_backlog_runs_again_without_waiting() -> None:
     replica = MemoryReplica()
-    left = [AddWork(f"w{n}", "selfplay") for n in range(3 * manager.BATCH + 5)]
+    left = [AddWork(f"w{n}", "selfplay") for n in range(3 * manager.MAX_BATCH_COMMANDS + 5)]
 
     def policy(state: State) -> list[Command]:
-        found = left[: manager.BATCH]
-        del left[: manager.BATCH]
+        found = left[: manager.MAX_BATCH_COMMANDS]
+        del left[: manager.MAX_BATCH_COMMANDS]
         return list(found)
 
     async with httpx.AsyncClient() as http:
         controllers = ControllerManager(cast(Any, replica), http=http, policies={"test": (policy, 600.0)})
         task = asyncio.create_task(controllers.run())
         async with asyncio.timeout(30):
-            while len(replica.machine.state.work) < 3 * manager.BATCH + 5:
+            while len(replica.machine.state.work) < 3 * manager.MAX_BATCH_COMMANDS + 5:
                 await asyncio.sleep(0.001)
         task.cancel()

@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.autoscaler.demand import pending_demands
+from ringrift_cluster.autoscaler.demand import group_pending_items_into_demands
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS
 from ringrift_cluster.scheduler.placement import place_work, plan_scheduling_pass
@@ -121,7 +121,7 @@ def test_a_gang_keeps_a_free_node_until_the_other_is_free(work_type: str) -> Non
 
 def test_a_gang_that_can_never_fit_reserves_nothing_and_rents_nothing() -> None:
     cluster = fleet(join_gang_node("a", gpus=1), join_gang_node("b", gpus=1), add_gang_work("w", nodes=3, gpus=1))
-    assert pending_demands(cluster.state) == []
+    assert group_pending_items_into_demands(cluster.state) == []
     cluster.advance_time(TIMING.yield_after_ms).apply_steps(gpu_item("s1"), gpu_item("s2"))
     assert len(place_work(cluster.state)) == 2
     assert codes(cluster, "w") == {"gang_size"}

@@ -164,7 +164,7 @@ def _scale_down_constants() -> Iterator[None]:
         patch.object(pysyncobj_adapter, "APPEND_BYTES", 8 * 1024),
         # Controller passes slow down the simulation, and a few per second are enough.
         patch.object(manager, "MIN_PAUSE_S", 0.3),
-        patch.object(manager, "BATCH", 4),
+        patch.object(manager, "MAX_BATCH_COMMANDS", 4),
         # Exercise both snapshot paths: large tables that change during the write, and small tables copied as lists.
         patch.object(state, "LARGE_TABLE_ROWS", 5),
         patch.object(state, "MAX_WRITES", 3),

@@ -384,3 +384,20 @@ def test_machine_time_counts_by_the_speed_of_the_machine_and_ratings_count_nothi
     cluster.apply_steps(add_work("e", "evaluation", SLOW), assign_work("e", "a"), start_job("e"))
     cluster.advance_time(8_000, beating=("a",))
     assert spending.compute_job_spending(state, cluster.job("e")) == Spent()
+
+
+def test_ending_a_branch_does_not_stop_the_running_jobs_of_its_parent():
+    cluster = learning()
+    cluster.apply_steps(StartBranches((spec(),)), add_work("parent"), assign_work("parent", "a"), start_job("parent"))
+    item = cluster.state.work["parent"]
+    cluster.apply_steps(EndBranch(SLOW, "cancelled", "no longer needed"))
+    assert cluster.state.work["parent"] == item
+
+
+def test_a_take_over_does_not_change_a_project_without_the_version_of_the_branch():
+    cluster = learning()
+    cluster.apply_steps(change_setting("project/othello", ProjectVersions((NEW,), selected=NEW.digest)))
+    cluster.apply_steps(change_setting("project/another", ProjectVersions((OLD,), selected=OLD.digest)))
+    other_project = cluster.state.settings["project/another"]
+    cluster.apply_steps(StartBranches((spec(version=NEW.digest),)), TakeOverBranch(SLOW, "it learns faster"))
+    assert cluster.state.settings["project/another"] == other_project

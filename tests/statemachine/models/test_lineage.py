@@ -146,3 +146,24 @@ def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_s
     cluster.apply_steps(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"))
     assert lineage.get_model_lineage(cluster.state, digest_of("m")) is None
     assert lineage.get_model_lineage(cluster.state, digest_of("brought")) is None
+
+
+def test_a_pending_item_with_the_id_of_a_deleted_training_item_is_not_its_producer():
+    cluster = fleet(level=2)
+    cluster.apply_steps(change_setting("retention", Retention(work_ms=60_000)), *learns("m"))
+    cluster.advance_time(120_000, beating=("a",))
+    cluster.apply_steps(add_work("train-m", "training"))
+    assert lineage.get_model_lineage(cluster.state, digest_of("m")) is None
+
+
+def test_a_step_with_several_outputs_adds_its_machine_time_once():
+    cluster = fleet()
+    cluster.apply_steps(*play_games("g", 10), add_work("export", "export", inputs=build_game_inputs("g")))
+    cluster.apply_steps(assign_work("export", "a"), start_job("export"))
+    cluster.advance_time(4_000, beating=("a",))
+    outputs = tuple(Output(f"{name}.npz", digest_of(name), 5, "data") for name in ("train", "validation"))
+    cluster.apply_steps(complete_job("export", counts={}, outputs=outputs))
+    inputs = (Input("train", digest_of("train")), Input("validation", digest_of("validation")))
+    cluster.apply_steps(*produce_models(add_work("t", "training", inputs=inputs), "m"))
+    lineage_record = cluster.state.derivations[digest_of("m")]
+    assert (lineage_record.window.games, lineage_record.cost.machine_ms) == (10, 4_000)

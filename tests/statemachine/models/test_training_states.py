@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.artifacts import DropHolder, RemoveArtifacts
-from statemachine.commands.branches import BranchSpec, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel, ReproduceModel, RollbackModel
 from statemachine.commands.orphans import Origin, RegisterOrphan2, ReportOrphanedStates
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.errors import Code
-from statemachine.models.training_states import find_reason_to_wait, find_training_state_to_continue
+from statemachine.models.training_states import find_reason_to_wait, find_training_state_to_continue, trains_with_state
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH
@@ -215,3 +215,15 @@ def test_training_waits_if_a_model_is_recovered_without_its_state() -> None:
 
 def test_only_a_model_can_be_registered_with_a_state() -> None:
     new_cluster().assert_refused(replace(recovered_model(1), artifact_kind="games"), Code.INVALID, "games")
+
+
+def test_a_branch_of_a_champion_without_state_does_not_continue_an_earlier_state() -> None:
+    cluster = new_cluster(*training(1), *training(2, has_state=False), promotion(2), START_BRANCH)
+    assert continued(cluster, BRANCH) is None
+
+
+def test_a_finished_branch_does_not_train_with_state() -> None:
+    cluster = new_cluster(*training(1), promotion(1), START_BRANCH)
+    assert trains_with_state(cluster.state, BRANCH)
+    cluster.apply_steps(EndBranch(BRANCH, "cancelled", "no longer needed"))
+    assert not trains_with_state(cluster.state, BRANCH)
