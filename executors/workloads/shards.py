@@ -191,11 +191,12 @@ def _read_arrays(path: Path, config: str, openspiel: str) -> dict[str, Array]:
                     f"The data file {path} contains games of {stored or 'a built-in game'}, "
                     f"not {expected or 'a built-in game'}."
                 )
-        # Shards from release 0.1.0 have no `target` array, so the game outcome is used instead.
-        return {
-            name: archive["score" if name == "target" and name not in archive else name]
-            for name in (_OPENSPIEL_DTYPES if openspiel else _DTYPES)
-        }
+        dtypes = _OPENSPIEL_DTYPES if openspiel else _DTYPES
+        stored_names = {name: name for name in dtypes}
+        if "target" in dtypes and "target" not in archive:
+            # Shards from release 0.1.0 have no `target` array, so the game outcome is used instead.
+            stored_names["target"] = "score"
+        return {name: archive[stored_name] for name, stored_name in stored_names.items()}
 
 
 def _validate_shard_arrays(

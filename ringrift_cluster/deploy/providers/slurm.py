@@ -106,14 +106,16 @@ def parse_seconds(field: str, text: str) -> int:
 
 def split_option_words(options: tuple[str, ...]) -> list[str]:
     """Return command-line arguments, splitting entries such as "--partition gpu" as a shell would."""
+    words: list[str] = []
     try:
-        return [
-            word
-            for option in options
-            for word in (shlex.split(option) if option.lstrip().startswith("-") else [option])
-        ]
+        for option in options:
+            if option.lstrip().startswith("-"):
+                words += shlex.split(option)
+            else:
+                words.append(option)
     except ValueError as error:
         raise SlurmError(f"invalid quoting in {list(options)}: {error}") from error
+    return words
 
 
 def parse_memory_gb(option: str, text: str) -> float:
