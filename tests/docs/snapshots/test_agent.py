@@ -12,7 +12,7 @@ from syrupy.assertion import SnapshotAssertion
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, read_credentials
 from executors.agent.reconcile import plan_job_actions
-from executors.agent.runner.restart_policy import RestartDenied, restart_delay_s, with_restart_count
+from executors.agent.runner.restart_policy import RestartDenied, add_restart_count_to_error, decide_restart_delay_s
 from executors.drivers.ssh.address import parse_login
 from executors.process.shim import check_shebang
 from executors.storage.disk_errors import DiskError
@@ -37,11 +37,13 @@ def test_reasons_for_actions(snapshot: SnapshotAssertion) -> None:
 
 def test_reasons_against_a_restart(snapshot: SnapshotAssertion) -> None:
     lines = [
-        f"{case}: {message_of(RestartDenied, restart_delay_s, policy, failure, test_restart_policy.NOW, 0.0)}"
+        f"{case}: {message_of(RestartDenied, decide_restart_delay_s, policy, failure, test_restart_policy.NOW, 0.0)}"
         for case, policy, failure, delay_s in test_restart_policy.TABLE
         if delay_s is None
     ]
-    assert "\n".join([*lines, with_restart_count(1, "ERROR"), with_restart_count(2, "ERROR")]) == snapshot
+    assert (
+        "\n".join([*lines, add_restart_count_to_error(1, "ERROR"), add_restart_count_to_error(2, "ERROR")]) == snapshot
+    )
 
 
 def test_disk_errors(snapshot: SnapshotAssertion, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -178,7 +178,7 @@ async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path
         job = assign_flaky_job(one, tmp_path, 2, LATER)
         await wait_until_async(lambda: is_waiting_for_restart(one))
         end(one, job)
-        reason = reason or read_agent_view(one.cluster.state, "n1").closed
+        reason = reason or read_agent_view(one.cluster.state, "n1").closed_reason
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
