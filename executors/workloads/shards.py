@@ -118,7 +118,8 @@ def write(path: Path, config: str, positions: Positions, openspiel: str = "") ->
     }
     if openspiel:
         arrays["openspiel"] = np.frombuffer(openspiel.encode(), np.uint8)
-    for name, dtype in (_OPENSPIEL_DTYPES if openspiel else _DTYPES).items():
+    dtypes = _OPENSPIEL_DTYPES if openspiel else _DTYPES
+    for name, dtype in dtypes.items():
         arrays[name] = np.ascontiguousarray(getattr(positions, name).astype(dtype, copy=False))
     archive_buffer = io.BytesIO()
     with zipfile.ZipFile(archive_buffer, "w", zipfile.ZIP_DEFLATED, compresslevel=4) as archive:

@@ -157,7 +157,7 @@ def test_failed_bucket_audit_is_reported_and_retried_soon(
             raise object_store.StoreError("injected-failure")
         return await contents(store)
 
-    monkeypatch.setattr(S3ObjectStore, "contents", fails)
+    monkeypatch.setattr(S3ObjectStore, "list_contents", fails)
 
     async def go(made: StorageSite, bucket: Callable[[], S3ObjectStore]) -> None:
         nonlocal failures

@@ -256,7 +256,7 @@ def test_noninteger_progress_is_reported_and_plain_words_are_ignored(tmp_path: P
     says = Template(argv=("p",), progress=r"played (?P<games>.+) of (?P<games_total>\S+) games")
     printed = ProgressReader(job.path, says)
     (job.path / "stdout.log").write_text(f"played {figure} of 100 games\n")
-    assert job.progress(printed) == Progress({}, {"games": 100})
+    assert job.read_new_progress(printed) == Progress({}, {"games": 100})
     words = (job.path / "stderr.log").read_text()
     assert repr(figure) in words
     assert f"played {figure} of 100 games" in words
