@@ -24,8 +24,8 @@ from statemachine.work import availability
 from statemachine.work.eligibility import (
     EXCLUSIVE_TYPES,
     find_item_obstacle,
+    find_placement_obstacle,
     find_unavailable_input_obstacle,
-    placement_obstacle,
 )
 from statemachine.work.project_versions import version_for_new_job
 
@@ -97,7 +97,7 @@ def group_pending_items_into_demands(state: State) -> list[WaitingDemand]:
 
 def can_idle_node_run_work(state: State, node: Peer, work_type: str, needs: Needs) -> bool:
     """Check whether a node could run an item if the node were idle."""
-    return placement_obstacle(node, work_type, needs, (), state.limits) is None
+    return find_placement_obstacle(node, work_type, needs, (), state.limits) is None
 
 
 class SelfplayDemand:

@@ -30,7 +30,7 @@ from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
 from statemachine.settings.cluster import MachineSize
 from statemachine.state import State
-from statemachine.work.eligibility import placement_obstacle
+from statemachine.work.eligibility import find_placement_obstacle
 
 #: Time that a new node is given to become able to accept the waiting work.
 READY_TIMEOUT_MS = 600_000
@@ -188,7 +188,9 @@ class _RentedMachineAssessor:
         peer = replace(peer, held_until_ms=0)
         for demand in demands:
             required = (demand.program.template, demand.program.version)
-            if obstacle := placement_obstacle(peer, demand.work_type, demand.needs, (), self._state.limits, required):
+            if obstacle := find_placement_obstacle(
+                peer, demand.work_type, demand.needs, (), self._state.limits, required
+            ):
                 yield demand, obstacle.detail
 
     def _select_programs_that_fit(self, demands: Sequence[WaitingDemand]) -> set[JobProgramIdentity]:

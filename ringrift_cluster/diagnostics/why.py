@@ -37,9 +37,9 @@ from statemachine.work import availability, gang_members
 from statemachine.work.eligibility import (
     Obstacle,
     find_item_obstacle,
+    find_node_obstacle,
+    find_placement_obstacle,
     find_unavailable_input_obstacle,
-    peer_obstacle,
-    placement_obstacle,
 )
 from statemachine.work.project_versions import describe_build, programs_missing_on_nodes
 
@@ -238,7 +238,9 @@ class SchedulingExplainer:
             return _build_explanation(item.status, text, [Obstacle("no_peers", text)])
 
         def obstacle_if_idle(peer: Peer) -> Obstacle | None:
-            return placement_obstacle(copy_node_as_healthy(peer), item.spec.work_type, needs, (), state.limits, lacked)
+            return find_placement_obstacle(
+                copy_node_as_healthy(peer), item.spec.work_type, needs, (), state.limits, lacked
+            )
 
         if needs.nodes > 1:
             member_obstacle = partial(self._find_gang_member_obstacle, item=item)
@@ -284,10 +286,10 @@ class SchedulingExplainer:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
         name, limits = peer.peer, self._state.limits
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
-        obstacle = placement_obstacle(peer, work_type, needs, self._live_node_jobs(name), limits, lacked)
+        obstacle = find_placement_obstacle(peer, work_type, needs, self._live_node_jobs(name), limits, lacked)
         if obstacle is None:
             obstacle = Obstacle("sharing", text)
-        if placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
+        if find_placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
             return _append_remedy(obstacle, "a job on that node must finish first")
         if obstacle.code == "gpu" and peer.gpu_drains:
             command = f"ringrift-node gpus undrain {name} {peer.gpu_drains[0].gpu}"
@@ -336,7 +338,7 @@ class SchedulingExplainer:
     def explain_node(self, peer: Peer) -> Why:
         """Explain why a node is not given more work."""
         state, name = self._state, peer.peer
-        obstacle = peer_obstacle(peer, "", Needs(cpu_slots=0), (), state.limits)
+        obstacle = find_node_obstacle(peer, "", Needs(cpu_slots=0), (), state.limits)
         if obstacle is not None:
             obstacle = _append_remedy(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
         elif not peer.facts.cpu_slots and not peer.facts.gpus:

@@ -12,7 +12,7 @@ from statemachine.alarms.current import MAX_EXPLAINED
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
-from statemachine.work.eligibility import find_item_obstacle, placement_obstacle
+from statemachine.work.eligibility import find_item_obstacle, find_placement_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: A game config is starved if its work waits for this multiple of `timing.alarm_after_ms` while other configs run.
@@ -35,7 +35,8 @@ def _find_missing_program_alarms(state: State) -> Iterator[Alarm]:
         if missing := programs_missing_on_nodes(state, name):
             needs, peers = state.needs_of_template(name), state.peers.values()
             obstacles = [
-                placement_obstacle(copy_node_as_healthy(entry), "", needs, (), state.limits, missing) for entry in peers
+                find_placement_obstacle(copy_node_as_healthy(entry), "", needs, (), state.limits, missing)
+                for entry in peers
             ]
             reason = next((entry.detail for entry in obstacles if entry is not None and entry.code == "program"), "")
             if reason and None not in obstacles:

@@ -16,7 +16,7 @@ from statemachine.commands.work import AddWork
 from statemachine.jobs import start_failures
 from statemachine.schema.peers import ANY_WORK_TYPE, Peer, StartFailures
 from statemachine.state import State
-from statemachine.work.eligibility import placement_obstacle
+from statemachine.work.eligibility import find_placement_obstacle
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 
@@ -61,7 +61,7 @@ def _are_other_nodes_sufficient(
         return [
             pool
             for pool, pool_peer in pools
-            if placement_obstacle(pool_peer, spec.work_type, needs, (), state.limits, missing_programs) is None
+            if find_placement_obstacle(pool_peer, spec.work_type, needs, (), state.limits, missing_programs) is None
         ]
 
     suspended_count = sum(bool(list_suitable_pools(schedulable[name])) for name in suspended)

@@ -21,7 +21,7 @@ from statemachine.schema.figures import Speed
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Gpu, Needs
-from statemachine.work.eligibility import free_gpus, placement_obstacle
+from statemachine.work.eligibility import find_placement_obstacle, free_gpus
 
 #: The work types whose GPU sharing is limited by measured throughput. Other types are limited by GPU memory.
 GPU_SHARING_TYPES = frozenset({"selfplay", "evaluation"})
@@ -123,7 +123,7 @@ def compute_selfplay_job_targets_by_node(state: State, needs: Needs) -> dict[str
 def count_selfplay_jobs_fitting_node(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], int]) -> int:
     """Return how many self-play jobs with these resource needs one node should run if it has no other work."""
     limits, facts = state.limits, peer.facts
-    if placement_obstacle(peer, "selfplay", needs, (), limits) is not None:
+    if find_placement_obstacle(peer, "selfplay", needs, (), limits) is not None:
         return 0
     bounds = [limits.jobs_per_peer]
     if needs.ram_bytes:

@@ -25,7 +25,7 @@ from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.eligibility import WHOLE_GPU_TYPES, placeable_gpus, placement_obstacle
+from statemachine.work.eligibility import WHOLE_GPU_TYPES, find_placement_obstacle, placeable_gpus
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of equally suitable nodes that are compared by how many of a work item's inputs they store.
@@ -286,7 +286,10 @@ def build_work_offer_function(
     def compute_offer(state: State, demand: NodeRequirements, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         needs = demand.needs
         # The work type matters only for jobs that need whole GPUs.
-        if placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.missing_programs) is not None:
+        if (
+            find_placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.missing_programs)
+            is not None
+        ):
             return None
         is_loaded = is_overloaded(peer)
         if not needs.gpus:

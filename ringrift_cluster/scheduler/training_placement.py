@@ -36,10 +36,10 @@ from statemachine.work.eligibility import (
     EXCLUSIVE_TYPES,
     WHOLE_GPU_TYPES,
     find_item_obstacle,
+    find_placement_obstacle,
     find_unavailable_input_obstacle,
     needs_whole_gpu,
     placeable_gpus,
-    placement_obstacle,
 )
 from statemachine.work.gang_members import gang_network
 from statemachine.work.project_versions import programs_missing_on_nodes
@@ -243,7 +243,7 @@ def compute_reservation_offer(
         else:
             remaining.append(job)
     if (
-        placement_obstacle(peer, demand.work_type, demand.needs, remaining, state.limits, demand.missing_programs)
+        find_placement_obstacle(peer, demand.work_type, demand.needs, remaining, state.limits, demand.missing_programs)
         is not None
     ):
         return None
@@ -299,7 +299,9 @@ def _compute_offer_after_jobs_finish(
     for uuid in gpus:
         for job in blocking_jobs[uuid]:
             awaited_jobs[job.job] = job
-    while obstacle := placement_obstacle(peer, work_type, needs, list_remaining_jobs(awaited_jobs.values()), limits):
+    while obstacle := find_placement_obstacle(
+        peer, work_type, needs, list_remaining_jobs(awaited_jobs.values()), limits
+    ):
         candidates = [job for job in displaceable if job.job not in awaited_jobs]
         resource_users = (job for job in candidates if _job_uses_resource(job, obstacle.code))
         next_job = next(resource_users, candidates[0])
@@ -358,7 +360,7 @@ def _compute_offer_with_preemption(
     candidates.sort(key=lambda job: (job.desired is Desired.RUN, -job.fence))
     while True:
         remaining_jobs = [job for job in node_jobs if job not in displaced]
-        if placement_obstacle(peer, work_type, needs, remaining_jobs, limits) is None:
+        if find_placement_obstacle(peer, work_type, needs, remaining_jobs, limits) is None:
             break
         displaced.append(candidates.pop(0))
     total_power = sum(power[uuid] for uuid in gpus)

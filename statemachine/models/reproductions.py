@@ -91,7 +91,7 @@ def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
         spec = replace(item.spec, work=names[number], work_type=WORK_TYPE, params=params, depends_on=(), unique="")
         spec = replace(spec, timeout_ms=job.timeout_ms)
         if number == 0:
-            response = work_queue.add(txn, spec, window=item.window)
+            response = work_queue.add_work_item(txn, spec, window=item.window)
         else:
             response = work_queue.add_chained_item(
                 txn, _build_later_stage_item(spec, item, names[0], names[number - 1])

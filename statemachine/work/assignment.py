@@ -21,9 +21,9 @@ from statemachine.work import project_versions
 from statemachine.work.eligibility import (
     EXCLUSIVE_TYPES,
     find_item_obstacle,
+    find_node_obstacle,
     free_gpus,
     is_worker_eligible,
-    peer_obstacle,
 )
 from statemachine.work.queue import check_transition
 from statemachine.work.window import all_item_inputs
@@ -171,7 +171,7 @@ def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
     obstacle = find_item_obstacle(item, txn.now_ms, txn.work.get, state.index.count_live_jobs)
     if obstacle is None:
         missing_programs = project_versions.programs_missing_on_nodes(state, item.spec.template, item.spec.config)
-        obstacle = peer_obstacle(peer, item.spec.work_type, needs, live_jobs, state.limits, missing_programs)
+        obstacle = find_node_obstacle(peer, item.spec.work_type, needs, live_jobs, state.limits, missing_programs)
     if obstacle is not None:
         raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.detail}")
     gpu_count = needs.gpus

@@ -67,7 +67,7 @@ def find_unavailable_input_obstacle(work: Work, unserved: Callable[[str], bool])
     return None
 
 
-def peer_obstacle(
+def find_node_obstacle(
     peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits, lacked: Collection[str] = ()
 ) -> Obstacle | None:
     """Return the reason that a node cannot run a job with these requirements in addition to its `held` jobs, if any.
@@ -119,20 +119,20 @@ def peer_obstacle(
     return None
 
 
-def placement_obstacle(
+def find_placement_obstacle(
     peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits, lacked: Collection[str] = ()
 ) -> Obstacle | None:
     """Return the reason that the scheduler will not place a job with these requirements on a node, if any.
 
-    This adds two rules to `peer_obstacle`, neither of which the state machine enforces. A tournament host gets other
-    work only if the item selects it by name or by label. A multi-GPU job cannot use MIG instances.
+    This adds two rules to `find_node_obstacle`, neither of which the state machine enforces. A tournament host gets
+    other work only if the item selects it by name or by label. A multi-GPU job cannot use MIG instances.
     """
     is_tournament_host = peer.role == SSH and TOURNAMENT in peer.facts.labels
     if is_tournament_host and peer.peer not in needs.peers and not {SSH, TOURNAMENT}.intersection(needs.labels):
         text = f"{peer.peer} is reserved for tournaments by its label; list it in `peers` to run other work on it"
         return Obstacle("tournament_host", text)
     jobs = list(held)
-    obstacle = peer_obstacle(peer, work_type, needs, jobs, limits, lacked)
+    obstacle = find_node_obstacle(peer, work_type, needs, jobs, limits, lacked)
     if obstacle is None and needs.gpus > 1:
         whole_gpus = len(placeable_gpus(peer, work_type, needs, jobs, limits))
         if whole_gpus < needs.gpus:

@@ -33,7 +33,7 @@ from statemachine.state import State
 from statemachine.types import Beat as Heartbeat
 from statemachine.types import Gpu, Input, MatchResult, Output, PeerFacts, Tally
 from statemachine.work import project_versions
-from statemachine.work.eligibility import find_item_obstacle, peer_obstacle
+from statemachine.work.eligibility import find_item_obstacle, find_node_obstacle
 from tests.support.messages import mentions
 from tests.support.snapshots import restore_from_snapshot
 
@@ -130,7 +130,9 @@ class StateMachineCluster:
         detail = self.assert_refused(command, Code.INELIGIBLE, *values)
         state = self.state
         work = state.work[command.work]
-        obstacle = find_item_obstacle(work, state.now_ms, state.work.get, state.index.count_live_jobs) or peer_obstacle(
+        obstacle = find_item_obstacle(
+            work, state.now_ms, state.work.get, state.index.count_live_jobs
+        ) or find_node_obstacle(
             state.peers[command.peer],
             work.spec.work_type,
             state.resource_needs(work.spec),

@@ -14,7 +14,7 @@ from statemachine.commands.peers import DrainPeer, JoinPeer, RecordHeartbeats, V
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.schema.peers import Peer
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
-from statemachine.work.eligibility import placement_obstacle
+from statemachine.work.eligibility import find_placement_obstacle
 from tests.support.fleet import Fleet
 
 GIB = 1 << 30
@@ -268,9 +268,9 @@ def test_unsatisfiable_requirements_are_checked_once_per_pass(fleet: Fleet, monk
     def counted(*arguments: object) -> object:
         nonlocal asked
         asked += 1
-        return placement_obstacle(*arguments)  # type: ignore[arg-type]
+        return find_placement_obstacle(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(node_selection, "placement_obstacle", counted)
+    monkeypatch.setattr(node_selection, "find_placement_obstacle", counted)
     assert placements(fleet) == []
     assert asked <= 2, "600 waiting items must not cost 600 looks at every peer on the consensus thread"
 
@@ -291,9 +291,9 @@ def test_a_pass_looks_only_at_nodes_that_have_changed_since_the_last_one(
 
     def counted(peer: Peer, *arguments: object) -> object:
         asked.append(peer.peer)
-        return placement_obstacle(peer, *arguments)  # type: ignore[arg-type]
+        return find_placement_obstacle(peer, *arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(node_selection, "placement_obstacle", counted)
+    monkeypatch.setattr(node_selection, "find_placement_obstacle", counted)
     fleet.send_heartbeats()
     assert placements(fleet) == []
     assert asked == []

@@ -71,6 +71,15 @@ def test_a_job_is_not_measured_if_another_job_joined_its_gpu():
     assert not cluster.state.speeds
 
 
+def test_no_speed_is_recorded_at_level_1():
+    stage = Stage(template="run")
+    config = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage))
+    cluster = given(change_setting(f"config/{CONFIG}", config), join_node("a", slots=8, gpus=2))
+    played(cluster, "first", games=10, minutes=1)
+    assert cluster.state.totals[CONFIG].games == 10
+    assert not cluster.state.speeds
+
+
 def test_the_first_job_is_short_and_the_next_ones_play_for_ten_minutes():
     cluster = learning()
     assert played(cluster, "first", games=10, minutes=1) == 10

@@ -13,7 +13,7 @@ from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Limits
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, GpuDrain, Needs
-from statemachine.work.eligibility import placeable_gpus, placement_obstacle
+from statemachine.work.eligibility import find_placement_obstacle, placeable_gpus
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     add_claimable_work,
@@ -283,7 +283,7 @@ def test_a_job_for_two_gpus_is_placed_on_two_whole_ones_and_on_no_parts_of_one()
     ):
         peer = cluster.state.peers["a"]
         peer = replace(peer, facts=replace(peer.facts, gpus=gpus))
-        found = placement_obstacle(peer, "selfplay", Needs(gpus=needed), (), Limits())
+        found = find_placement_obstacle(peer, "selfplay", Needs(gpus=needed), (), Limits())
         assert (found.code if found else "") == why, gpus
         assert found is None or mentions(found.detail, 1, 2)
         assert len(placeable_gpus(peer, "selfplay", Needs(gpus=1), (), Limits())) == len(gpus)
@@ -292,5 +292,5 @@ def test_a_job_for_two_gpus_is_placed_on_two_whole_ones_and_on_no_parts_of_one()
 def test_a_host_for_tournaments_is_left_to_them_unless_an_item_asks_for_it():
     host = given(replace(join_node("h1", labels=("ssh", "tournament")), role="ssh")).state.peers["h1"]
     asked = (Needs(), Needs(peers=("h1",)), Needs(labels=("ssh",)), Needs(labels=("tournament",)))
-    found = [placement_obstacle(host, "selfplay", needs, (), Limits()) for needs in asked]
+    found = [find_placement_obstacle(host, "selfplay", needs, (), Limits()) for needs in asked]
     assert [one.code if one else "" for one in found] == ["tournament_host", "", "", ""]
