@@ -85,6 +85,12 @@ def find_duplicate_name(targets: Sequence[NamedMachine]) -> str:
     return next((name for name in names if names.count(name) > 1), "")
 
 
+def reject_duplicate_names(targets: Sequence[NamedMachine]) -> None:
+    """Raise InvalidFleetInputError if several machines have the same name."""
+    if duplicate := find_duplicate_name(targets):
+        raise InvalidFleetInputError(f"duplicate machine name {duplicate}; name each machine once.")
+
+
 def resolve_machine_arguments(arguments: Sequence[str], fleet: Fleet) -> list[NamedMachine]:
     """Resolve machine arguments. Raises InvalidFleetInputError if one is invalid or repeated.
 
@@ -94,8 +100,7 @@ def resolve_machine_arguments(arguments: Sequence[str], fleet: Fleet) -> list[Na
         targets = [resolve_machine(text, fleet) for text in arguments]
     except ValueError as error:
         raise InvalidFleetInputError.from_error(error) from error
-    if duplicate := find_duplicate_name(targets):
-        raise InvalidFleetInputError(f"duplicate machine name {duplicate}; name each machine once.")
+    reject_duplicate_names(targets)
     for position, target in enumerate(targets):
         if is_name_of_other_machine(target, fleet):
             machine = structs.replace(target.machine, host_key="", other_address="")

@@ -13,7 +13,7 @@ from ringrift_cluster.client.defaults import DEFAULT_API, find_saved_cluster
 from ringrift_cluster.config.members import SettingsError, is_loopback, parse_member
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.fleet.install import InstallSpec
-from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine
+from ringrift_cluster.fleet.machines import NamedMachine, reject_duplicate_names, resolve_machine
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
@@ -44,6 +44,7 @@ def run_install_command(
         voters = voters or fetch_voter_entries(client)
         try:
             targets = [resolve_machine(text, fleet) for text in hosts]
+            reject_duplicate_names(targets)
             overrides = parse_node_settings(settings, validate=not to)
             specs = {}
             for target in targets:

@@ -1,4 +1,4 @@
-"""Tests that `fleet create`, `fleet install` and `fleet update` honor `--forget-host-key`."""
+"""Tests of the machines that fleet commands log in to, in particular with `--forget-host-key`."""
 
 from __future__ import annotations
 
@@ -104,6 +104,13 @@ def test_install_trusts_and_records_the_new_key_of_only_the_named_machine(fleet:
     assert fleet.logins == {"gpu-1"}
     assert fleet.read_recorded_keys() == {"a": OLD_KEY, "gpu-1": NEW_KEY, "gpu-2": OLD_KEY}
     fleet.run_command("install", "gpu-1")
+
+
+@pytest.mark.parametrize("command", ["install", "start", "stop"])
+@pytest.mark.parametrize("repetition", ["gpu-1", "gpu-1=me@127.0.0.1"])
+def test_a_repeated_machine_is_refused_before_any_login(fleet: ReinstalledFleet, command: str, repetition: str) -> None:
+    fleet.run_command(command, "gpu-1", repetition, "--accept-new", "--forget-host-key", "gpu-1", code=2)
+    assert not fleet.logins
 
 
 def test_update_ignores_the_old_key_of_only_the_named_machine(fleet: ReinstalledFleet) -> None:
