@@ -23,8 +23,8 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from tests.statemachine.invariants import check_indexes, check_rows
 from tests.support import histories, pipelines
-from tests.support.histories import digests, generate_history, load_log, replay_log
-from tests.support.shapes import read_recorded_shapes, shapes
+from tests.support.histories import compute_digests, generate_history, load_log, replay_log
+from tests.support.shapes import build_shapes, read_recorded_shapes
 
 ROOT = Path(__file__).parents[2]
 GOLDEN = sorted((ROOT / "tests" / "compat" / "golden").glob("feature-level-*"))
@@ -74,7 +74,7 @@ def checked_run(log: histories.Log) -> Run:
             pipelines.check_pipelines(state)
             reached |= pipelines.reached_goals(state)
     assert machine.internal_errors == 0, machine.last_internal_error
-    return Run(log, digests(machine), reached)
+    return Run(log, compute_digests(machine), reached)
 
 
 def unreached(runs: list[Run]) -> frozenset[str]:
@@ -120,14 +120,14 @@ def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapsho
     ],
 )
 def test_the_place_of_the_snapshot_does_not_matter(runs, at):
-    assert digests(replay_log(runs[0].log, detour_at=at)) == runs[0].digests
+    assert compute_digests(replay_log(runs[0].log, detour_at=at)) == runs[0].digests
 
 
 @pytest.mark.parametrize("folder", GOLDEN, ids=lambda p: p.name)
 def test_a_log_that_was_written_once_replays_to_the_same_state_for_ever(folder: Path):
     """When this fails, the transitions of a released feature level have changed, and replicas would diverge."""
     expected = json.loads((folder / "digests.json").read_text())
-    assert digests(replay_log(load_log(folder / "log.msgpack"))) == expected
+    assert compute_digests(replay_log(load_log(folder / "log.msgpack"))) == expected
 
 
 def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
@@ -148,5 +148,5 @@ def test_a_golden_log_is_written_at_its_level_and_replays(level, tmp_path):
     histories.write_golden(level, tmp_path / "log")
     replayed = replay_log(load_log(tmp_path / "log" / "log.msgpack"))
     assert replayed.state.cluster.feature_level == level
-    assert digests(replayed) == json.loads((tmp_path / "log" / "digests.json").read_text())
-    assert read_recorded_shapes(tmp_path / "log") == shapes(level)
+    assert compute_digests(replayed) == json.loads((tmp_path / "log" / "digests.json").read_text())
+    assert read_recorded_shapes(tmp_path / "log") == build_shapes(level)

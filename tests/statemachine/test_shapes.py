@@ -19,7 +19,7 @@ from statemachine.schema.figures import Totals
 from statemachine.settings import codec as settings_codec
 from statemachine.versioned_structs import SinceLevel, struct_type_at_level
 from tests.support.histories import generate_history
-from tests.support.shapes import GOLDEN, Shapes, describe_differences, read_recorded_shapes, shapes
+from tests.support.shapes import GOLDEN, Shapes, build_shapes, describe_differences, read_recorded_shapes
 
 HOW = "docs/internals/architecture.md#adding-a-field-to-a-row-a-command-or-a-setting"
 
@@ -35,7 +35,7 @@ def complaint(before: Shapes, now: Shapes) -> str:
 @pytest.mark.many_cases
 @pytest.mark.parametrize("folder", sorted(GOLDEN.glob("feature-level-*")), ids=lambda path: path.name)
 def test_a_field_of_a_released_command_row_or_setting_is_neither_new_nor_gone_nor_changed(folder: Path):
-    problem = complaint(read_recorded_shapes(folder), shapes(int(folder.name.removeprefix("feature-level-"))))
+    problem = complaint(read_recorded_shapes(folder), build_shapes(int(folder.name.removeprefix("feature-level-"))))
     assert not problem, problem
 
 
@@ -118,22 +118,22 @@ def holding(needs: type[Struct]) -> type[Struct]:
     ids=["command", "setting", "row", "value in a row", "value in a command"],
 )
 def test_a_field_that_does_not_say_its_level_is_named_with_the_page_that_says_how(change, named):
-    before = shapes(2)
+    before = build_shapes(2)
     with change:
-        said = complaint(before, shapes(2))
+        said = complaint(before, build_shapes(2))
     assert named in said
     assert HOW in said
 
 
 @pytest.mark.many_cases
 def test_a_field_that_says_its_level_changes_no_earlier_one():
-    before, newest = shapes(SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL + 1
+    before, newest = build_shapes(SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL + 1
     with (
         mock.patch.dict(settings_codec.GROUPS, retention=LaterSetting),
         mock.patch.dict(schema.TABLES, totals=LaterRow),
     ):
-        assert shapes(SUPPORTED_FEATURE_LEVEL) == before
-        assert [*describe_differences(before, shapes(newest))] == [
+        assert build_shapes(SUPPORTED_FEATURE_LEVEL) == before
+        assert [*describe_differences(before, build_shapes(newest))] == [
             "rows totals colour is new",
             "settings retention colour is new",
         ]

@@ -591,7 +591,7 @@ _LEVEL_4_MAKERS = (
 )
 
 
-def digests(machine: StateMachine) -> dict[str, str | int]:
+def compute_digests(machine: StateMachine) -> dict[str, str | int]:
     """Return the values that matching replicas share. Tables added after level 1 are omitted while empty."""
     tables = {name: rows for name, rows in machine.state.tables.items() if rows or name not in TABLE_LEVELS}
     dumped = json.dumps(
@@ -628,7 +628,7 @@ def load_log(path: Path) -> Log:
 def main(arguments: list[str]) -> None:
     verb, what, *more = arguments
     if verb == "replay":
-        print(json.dumps([digests(replay_log(load_log(Path(file)), int(what))) for file in more]))
+        print(json.dumps([compute_digests(replay_log(load_log(Path(file)), int(what))) for file in more]))
     elif verb == "golden":
         write_golden(int(what), GOLDEN / f"feature-level-{what}")
 
@@ -638,7 +638,7 @@ def write_golden(level: int, folder: Path) -> None:
     folder.mkdir(parents=True)
     log = generate_history(seed=1, entries=400, level=level)
     (folder / "log.msgpack").write_bytes(msgspec.msgpack.encode(log))
-    (folder / "digests.json").write_text(json.dumps(digests(replay_log(log)), indent=2) + "\n")
+    (folder / "digests.json").write_text(json.dumps(compute_digests(replay_log(log)), indent=2) + "\n")
     write_shapes(level, folder)
 
 

@@ -22,7 +22,7 @@ NOT_SAID = frozenset({"title", "description", "$ref", "$defs", "anyOf", "propert
 Shapes = dict[str, dict[str, dict[str, str]]]
 
 
-def shapes(level: int) -> Shapes:
+def build_shapes(level: int) -> Shapes:
     """Return all schemas of a feature level."""
     effects = {commands.command_wire_name(kind): kind for kind in get_args(commands.Effect)}
     levels = {name: kind.required_level for name, kind in effects.items()}
@@ -33,7 +33,7 @@ def shapes(level: int) -> Shapes:
     }
     return {
         what: {
-            name: fields(struct_type_at_level(kind, level))
+            name: list_nested_fields(struct_type_at_level(kind, level))
             for name, kind in kinds.items()
             if came.get(name, 1) <= level
         }
@@ -41,7 +41,7 @@ def shapes(level: int) -> Shapes:
     }
 
 
-def fields(kind: type[Struct]) -> dict[str, str]:
+def list_nested_fields(kind: type[Struct]) -> dict[str, str]:
     """Return all nested fields of a Struct, ignoring the names of nested Structs."""
     document = msgspec.json.schema(kind)
 
@@ -81,7 +81,7 @@ def describe_differences(before: Any, now: Any, where: str = "") -> Iterator[str
 
 
 def write_shapes(level: int, folder: Path) -> None:
-    for what, known in shapes(level).items():
+    for what, known in build_shapes(level).items():
         (folder / f"{what}.json").write_text(json.dumps(known, indent=1, sort_keys=True) + "\n")
 
 

@@ -345,8 +345,5 @@ def define_project(selected: ProjectVersion, *others: ProjectVersion) -> ChangeS
     return change_setting("project/othello", ProjectVersions((selected, *others), selected=selected.digest))
 
 
-node, setting = join_node, change_setting
-
-
 def participant(name: str) -> str:
     return f"{digest_of(name)}@policy-only"

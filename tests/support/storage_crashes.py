@@ -87,7 +87,7 @@ class Scene:
         row = self.site.cluster.state.artifacts.get(DIGEST)
         return row.holders if row is not None else ()
 
-    def give(self, *nodes: StorageNode) -> None:
+    def store_file_on(self, *nodes: StorageNode) -> None:
         """Store the file on the given nodes and register them as holders."""
         for node in nodes:
             node.blobs.add(DATA)
@@ -97,7 +97,7 @@ class Scene:
 Step = tuple[Callable[[Scene], None], Callable[[Scene], Awaitable[None]]]
 
 
-def nothing(scene: Scene) -> None:
+def prepare_nothing(scene: Scene) -> None:
     pass
 
 
@@ -106,7 +106,7 @@ async def upload(scene: Scene) -> None:
     assert answer.status_code == 201, answer.text
 
 
-async def pieces(scene: Scene) -> None:
+async def upload_in_pieces(scene: Scene) -> None:
     url = f"http://site/a/artifacts/{DIGEST}"
     at = (await scene.site.http.get(f"{url}/upload")).json()
     while not at["stored"]:
@@ -156,14 +156,14 @@ async def evict(scene: Scene) -> None:
         await wait_until_async(lambda: "b" not in scene.holders and scene.b.blobs.path(DIGEST) is None)
 
 
-def spoiled(scene: Scene) -> None:
-    scene.give(scene.a, scene.b)
+def prepare_corrupt_copy(scene: Scene) -> None:
+    scene.store_file_on(scene.a, scene.b)
     path = scene.b.blobs.path_for_digest(DIGEST)
     path.chmod(0o644)
     path.write_bytes(OTHER)
 
 
-def bytes_of(path: Path) -> bytes:
+def read_bytes_if_present(path: Path) -> bytes:
     """Return the contents of a file, or empty bytes if it does not exist."""
     try:
         return path.read_bytes()
@@ -175,14 +175,14 @@ async def scrub(scene: Scene) -> None:
     scene.set_artifact_rules('{"copies": {"default": 0}, "manifest_age_ms": 10, "collect_ms": 3600000, "scrub_ms": 20}')
     place = scene.b.blobs.path_for_digest(DIGEST)
     async with run_storage_maintenance(scene.b):
-        await wait_until_async(lambda: bytes_of(place) in (DATA, b""))
+        await wait_until_async(lambda: read_bytes_if_present(place) in (DATA, b""))
         # A process that starts after the corrupt copy was removed finds it missing and fetches it on demand.
         await scene.b.fetch(DIGEST)
         await wait_until_async(lambda: "b" in scene.holders)
 
 
-def forgotten(scene: Scene) -> None:
-    scene.give(scene.a)
+def prepare_forgotten_file(scene: Scene) -> None:
+    scene.store_file_on(scene.a)
     scene.site.cluster.apply_commands(ForgetArtifact(DIGEST))
 
 
@@ -191,9 +191,9 @@ async def sweep(scene: Scene) -> None:
         await wait_until_async(lambda: scene.a.blobs.path(DIGEST) is None)
 
 
-def astray(scene: Scene) -> None:
+def prepare_wrong_holders(scene: Scene) -> None:
     """Register `b` as a holder without the file, and store the file on `s` without registering it."""
-    scene.give(scene.a)
+    scene.store_file_on(scene.a)
     scene.site.cluster.apply_commands(AddHolder(DIGEST, "b"))
     scene.s.blobs.add(DATA)
 
@@ -205,16 +205,16 @@ async def compare(scene: Scene) -> None:
 
 #: Step name -> (setup, step).
 STEPS: dict[str, Step] = {
-    "upload": (nothing, upload),
-    "pieces": (nothing, pieces),
-    "adopt": (nothing, adopt),
-    "fetch": (lambda scene: scene.give(scene.a), fetch),
-    "copy": (lambda scene: scene.give(scene.a), copy),
-    "send": (lambda scene: scene.give(scene.a), send),
-    "evict": (lambda scene: scene.give(scene.a, scene.b), evict),
-    "scrub": (spoiled, scrub),
-    "sweep": (forgotten, sweep),
-    "compare": (astray, compare),
+    "upload": (prepare_nothing, upload),
+    "pieces": (prepare_nothing, upload_in_pieces),
+    "adopt": (prepare_nothing, adopt),
+    "fetch": (lambda scene: scene.store_file_on(scene.a), fetch),
+    "copy": (lambda scene: scene.store_file_on(scene.a), copy),
+    "send": (lambda scene: scene.store_file_on(scene.a), send),
+    "evict": (lambda scene: scene.store_file_on(scene.a, scene.b), evict),
+    "scrub": (prepare_corrupt_copy, scrub),
+    "sweep": (prepare_forgotten_file, sweep),
+    "compare": (prepare_wrong_holders, compare),
 }
 
 
@@ -268,7 +268,7 @@ def die_at(number: int, name: str, root: Path) -> None:
     run_storage_step(name, root, arm, reach)
 
 
-def killed_in(name: str, root: Path, stride: int) -> list[int]:
+def kill_at_each_point(name: str, root: Path, stride: int) -> list[int]:
     """Perform a step in processes that are killed `stride` points later each time, and return those points."""
     # Otherwise every child repeats the lazy imports and copies the pages that the garbage collector visits.
     run_storage_step(name, root / "warm-up")
@@ -293,4 +293,4 @@ def hash_stored_files(blobs: BlobStore) -> dict[str, str]:
 
 if __name__ == "__main__":
     strides = dict(argument.split("=") for argument in sys.argv[2:])
-    print(json.dumps({name: killed_in(name, Path(sys.argv[1], name), int(strides[name])) for name in strides}))
+    print(json.dumps({name: kill_at_each_point(name, Path(sys.argv[1], name), int(strides[name])) for name in strides}))

@@ -22,8 +22,8 @@ from statemachine.replica import NEVER_MS
 from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
     CHAMPION,
     CONFIG,
+    auth_client,
     client,
-    door,
     guarded,
     newest,
     orders,
@@ -128,11 +128,11 @@ async def test_feature_level_refusals(client: httpx.AsyncClient, snapshot: Snaps
     assert await transcript(client, requests) == snapshot
 
 
-async def test_token_refusals(door: httpx.AsyncClient, snapshot: SnapshotAssertion) -> None:
+async def test_token_refusals(auth_client: httpx.AsyncClient, snapshot: SnapshotAssertion) -> None:
     status = [("GET /status", None)]
-    texts = [await transcript(door, status)]
-    texts += [await transcript(door, status, **bearer(token)) for token in ("unknown", "revoked", "join")]
-    texts.append(await transcript(door, [("POST /work/claim", {"node_id": "gpu-2"})], **bearer("node")))
+    texts = [await transcript(auth_client, status)]
+    texts += [await transcript(auth_client, status, **bearer(token)) for token in ("unknown", "revoked", "join")]
+    texts.append(await transcript(auth_client, [("POST /work/claim", {"node_id": "gpu-2"})], **bearer("node")))
     assert "\n\n".join(texts) == snapshot
 
 

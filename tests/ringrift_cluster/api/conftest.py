@@ -179,7 +179,7 @@ def guarded(services: Services, replica: MemoryReplica) -> Services:
 
 
 @pytest.fixture
-async def door(guarded: Services) -> AsyncIterator[httpx.AsyncClient]:
+async def auth_client(guarded: Services) -> AsyncIterator[httpx.AsyncClient]:
     transport = httpx.ASGITransport(app=create_app(guarded))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as made:
         yield made

@@ -20,6 +20,6 @@ def bearer(name: str) -> dict[str, str]:
     return {"authorization": f"Bearer {name}-secret"}
 
 
-async def propose_with_token(door: httpx.AsyncClient, token: str, *commands: Command) -> httpx.Response:
+async def propose_with_token(auth_client: httpx.AsyncClient, token: str, *commands: Command) -> httpx.Response:
     body = msgspec.msgpack.encode([encode_command(command) for command in commands])
-    return await door.post("/propose", content=body, headers=bearer(token))
+    return await auth_client.post("/propose", content=body, headers=bearer(token))

@@ -24,7 +24,7 @@ from tests.support.memory_replica import MemoryReplica
 
 
 async def test_an_act_is_recorded_under_the_name_of_the_token_that_asks(
-    door: httpx.AsyncClient, guarded: Services
+    auth_client: httpx.AsyncClient, guarded: Services
 ) -> None:
     caller = Caller("admin", Scope.ADMIN)
     guarded.authorizer.authorize_command(caller, RecordAuditEvent("admin", "backup", "all"))
@@ -42,17 +42,19 @@ def acts(replica: MemoryReplica) -> list[tuple[str, dict[str, str]]]:
 
 
 async def test_every_act_of_an_operator_leaves_an_event_with_the_name_of_the_token(
-    door: httpx.AsyncClient, replica: MemoryReplica
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     admin = bearer("admin")
-    await door.post("/admin/drain", json={"node_id": "gpu-1"}, headers=admin)
-    await door.post("/admin/pause", json={"paused": True, "reason": "x"}, headers={"authorization": f"Bearer {ROOT}"})
-    await door.post("/admin/election/start", json={"target": "b"}, headers=admin)
-    await door.post("/admin/shutdown", headers=admin)
-    await propose_with_token(door, "admin", PauseCluster(False))
-    await propose_with_token(door, "admin", SignedCommand("admin", PauseCluster(False)))
-    await door.post("/work/add", json={"work_type": "export"}, headers=admin)
-    await door.post("/admin/drain", json={"node_id": "unknown"}, headers=admin)
+    await auth_client.post("/admin/drain", json={"node_id": "gpu-1"}, headers=admin)
+    await auth_client.post(
+        "/admin/pause", json={"paused": True, "reason": "x"}, headers={"authorization": f"Bearer {ROOT}"}
+    )
+    await auth_client.post("/admin/election/start", json={"target": "b"}, headers=admin)
+    await auth_client.post("/admin/shutdown", headers=admin)
+    await propose_with_token(auth_client, "admin", PauseCluster(False))
+    await propose_with_token(auth_client, "admin", SignedCommand("admin", PauseCluster(False)))
+    await auth_client.post("/work/add", json={"work_type": "export"}, headers=admin)
+    await auth_client.post("/admin/drain", json={"node_id": "unknown"}, headers=admin)
     assert acts(replica) == [
         ("admin", {"act": "peer.drain", "target": "gpu-1"}),
         ("root", {"act": "cluster.pause", "target": "True"}),
@@ -61,7 +63,7 @@ async def test_every_act_of_an_operator_leaves_an_event_with_the_name_of_the_tok
         ("admin", {"act": "cluster.pause", "target": "False"}),
         ("admin", {"act": "cluster.pause", "target": "False"}),
     ]
-    events = await door.get("/events?kinds=OperatorActed&key=root", headers=bearer("read"))
+    events = await auth_client.get("/events?kinds=OperatorActed&key=root", headers=bearer("read"))
     assert [msgspec.json.decode(line)["key"] for line in events.text.splitlines()] == ["root"]
 
 
@@ -71,12 +73,12 @@ async def test_every_act_of_an_operator_leaves_an_event_with_the_name_of_the_tok
     ids=str,
 )
 async def test_no_endpoint_for_operators_does_anything_without_an_event(
-    endpoint: Endpoint, door: httpx.AsyncClient, replica: MemoryReplica
+    endpoint: Endpoint, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     replica.commit_commands(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     path = endpoint.template.format(**KNOWN)
     body = msgspec.json.encode(endpoint.example)
-    answer = await door.request(endpoint.method, path, content=body, headers=bearer("admin"))
+    answer = await auth_client.request(endpoint.method, path, content=body, headers=bearer("admin"))
     # The removal of a voter is recorded before it is attempted, because leadership may be transferred.
     done = answer.status_code < 300 or endpoint.path == "/admin/voters/remove"
     assert done == (len(acts(replica)) == 1), answer.text
@@ -85,8 +87,8 @@ async def test_no_endpoint_for_operators_does_anything_without_an_event(
 async def test_a_trial_leaves_an_event_of_who_ran_it(guarded: Services, replica: MemoryReplica, tmp_path: Path) -> None:
     guarded.files.trials = tmp_path / "trials"
     transport = httpx.ASGITransport(app=create_app(guarded))
-    async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
-        answer = await door.post(
+    async with httpx.AsyncClient(transport=transport, base_url="http://node") as auth_client:
+        answer = await auth_client.post(
             "/workload/try", json={"template": {"argv": ["true"]}}, headers=bearer("admin"), timeout=30.0
         )
     assert answer.status_code == 200, answer.text
@@ -94,9 +96,9 @@ async def test_a_trial_leaves_an_event_of_who_ran_it(guarded: Services, replica:
 
 
 async def test_a_cluster_without_a_leader_does_not_keep_an_operator_from_stopping_a_node(
-    door: httpx.AsyncClient, replica: MemoryReplica, orders: list[object], caplog: pytest.LogCaptureFixture
+    auth_client: httpx.AsyncClient, replica: MemoryReplica, orders: list[object], caplog: pytest.LogCaptureFixture
 ) -> None:
     replica.proposal_error = NoLeader("nobody leads")
-    assert (await door.post("/admin/shutdown", headers=bearer("admin"))).status_code == 202
+    assert (await auth_client.post("/admin/shutdown", headers=bearer("admin"))).status_code == 202
     assert len(orders) == 1
     assert "event=act_not_recorded by=admin" in caplog.text

@@ -45,14 +45,14 @@ OVER = {"Bearer revoked-secret", "Bearer expired-secret"}
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS, ids=str)
 async def test_every_endpoint_accepts_exactly_the_authorized_tokens(
-    endpoint: Endpoint, door: httpx.AsyncClient, guarded: Services
+    endpoint: Endpoint, auth_client: httpx.AsyncClient, guarded: Services
 ) -> None:
     path = endpoint.template.format(**KNOWN)
     body = msgspec.json.encode(endpoint.example) if endpoint.bodies else b""
     refused = guarded.authorizer.refused
     for credential, good_for in GOOD_FOR.items():
         wrong_scopes = refused["scope"]
-        answer = await door.request(endpoint.method, path, content=body, headers={"authorization": credential})
+        answer = await auth_client.request(endpoint.method, path, content=body, headers={"authorization": credential})
         said = answer.json() if answer.status_code in (401, 403) else {}
         if endpoint.scope is None or endpoint.scope in good_for:
             # A token with the node scope can still act only on behalf of its own node.
@@ -69,12 +69,14 @@ async def test_every_endpoint_accepts_exactly_the_authorized_tokens(
         assert ROOT not in answer.text
 
 
-async def test_a_nodes_proof_opens_the_one_path_it_is_for(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_a_nodes_proof_opens_the_one_path_it_is_for(
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
     secret = hash_secret("the secret of node gpu-1")
     replica.commit_commands(CreateToken("node:gpu-1", Scope.NODE, secret, "gpu-1"))
 
     async def ask(path: str, given: str, method: str = "GET") -> tuple[int, str]:
-        answer = await door.request(method, path, headers={"authorization": given})
+        answer = await auth_client.request(method, path, headers={"authorization": given})
         return answer.status_code, answer.json().get("code", "") if answer.status_code == 401 else ""
 
     file = f"/artifacts/{'ab' * 32}"
@@ -130,10 +132,10 @@ async def test_a_token_that_a_node_does_not_know_before_it_has_caught_up_may_be_
     replica.override_status(ready=False)
     async with httpx.AsyncClient(
         transport=httpx.ASGITransport(app=create_app(guarded)), base_url="http://node"
-    ) as door:
+    ) as auth_client:
 
         async def said(**headers: str) -> tuple[int, str]:
-            answer = await door.get("/status", headers=headers)
+            answer = await auth_client.get("/status", headers=headers)
             return answer.status_code, answer.json().get("code", "")
 
         assert await said(**bearer("reader")) == (200, "")
@@ -151,9 +153,9 @@ async def test_a_stream_ends_when_its_token_does(
     before = replica.machine.state.cluster.event_seq
     async with httpx.AsyncClient(
         transport=httpx.ASGITransport(app=create_app(guarded)), base_url="http://node"
-    ) as door:
+    ) as auth_client:
         following = asyncio.create_task(
-            door.get("/events", params={"since": before, "follow": True, "wait": 600}, headers=bearer("reader"))
+            auth_client.get("/events", params={"since": before, "follow": True, "wait": 600}, headers=bearer("reader"))
         )
         replica.commit_commands(AddWork(work="seen", work_type="export"))
         async with asyncio.timeout(10):
@@ -173,11 +175,11 @@ async def test_without_a_configured_token_everything_is_open(client: httpx.Async
         assert (await client.post("/admin/pause", json={"paused": False}, headers=headers)).status_code == 200
 
 
-async def test_only_the_probes_are_open_where_tokens_are_asked_for(door: httpx.AsyncClient) -> None:
+async def test_only_the_probes_are_open_where_tokens_are_asked_for(auth_client: httpx.AsyncClient) -> None:
     assert {e.path for e in ENDPOINTS if e.scope is None} == {"/health", "/ready"}
-    assert (await door.get("/openapi.json")).status_code == 401
-    assert (await door.get("/openapi.json", headers=bearer("read"))).status_code == 200
-    assert (await door.get("/no/such/path")).status_code == 404
+    assert (await auth_client.get("/openapi.json")).status_code == 401
+    assert (await auth_client.get("/openapi.json", headers=bearer("read"))).status_code == 200
+    assert (await auth_client.get("/no/such/path")).status_code == 404
 
 
 async def test_the_document_says_which_scope_an_operation_needs(client: httpx.AsyncClient) -> None:
@@ -192,9 +194,9 @@ async def test_a_follower_without_the_configured_token_knows_those_of_the_log(se
     joined = dataclasses.replace(services, guarded=True)
     services.replica.commit_commands(CreateToken("r", Scope.READ, hash_secret("r-secret")))  # type: ignore[attr-defined]
     transport = httpx.ASGITransport(app=create_app(joined))
-    async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
-        assert (await door.get("/status")).status_code == 401
-        assert (await door.get("/status", headers=bearer("r"))).status_code == 200
+    async with httpx.AsyncClient(transport=transport, base_url="http://node") as auth_client:
+        assert (await auth_client.get("/status")).status_code == 401
+        assert (await auth_client.get("/status", headers=bearer("r"))).status_code == 200
         joined.replica.live_state = lambda: None  # type: ignore[method-assign]
         blind = create_app(dataclasses.replace(joined))
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app=blind), base_url="http://node") as early:
@@ -207,43 +209,43 @@ async def test_node_configured_with_a_user_token_keeps_the_token_scope(
 ) -> None:
     replica.commit_commands(CreateToken("me", Scope.SUBMIT, hash_secret("me-secret")))
     transport = httpx.ASGITransport(app=create_app(dataclasses.replace(services, token="me-secret")))
-    async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
-        assert (await door.get("/tokens/own", headers=bearer("me"))).json()["name"] == "me"
-        assert (await door.post("/admin/pause", json={"paused": False}, headers=bearer("me"))).status_code == 403
+    async with httpx.AsyncClient(transport=transport, base_url="http://node") as auth_client:
+        assert (await auth_client.get("/tokens/own", headers=bearer("me"))).json()["name"] == "me"
+        assert (await auth_client.post("/admin/pause", json={"paused": False}, headers=bearer("me"))).status_code == 403
         replica.commit_commands(RevokeToken("me"))
-        assert (await door.get("/status", headers=bearer("me"))).json()["code"] == "token_over"
+        assert (await auth_client.get("/status", headers=bearer("me"))).json()["code"] == "token_over"
 
 
 async def test_expired_token_is_rejected_before_the_cluster_clock_advances(
-    guarded: Services, replica: MemoryReplica, door: httpx.AsyncClient
+    guarded: Services, replica: MemoryReplica, auth_client: httpx.AsyncClient
 ) -> None:
     replica.commit_commands(CreateToken("brief", Scope.READ, hash_secret("brief-secret"), expires_in_ms=500))
     row = replica.machine.state.tokens["brief"]
     replica.advance_time(400)
-    assert (await door.get("/status", headers=bearer("brief"))).status_code == 200
+    assert (await auth_client.get("/status", headers=bearer("brief"))).status_code == 200
     replica.advance_time(200)
     replica.machine.state.index.tokens[row.sha256] = row
-    answer = await door.get("/status", headers=bearer("brief"))
+    answer = await auth_client.get("/status", headers=bearer("brief"))
     assert (answer.status_code, answer.json()["code"]) == (401, "token_over")
 
 
 async def test_refusals_are_counted_each_and_logged_once_a_second(
-    guarded: Services, door: httpx.AsyncClient, caplog: pytest.LogCaptureFixture
+    guarded: Services, auth_client: httpx.AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     now = 100.0
     guarded.authorizer._monotonic_s = lambda: now  # type: ignore[union-attr]
     caplog.set_level(logging.WARNING, "ringrift.locks")
     for credential in ("Bearer guess-1", "Bearer guess-2", "", "Bearer revoked-secret", "Bearer join-secret"):
-        await door.get("/status", headers={"authorization": credential})
-    await propose_with_token(door, "read", PauseCluster(True))
+        await auth_client.get("/status", headers={"authorization": credential})
+    await propose_with_token(auth_client, "read", PauseCluster(True))
     now += 1.5
-    await door.get("/status")
+    await auth_client.get("/status")
     lines = [record.getMessage() for record in caplog.records]
     assert len(lines) == 2
     assert "reason=unknown client=127.0.0.1 route=GET /status" in lines[0]
     assert "unlogged=4" in lines[1]
     assert "guess" not in caplog.text
-    text = (await door.get("/metrics", headers=bearer("read"))).text
+    text = (await auth_client.get("/metrics", headers=bearer("read"))).text
     for reason, count in {"missing": 2, "unknown": 2, "over": 1, "scope": 1, "forbidden": 1}.items():
         assert f'ringrift_auth_refused_total{{reason="{reason}"}} {count}.0' in text
 

@@ -139,12 +139,12 @@ def test_only_administrators_change_the_program_of_a_shipped_template(
 
 @pytest.mark.parametrize("scope", list(Scope))
 async def test_the_interpreter_that_runs_depends_on_the_scope(
-    scope: Scope, door: httpx.AsyncClient, replica: MemoryReplica
+    scope: Scope, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ):
     template = SHIPPED["initial"]
     install(replica, template)
     body = {"work_id": "w", "work_type": "report", "template": "t", "params": {"python": "chosen"}}
-    response = await door.post("/work/add", json=body, headers=bearer(scope))
+    response = await auth_client.post("/work/add", json=body, headers=bearer(scope))
     stored = replica.machine.state.work.get("w")
     program = rendered(replica, template, stored.spec).argv[0] if stored else None
     assert (response.status_code, program) == ((200, "chosen") if scope is Scope.ADMIN else (403, None))
@@ -181,15 +181,15 @@ def requests_that_set(name: str) -> list[tuple[str, Any]]:
 
 @pytest.mark.parametrize(("path", "body"), requests_that_set("runner"))
 async def test_every_route_refuses_a_choice_of_code_and_changes_nothing(
-    path: str, body: Any, door: httpx.AsyncClient, replica: MemoryReplica
+    path: str, body: Any, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ):
     install(replica, Template(argv=("{runner}",), defaults={"runner": "0"}))
     replica.commit_commands(change_setting("host/h1", Host(gateway="gpu-1", address="127.0.0.1", user="u")))
     index = replica.machine.index
-    response = await door.post(path, json=body, headers=bearer("submit"))
+    response = await auth_client.post(path, json=body, headers=bearer("submit"))
     assert (response.status_code, response.json()["code"], replica.machine.index) == (403, "forbidden", index)
     assert "'runner'" in response.json()["detail"]
-    assert (await door.post(path, json=body, headers=bearer("admin"))).status_code == 200
+    assert (await auth_client.post(path, json=body, headers=bearer("admin"))).status_code == 200
 
 
 OVERRIDE = item(params={"python": "chosen"})
@@ -211,18 +211,20 @@ SPACE = (Dimension("p0", "0", "1"),)
     ],
 )
 async def test_a_raw_or_forwarded_proposal_is_checked(
-    command: Command, door: httpx.AsyncClient, replica: MemoryReplica
+    command: Command, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ):
     """A follower forwards commands to `POST /propose` of a voter, with the caller's token."""
     install(replica, Template(argv=("{python}", "{each:run0}", "{engine}")))
     index = replica.machine.index
-    response = await propose_with_token(door, "submit", item("harmless"), command)
+    response = await propose_with_token(auth_client, "submit", item("harmless"), command)
     assert (response.status_code, response.json()["code"], replica.machine.index) == (403, "forbidden", index)
 
 
-async def test_an_item_is_refused_by_a_node_that_lacks_its_template(door: httpx.AsyncClient, replica: MemoryReplica):
+async def test_an_item_is_refused_by_a_node_that_lacks_its_template(
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
+):
     index = replica.machine.index
-    response = await propose_with_token(door, "submit", item(template="new"))
+    response = await propose_with_token(auth_client, "submit", item(template="new"))
     assert (response.status_code, replica.machine.index) == (404, index)
 
 
@@ -260,12 +262,12 @@ def test_the_id_and_the_config_of_an_item_do_not_choose_code(guarded: Services, 
 
 
 async def test_an_item_gets_the_program_that_an_administrator_set_for_its_stage(
-    door: httpx.AsyncClient, replica: MemoryReplica
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
 ):
     template = Template(argv=("referee", "{program}", "{games}"))
     install(replica, template, program="/usr/games/engine")
     body = {"work_id": "w", "work_type": "initial", "config": CONFIG, "params": {"games": 4}}
-    assert (await door.post("/work/add", json=body, headers=bearer("submit"))).status_code == 200
+    assert (await auth_client.post("/work/add", json=body, headers=bearer("submit"))).status_code == 200
     order = rendered(replica, template, replica.machine.state.work["w"].spec)
     assert order.argv == ("referee", "/usr/games/engine", "4")
 
@@ -291,7 +293,7 @@ def test_a_job_can_neither_read_project_code_nor_upload_a_file(guarded: Services
     [("current,Hash=64", 200), (f"git:{OTHER[:8]}", 403), ("current,Debug Log File=/a", 403)],
 )
 async def test_the_players_of_a_test_run_the_selected_code(
-    player: str, status: int, door: httpx.AsyncClient, replica: MemoryReplica
+    player: str, status: int, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ):
     add_versions(replica)
     install(replica, Template(argv=("ref", "{tree_a}", "{tree_b}", "{options_a}", "{options_b}"), project="othello"))
@@ -300,9 +302,9 @@ async def test_the_players_of_a_test_run_the_selected_code(
         "/tournament/start": {"config": CONFIG, "agent_ids": [player, "current"]},
     }
     for path, body in requests.items():
-        response = await door.post(path, json=body, headers=bearer("submit"))
+        response = await auth_client.post(path, json=body, headers=bearer("submit"))
         assert response.status_code == status, response.text
-        assert (await door.post(path, json=body, headers=bearer("admin"))).status_code == 200
+        assert (await auth_client.post(path, json=body, headers=bearer("admin"))).status_code == 200
 
 
 @pytest.mark.parametrize("form", ["build:{}", CHAMPION + "@version:{}"])
@@ -332,11 +334,13 @@ def test_the_name_of_a_baseline_is_not_a_program(
 
 @pytest.mark.parametrize(("params", "status"), [({"games": "4"}, 200), ({"python": "chosen"}, 403)])
 async def test_a_retry_is_checked_like_a_new_item(
-    params: dict[str, str], status: int, door: httpx.AsyncClient, replica: MemoryReplica
+    params: dict[str, str], status: int, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ):
     install(replica, Template(argv=("{python}", "play.py")))
     replica.commit_commands(item(params=params), CancelWork("w"))
-    assert (await door.post("/work/retry", json={"work_id": "w"}, headers=bearer("submit"))).status_code == status
+    assert (
+        await auth_client.post("/work/retry", json={"work_id": "w"}, headers=bearer("submit"))
+    ).status_code == status
     assert replica.machine.state.work["w"].status == ("pending" if status == 200 else "cancelled")
 
 

@@ -95,10 +95,10 @@ OTHERS: list[Command] = [
 
 @pytest.mark.parametrize("command", OTHERS, ids=lambda c: str(c.__struct_config__.tag))
 async def test_node_can_act_only_on_its_own_behalf(
-    command: Command, door: httpx.AsyncClient, replica: MemoryReplica
+    command: Command, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     before = replica.machine.index
-    answer = await propose_with_token(door, "node", command)
+    answer = await propose_with_token(auth_client, "node", command)
     assert (answer.status_code, answer.json()["code"]) == (403, "forbidden")
     # An error about the scope would not mention a node.
     assert "gpu-1" in answer.json()["detail"]
@@ -110,7 +110,7 @@ def test_each_report_of_a_node_is_tried_for_another_one() -> None:
     assert {kind for kind in COMMAND_TYPES if kind.required_scope is Scope.NODE} <= tried
 
 
-async def test_a_node_sends_what_its_agent_sends(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_a_node_sends_what_its_agent_sends(auth_client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     newer = replica.machine.state.peers["gpu-1"].incarnation + 1
     own = (
         JoinPeer("gpu-1", newer, "boot", "follower", "http://10.0.0.4:8770", PeerFacts()),
@@ -118,45 +118,49 @@ async def test_a_node_sends_what_its_agent_sends(door: httpx.AsyncClient, replic
         ClaimWork("c-9", "gpu-1"),
         FailJob("no-such-job", 1, "user", "broken"),
     )
-    answer = await propose_with_token(door, "node", *own)
+    answer = await propose_with_token(auth_client, "node", *own)
     results = msgspec.msgpack.decode(answer.content, type=CommittedProposal).results
     assert [type(result) for result in results] == [Done, Done, Done, Rejected]
     beat = {"peer": "gpu-1", "incarnation": newer}
-    assert (await door.post("/heartbeat", json=beat, headers=bearer("node"))).status_code == 200
-    other = await door.post("/heartbeat", json={**beat, "peer": "gpu-2"}, headers=bearer("node"))
+    assert (await auth_client.post("/heartbeat", json=beat, headers=bearer("node"))).status_code == 200
+    other = await auth_client.post("/heartbeat", json={**beat, "peer": "gpu-2"}, headers=bearer("node"))
     assert (other.status_code, other.json()["code"]) == (403, "forbidden")
-    claim = await door.post("/work/claim", json={"node_id": "gpu-2"}, headers=bearer("node"))
+    claim = await auth_client.post("/work/claim", json={"node_id": "gpu-2"}, headers=bearer("node"))
     assert (claim.status_code, claim.json()["code"]) == (403, "forbidden")
 
 
-async def test_a_node_speaks_for_the_hosts_whose_gateway_it_is(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_a_node_speaks_for_the_hosts_whose_gateway_it_is(
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
     join = JoinPeer("h1", 1, "boot", "ssh", "http://gpu-1:1", PeerFacts())
     for gateway, status in (("gpu-2", 403), ("gpu-1", 200)):
         host = settings.Host(gateway=gateway, address="10.0.0.9", user="u")
         replica.commit_commands(ChangeSetting("host/h1", settings_codec.encode(host)))
-        assert (await propose_with_token(door, "node", join)).status_code == status
+        assert (await propose_with_token(auth_client, "node", join)).status_code == status
 
 
 async def test_only_nodes_with_access_can_report_object_store_contents(
-    door: httpx.AsyncClient, replica: MemoryReplica
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     digest, peer = "ab" * 32, replica.machine.state.peers["gpu-1"]
     replica.commit_commands(RegisterArtifact(digest, 3, "file", "", "gpu-1"))
     says = (AddHolder(digest, "store:bucket"), DropHolder(digest, "store:bucket"))
     for command in says:
-        assert (await propose_with_token(door, "node", command)).status_code == 403
+        assert (await propose_with_token(auth_client, "node", command)).status_code == 403
     facts = PeerFacts(labels=("store:bucket",))
     replica.commit_commands(JoinPeer("gpu-1", peer.incarnation + 1, "boot", "follower", "http://10.0.0.4:8770", facts))
     for command in says:
-        assert (await propose_with_token(door, "node", command)).status_code == 200
+        assert (await propose_with_token(auth_client, "node", command)).status_code == 200
 
 
 async def test_a_file_is_registered_for_the_node_that_took_it_whoever_brought_it(
-    door: httpx.AsyncClient, replica: MemoryReplica
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     data = b"a model"
     digest = hashlib.sha256(data).hexdigest()
-    answer = await door.put(f"/artifacts/{digest}?kind=model&config=hex8_2p", content=data, headers=bearer("node"))
+    answer = await auth_client.put(
+        f"/artifacts/{digest}?kind=model&config=hex8_2p", content=data, headers=bearer("node")
+    )
     assert answer.status_code == 201
     assert replica.machine.state.artifacts[digest].holders == ("a",)
 
@@ -175,13 +179,13 @@ async def test_a_file_is_registered_for_the_node_that_took_it_whoever_brought_it
     ],
 )
 async def test_a_proposal_needs_what_its_commands_need(
-    token: str, command: Command, door: httpx.AsyncClient, replica: MemoryReplica
+    token: str, command: Command, auth_client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     before = replica.machine.index
     answer = (
-        await propose_with_token(door, token, AddWork("fine", "export"), command)
+        await propose_with_token(auth_client, token, AddWork("fine", "export"), command)
         if token == "submit"
-        else await propose_with_token(door, token, command)
+        else await propose_with_token(auth_client, token, command)
     )
     assert (answer.status_code, answer.json()["code"]) == (403, "forbidden")
     assert replica.machine.index == before

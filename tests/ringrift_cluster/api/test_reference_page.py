@@ -8,9 +8,9 @@ import httpx
 
 
 async def test_the_page_needs_no_token_describes_every_operation_and_loads_nothing(
-    door: httpx.AsyncClient, client: httpx.AsyncClient
+    auth_client: httpx.AsyncClient, client: httpx.AsyncClient
 ) -> None:
-    response = await door.get("/redoc", follow_redirects=True)
+    response = await auth_client.get("/redoc", follow_redirects=True)
     assert (response.status_code, response.url.path) == (200, "/docs")
     assert "default-src 'none'" in response.headers["content-security-policy"]
     anchors = re.findall(r' id="([^"]+)"', response.text)

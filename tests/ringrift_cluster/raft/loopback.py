@@ -66,7 +66,7 @@ class Loopback:
         assert leader is not None
         return leader
 
-    async def of_leader(self, order: Callable[[RaftReplica], Awaitable[A]]) -> A:
+    async def send_to_leader(self, order: Callable[[RaftReplica], Awaitable[A]]) -> A:
         """Send an idempotent leader-only request to the current leader and return the response.
 
         Leadership may move between finding the leader and sending the request, for example after the leader was
@@ -85,7 +85,7 @@ class Loopback:
                 return replica
         return None
 
-    async def others(self) -> list[RaftReplica]:
+    async def wait_for_other_voters(self) -> list[RaftReplica]:
         leader = await self.leader()
         await wait_until_async(lambda: all(r.status().ready for r in self.running.values()), "everyone is ready")
         return [r for r in self.running.values() if r is not leader]

@@ -1,7 +1,7 @@
 """A harness for a single voter, with injected messages, recorded output, a manual clock and an in-memory disk.
 
-`Guarded` is this project's voter. `Stock` is unmodified pysyncobj (with the same clock and an in-memory journal), for
-the tests that show why each correction is needed.
+`SingleVoter` is this project's voter. `UnpatchedSyncObj` is unmodified pysyncobj (with the same clock and an
+in-memory journal), for the tests that show why each correction is needed.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def entries(first: int, last: int, term: int) -> list[tuple[bytes, int, int]]:
     return [entry(i, term) for i in range(first, last + 1)]
 
 
-class Time:
+class ManualClock:
     def __init__(self) -> None:
         self.now = 1000.0
 
@@ -57,7 +57,7 @@ class Time:
         return self.now
 
 
-class Guarded:
+class SingleVoter:
     """Voter `a` of the cluster a, b, c. By default it is admitted and connected to both peers."""
 
     def __init__(
@@ -67,12 +67,12 @@ class Guarded:
         voters: tuple[str, ...] = VOTERS,
         node_id: str = "a",
         disk: Disk | None = None,
-        time: Time | None = None,
+        time: ManualClock | None = None,
         limits: RaftLimits | None = None,
         join: bool = True,
         seed: int = 7,
     ) -> None:
-        self.time = time or Time()
+        self.time = time or ManualClock()
         self._rng = random.Random(seed)
         pysyncobj_adapter.environment.clock, pysyncobj_adapter.environment.rng = self.time, self._rng
         self.disk = disk or Disk(node_id)
@@ -96,15 +96,15 @@ class Guarded:
         self.node.run_first_turn()
         if join:
             for peer in self.node.membership.other_voters:
-                self.greet(peer)
-        self.turn()
+                self.exchange_handshake(peer)
+        self.run_turn()
         self.sent.clear()
 
     @property
     def raft(self) -> SyncObjState:
         return self.node.raft
 
-    def greet(self, peer: str, *, log_id: str = "", cluster_id: str = "", configured: int = 0) -> None:
+    def exchange_handshake(self, peer: str, *, log_id: str = "", cluster_id: str = "", configured: int = 0) -> None:
         voters = list(self.node.membership.voters)
         hello = Hello(1, peer, cluster_id, log_id or f"log-of-{peer}", True, voters, b"", configured)
         answer = self.node.membership.accept_or_reject_peer(hello)
@@ -121,50 +121,50 @@ class Guarded:
     def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
         self.reached = dict(addresses)
 
-    def turn(self) -> None:
+    def run_turn(self) -> None:
         self.node.append()
         self.node.sync_journal()
         self.node.commit()
 
-    def get(self, peer: str, *messages: Message) -> None:
+    def receive_from(self, peer: str, *messages: Message) -> None:
         """Deliver messages from a peer and run one iteration of the voter's loop."""
         for message in messages:
             self.node.deliver_message(peer, message)
-        self.turn()
+        self.run_turn()
 
-    def take(self, kind: type[M]) -> list[tuple[str, M]]:
+    def take_sent(self, kind: type[M]) -> list[tuple[str, M]]:
         """Return the messages of one type sent since the last call."""
         found = [(peer, m) for peer, m in self.sent if isinstance(m, kind)]
         self.sent = [(peer, m) for peer, m in self.sent if not isinstance(m, kind)]
         return found
 
-    def wait(self, seconds: float) -> None:
+    def advance_time(self, seconds: float) -> None:
         """Advance the clock in small steps, running one loop iteration after each step."""
         for _ in range(int(seconds / 0.025)):
             self.time.now += 0.025
-            self.turn()
+            self.run_turn()
 
-    def lead(self) -> int:
+    def win_election(self) -> int:
         """Win an election with b's vote; returns the term."""
         for _ in range(100):
-            self.wait(0.025)
-            for peer, question in self.take(PreVote):
+            self.advance_time(0.025)
+            for peer, question in self.take_sent(PreVote):
                 self.node.deliver_message(peer, PreVoteReply(question.round, question.term - 1, True))
-            for peer, request in self.take(RequestVote):
+            for peer, request in self.take_sent(RequestVote):
                 self.node.deliver_message(peer, Vote(request.term))
             if self.node.status.role == "leader":
-                self.take(AppendEntries)
+                self.take_sent(AppendEntries)
                 return self.raft.term
         raise AssertionError("no election was won")
 
-    def follow(self, term: int = 1, last: int = 1, commit: int = 1) -> None:
+    def follow_leader(self, term: int = 1, last: int = 1, commit: int = 1) -> None:
         """Receive entries 2 to `last` of `term` from leader b."""
-        self.get("b", AppendEntries(term, commit, 1, 0, entries(2, last, term)))
+        self.receive_from("b", AppendEntries(term, commit, 1, 0, entries(2, last, term)))
         self.sent.clear()
 
     def acknowledge(self, peer: str, up_to: int) -> None:
         last = self.node.journal.last_index
-        self.get(peer, AppendReply(self.raft.term, up_to + 1, True, last))
+        self.receive_from(peer, AppendReply(self.raft.term, up_to + 1, True, last))
 
 
 class _Wire(Transport):
@@ -177,13 +177,13 @@ class _Wire(Transport):
         return True
 
 
-class Stock(pysyncobj_adapter.private_syncobj.SyncObj):
+class UnpatchedSyncObj(pysyncobj_adapter.private_syncobj.SyncObj):
     """pysyncobj 0.3.17, without any correction."""
 
     def __init__(self, **settings: Any) -> None:
         self.applied: list[bytes] = []
         self.wire = _Wire()
-        self.time = Time()
+        self.time = ManualClock()
         self.log = MemoryJournal()
         pysyncobj_adapter.environment.clock, pysyncobj_adapter.environment.rng = self.time, random.Random(7)
         self.nodes = {name: Node(name) for name in VOTERS}
@@ -201,17 +201,17 @@ class Stock(pysyncobj_adapter.private_syncobj.SyncObj):
     def entry(self, data: bytes) -> None:
         self.applied.append(data)
 
-    def get(self, peer: str, message: dict[str, Any]) -> None:
+    def receive_from(self, peer: str, message: dict[str, Any]) -> None:
         self.wire._onMessageReceived(self.nodes[peer], message)
 
-    def take(self, kind: str) -> list[dict[str, Any]]:
+    def take_sent(self, kind: str) -> list[dict[str, Any]]:
         found = [m for _, m in self.wire.sent if m["type"] == kind]
         self.wire.sent.clear()
         return found
 
     def append(self, term: int, prev: int, prev_term: int, new: list[tuple[bytes, int, int]], commit: int = 1) -> None:
         """Deliver an AppendEntries message from leader b."""
-        self.get(
+        self.receive_from(
             "b",
             {
                 "type": "append_entries",
@@ -223,15 +223,15 @@ class Stock(pysyncobj_adapter.private_syncobj.SyncObj):
             },
         )
 
-    def lead(self) -> int:
+    def win_election(self) -> int:
         for _ in itertools.repeat(None, 100):
             self.time.now += 0.05
             self.doTick()
-            votes = self.take("request_vote")
+            votes = self.take_sent("request_vote")
             if votes:
-                self.get("b", {"type": "response_vote", "term": votes[0]["term"]})
+                self.receive_from("b", {"type": "response_vote", "term": votes[0]["term"]})
             if self.raft.role == 2:
-                self.take("append_entries")
+                self.take_sent("append_entries")
                 return self.raft.term
         raise AssertionError("no election was won")
 

@@ -23,7 +23,7 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.replica import ChangeRefused, NoLeader, VoterConfiguration
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
+from tests.ringrift_cluster.raft.single_voter import SingleVoter, UnpatchedSyncObj, entries
 from tests.support.messages import build_mention_pattern, mentions
 
 
@@ -41,14 +41,14 @@ def hello(peer: str, *, log: str = "", configured: int = 0, names: tuple[str, ..
     return Hello(1, peer, "", log or f"log-of-{peer}", True, list(names), b"", configured)
 
 
-class Leading(Guarded):
+class Leading(SingleVoter):
     """Leader a of voters a, b and c. The voter list with all log IDs is committed, and b has applied it."""
 
     def __init__(self, directory) -> None:
         super().__init__(directory)
-        self.lead()
+        self.win_election()
         self.acknowledge("b", self.node.journal.last_index)
-        self.wait(0.6)
+        self.advance_time(0.6)
         self.settle()
         assert self.node.membership.configuration.index > 0
         self.outcomes: list[Outcome] = []
@@ -58,7 +58,7 @@ class Leading(Guarded):
         for _ in range(2):
             last = self.node.journal.last_index
             for peer in peers or ("b",):
-                self.get(peer, AppendReply(self.raft.term, last + 1, True, last, last))
+                self.receive_from(peer, AppendReply(self.raft.term, last + 1, True, last, last))
         self.sent.clear()
 
     def remove(self, name: str) -> None:
@@ -76,34 +76,34 @@ class Leading(Guarded):
 
 class TestTheListInEffect:
     def test_voter_list_applies_on_append_and_reverts_on_truncation(self, tmp_path):
-        voter = Guarded(tmp_path)
-        voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
+        voter = SingleVoter(tmp_path)
+        voter.receive_from("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
         assert voter.node.membership.voters == ("a", "b")
         assert {str(n.id) for n in voter.node.sync_obj.otherNodes} == {"b"}
-        voter.get("b", AppendEntries(2, 1, 2, 1, entries(3, 3, 2)))
+        voter.receive_from("b", AppendEntries(2, 1, 2, 1, entries(3, 3, 2)))
         assert voter.node.membership.voters == ("a", "b", "c")
         assert {str(n.id) for n in voter.node.sync_obj.otherNodes} == {"b", "c"}
 
     def test_stock_forgets_an_entry_that_it_has_not_applied_when_it_restarts(self):
         # The reason for the correction: after a restart, pysyncobj updates its voter list only when an entry is
         # applied.
-        stock = Stock(dynamicMembershipChange=True)
+        stock = UnpatchedSyncObj(dynamicMembershipChange=True)
         assert {str(n.id) for n in stock.otherNodes} == {"b", "c"}
         assert "_SyncObj__changeClusterIDx" in vars(stock)
         assert vars(stock)["_SyncObj__changeClusterIDx"] is None
 
     def test_it_survives_a_restart_before_it_is_applied(self, tmp_path):
-        voter = Guarded(tmp_path)
-        voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "c", "d")]))
-        again = Guarded(tmp_path, disk=voter.disk, join=False)
+        voter = SingleVoter(tmp_path)
+        voter.receive_from("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "c", "d")]))
+        again = SingleVoter(tmp_path, disk=voter.disk, join=False)
         assert again.raft.applied < 3
         assert again.node.membership.voters == ("a", "b", "c", "d")
         assert again.node.membership.quorum == 3
 
     def test_entry_without_voters_is_not_a_voter_list(self, tmp_path):
-        voter = Guarded(tmp_path)
+        voter = SingleVoter(tmp_path)
         bad = b"\x02" + encode_entry(1, 0, [encode_command(AddWork(work="w", work_type="t"))])
-        voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), (bad, 3, 1)]))
+        voter.receive_from("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), (bad, 3, 1)]))
         assert voter.node.journal.last_index == 1
         assert voter.node.counters.refusals["malformed"] == 1
 
@@ -118,7 +118,7 @@ class TestTheListInEffect:
         for command in (ConfigureVoters(voters("a")), IdempotentCommand("r", 10**9, ConfigureVoters(voters("a")))):
             said: list[object] = []
             leader.node.submit([encode_command(command)], 1.0, said.append)
-            leader.turn()
+            leader.run_turn()
             assert "ringrift-node voters" in str(said[0])
         assert leader.counted == ("a", "b", "c")
 
@@ -132,7 +132,7 @@ class TestOneAtATime:
         leader.remove("b")
         assert mentions(leader.refused(), "b", "c")
         last = leader.node.journal.last_index
-        leader.get("b", AppendReply(leader.raft.term, last + 1, True, last, last - 1))
+        leader.receive_from("b", AppendReply(leader.raft.term, last + 1, True, last, last - 1))
         assert leader.raft.commit == last
         leader.remove("b")
         assert mentions(leader.refused(), "b", "c")
@@ -141,13 +141,13 @@ class TestOneAtATime:
         assert leader.outcomes == [leader.node.membership.configuration]
 
     def test_no_change_before_an_entry_of_the_leaders_own_term_is_committed(self, tmp_path):
-        leader = Guarded(tmp_path)
-        leader.lead()
+        leader = SingleVoter(tmp_path)
+        leader.win_election()
         outcomes: list[Outcome] = []
         membership_change.remove_voter(leader.node, "c", "", outcomes.append)
-        leader.wait(0.9)
+        leader.advance_time(0.9)
         assert not outcomes
-        leader.wait(0.2)
+        leader.advance_time(0.2)
         assert isinstance(outcomes.pop(), ChangeRefused)
         # Both followers respond, but neither has the leader's first entry.
         for peer in "bc":
@@ -156,20 +156,20 @@ class TestOneAtATime:
         assert leader.node.membership.voters == ("a", "b", "c")
         for _ in range(3):
             last = leader.node.journal.last_index
-            leader.get("b", AppendReply(leader.raft.term, last + 1, True, last, last))
+            leader.receive_from("b", AppendReply(leader.raft.term, last + 1, True, last, last))
         assert leader.node.membership.voters == ("a", "b")
 
     def test_remaining_voters_must_have_a_reachable_majority(self, tmp_path):
         leader = Leading(tmp_path)
-        leader.wait(1.5)
+        leader.advance_time(1.5)
         last = leader.node.journal.last_index
-        leader.get("b", AppendReply(leader.raft.term, last + 1, True, last, last))
+        leader.receive_from("b", AppendReply(leader.raft.term, last + 1, True, last, last))
         leader.time.now += 0.9
-        leader.get("c", AppendReply(leader.raft.term, last + 1, True, last, last))
+        leader.receive_from("c", AppendReply(leader.raft.term, last + 1, True, last, last))
         leader.time.now += 0.9
-        leader.get("c", AppendReply(leader.raft.term, last + 1, True, last, last))
+        leader.receive_from("c", AppendReply(leader.raft.term, last + 1, True, last, last))
         leader.remove("c")
-        leader.wait(1.1)
+        leader.advance_time(1.1)
         assert mentions(leader.refused(), "b")
         assert leader.counted == ("a", "b", "c")
 
@@ -178,15 +178,15 @@ class TestOneAtATime:
         leader.remove("b")
         assert leader.counted == ("a", "b", "c")
         leader.settle("b")
-        leader.wait(1.1)
+        leader.advance_time(1.1)
         assert mentions(leader.refused(), "c")
         assert leader.counted == ("a", "b", "c")
 
     def test_a_change_goes_on_once_the_others_have_answered_this_leader(self, tmp_path):
         leader = Leading(tmp_path)
         leader.settle("c")
-        leader.get("b", AppendReply(5, 1, False, 1, 1))
-        leader.lead()
+        leader.receive_from("b", AppendReply(5, 1, False, 1, 1))
+        leader.win_election()
         leader.settle("b")
         leader.remove("b")
         assert leader.counted == ("a", "b", "c")
@@ -230,19 +230,19 @@ class TestTheOneThatGoes:
         leader = Leading(tmp_path)
         leader.settle("b", "c")
         leader.remove("c")
-        leader.wait(0.2)
-        assert "c" not in {peer for peer, _ in leader.take(AppendEntries)}
+        leader.advance_time(0.2)
+        assert "c" not in {peer for peer, _ in leader.take_sent(AppendEntries)}
         leader.settle("b")
-        leader.wait(0.2)
-        assert "c" in {peer for peer, _ in leader.take(AppendEntries)}
+        leader.advance_time(0.2)
+        assert "c" in {peer for peer, _ in leader.take_sent(AppendEntries)}
 
     def test_removed_voter_stops_once_its_removal_is_committed(self, tmp_path):
-        voter = Guarded(tmp_path)
-        voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "b", "c")]))
-        voter.wait(3.0)
-        assert not voter.take(PreVote)
+        voter = SingleVoter(tmp_path)
+        voter.receive_from("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "b", "c")]))
+        voter.advance_time(3.0)
+        assert not voter.take_sent(PreVote)
         with pytest.raises(VoterRemoved, match=build_mention_pattern("b", "c")):
-            voter.get("b", AppendEntries(1, 3, 3, 1, []))
+            voter.receive_from("b", AppendEntries(1, 3, 3, 1, []))
 
     def test_late_acknowledgements_from_a_removed_voter_are_harmless(self, tmp_path):
         leader = Leading(tmp_path)
@@ -253,100 +253,100 @@ class TestTheOneThatGoes:
         assert leader.node.counters.refusals["not_a_voter"] == 1
 
     def test_its_vote_is_not_counted(self, tmp_path):
-        voter = Guarded(tmp_path)
-        voter.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "d")]))
-        voter.greet("d")
+        voter = SingleVoter(tmp_path)
+        voter.receive_from("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "d")]))
+        voter.exchange_handshake("d")
         for _ in range(100):
-            voter.wait(0.025)
-            for _, question in voter.take(PreVote)[:1]:
+            voter.advance_time(0.025)
+            for _, question in voter.take_sent(PreVote)[:1]:
                 for peer in ("c", "b"):
                     voter.node.deliver_message(peer, PreVoteReply(question.round, question.term - 1, True))
-            if asked := voter.take(RequestVote):
+            if asked := voter.take_sent(RequestVote):
                 assert {peer for peer, _ in asked} == {"b", "d"}
-                voter.get("c", Vote(asked[0][1].term))
+                voter.receive_from("c", Vote(asked[0][1].term))
                 assert voter.node.status.role == "candidate"
                 return
         raise AssertionError("no election was held")
 
     def test_offline_voter_learns_of_its_removal_from_peers(self, tmp_path):
-        other = Guarded(tmp_path / "a")
-        other.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
+        other = SingleVoter(tmp_path / "a")
+        other.receive_from("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
         told = other.node.membership.accept_or_reject_peer(hello("c", configured=2))
         assert told.reason == "removed"
         assert "ringrift-node voters add c" in told.detail
-        away = Guarded(tmp_path / "c", node_id="c")
+        away = SingleVoter(tmp_path / "c", node_id="c")
         away.node.membership.on_handshake_response(hello("a", configured=3), told)
         with pytest.raises(VoterRemoved, match=build_mention_pattern("voters add c")):
-            away.turn()
+            away.run_turn()
 
 
 class TestTheLogOfAVoter:
     def test_the_list_says_which_one_it_is(self, tmp_path):
-        voter = Guarded(tmp_path)
-        voter.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "c", c="new")]))
+        voter = SingleVoter(tmp_path)
+        voter.receive_from("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "c", c="new")]))
         assert voter.node.membership.accept_or_reject_peer(hello("c")).reason == "other_log"
         assert not voter.node.membership.accept_or_reject_peer(hello("c", log="new")).reason
 
     def test_peer_with_a_newer_voter_list_is_admitted(self, tmp_path):
-        voter = Guarded(tmp_path)
+        voter = SingleVoter(tmp_path)
         assert voter.node.membership.accept_or_reject_peer(hello("d")).reason == "not_a_voter"
         assert not voter.node.membership.accept_or_reject_peer(hello("d", configured=9)).reason
         assert not voter.node.membership.accept_or_reject_peer(hello("c", log="new", configured=9)).reason
 
     def test_a_voter_of_the_last_committed_list_is_let_in_until_the_next_is(self, tmp_path):
-        voter = Guarded(tmp_path)
-        voter.get("b", AppendEntries(1, 2, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
+        voter = SingleVoter(tmp_path)
+        voter.receive_from("b", AppendEntries(1, 2, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
         assert not voter.node.membership.accept_or_reject_peer(hello("c")).reason
-        voter.get("b", AppendEntries(1, 3, 3, 1, []))
+        voter.receive_from("b", AppendEntries(1, 3, 3, 1, []))
         assert voter.node.membership.accept_or_reject_peer(hello("c")).reason == "removed"
 
     def test_joining_node_does_not_campaign_until_it_is_a_voter(self, tmp_path):
-        joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
+        joins = SingleVoter(tmp_path, node_id="d", voters=(), join=False)
         log = joins.node.membership.log_id
         assert joins.node.membership.accept_or_reject_peer(hello("b")).reason == "not_a_voter"
-        joins.greet("b", configured=3)
-        joins.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", a="log-of-a")]))
-        assert joins.take(AppendReply)
-        joins.wait(3.0)
-        assert not joins.take(PreVote)
+        joins.exchange_handshake("b", configured=3)
+        joins.receive_from("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", a="log-of-a")]))
+        assert joins.take_sent(AppendReply)
+        joins.advance_time(3.0)
+        assert not joins.take_sent(PreVote)
         assert joins.node.status.role == "learner"
-        joins.get("b", AppendEntries(1, 3, 3, 1, [listing(4, 1, "a", "b", "d", a="log-of-a", d=log)]))
+        joins.receive_from("b", AppendEntries(1, 3, 3, 1, [listing(4, 1, "a", "b", "d", a="log-of-a", d=log)]))
         assert joins.node.status.role == "learner"
-        joins.get("b", AppendEntries(1, 4, 4, 1, []))
+        joins.receive_from("b", AppendEntries(1, 4, 4, 1, []))
         assert joins.node.status.role == "voter"
-        joins.wait(3.0)
-        assert joins.take(PreVote)
+        joins.advance_time(3.0)
+        assert joins.take_sent(PreVote)
 
     @pytest.mark.parametrize("reason", ["removed", "other_log"])
     def test_lagging_voter_cannot_stop_a_joining_node(self, tmp_path, reason):
-        joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
+        joins = SingleVoter(tmp_path, node_id="d", voters=(), join=False)
         joins.node.membership.on_handshake_response(
             hello("b", configured=3), HandshakeResponse(reason, "b knows d by its log of last week")
         )
-        joins.turn()
+        joins.run_turn()
         assert joins.node.halted is None
 
     @pytest.mark.parametrize("reason", ["removed", "other_log"])
     def test_lagging_voter_cannot_stop_a_newly_added_voter(self, tmp_path, reason):
-        joins = Guarded(tmp_path, node_id="d", voters=(), join=False)
+        joins = SingleVoter(tmp_path, node_id="d", voters=(), join=False)
         log = joins.node.membership.log_id
-        joins.greet("b", configured=3)
-        joins.get(
+        joins.exchange_handshake("b", configured=3)
+        joins.receive_from(
             "b", AppendEntries(1, 2, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b", "d", a="log-of-a", d=log)])
         )
-        joins.get("b", AppendEntries(1, 3, 3, 1, []))
+        joins.receive_from("b", AppendEntries(1, 3, 3, 1, []))
         assert not joins.node.membership.is_joining
         joins.node.membership.on_handshake_response(
             hello("a", configured=2), HandshakeResponse(reason, "a knows d by an older list")
         )
-        joins.turn()
+        joins.run_turn()
         assert joins.node.status.role == "voter"
         # A rejection based on a voter list at least as new as the node's own list does stop the node.
         with pytest.raises((VoterRemoved, RaftLogLost)):
             joins.node.membership.on_handshake_response(
                 hello("a", configured=3), HandshakeResponse(reason, "a knows d by this list")
             )
-            joins.turn()
+            joins.run_turn()
 
 
 def test_majorities_overlap_when_lists_differ_by_one_voter():

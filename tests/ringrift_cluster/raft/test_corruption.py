@@ -30,7 +30,7 @@ from ringrift_cluster.raft.verify import verify_data_dir
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
-from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded
+from tests.ringrift_cluster.raft.single_voter import VOTERS, SingleVoter
 from tests.support.messages import build_mention_pattern
 
 LIMITS = RaftLimits(snapshot_entries=10, tail_entries=4)
@@ -43,29 +43,29 @@ def entry(index: int) -> LogEntry:
     return bytes((REGULAR,)) + encode_entry(1, 0, [encode_command(work)]), index, 1
 
 
-def voter(root: Path, node_id: str = "a") -> tuple[Guarded, SqliteJournalStore]:
+def voter(root: Path, node_id: str = "a") -> tuple[SingleVoter, SqliteJournalStore]:
     paths = DataDir(root)
     paths.create()
     store = SqliteJournalStore(paths.journal_file)
     try:
-        return Guarded(paths.snapshots_dir, node_id=node_id, disk=store, limits=LIMITS, join=False), store  # type: ignore[arg-type]
+        return SingleVoter(paths.snapshots_dir, node_id=node_id, disk=store, limits=LIMITS, join=False), store  # type: ignore[arg-type]
     except RaftError:
         store.close()
         raise
 
 
-def live(root: Path, node_id: str, halfway: Path) -> tuple[Guarded, SqliteJournalStore]:
+def live(root: Path, node_id: str, halfway: Path) -> tuple[SingleVoter, SqliteJournalStore]:
     """Run a voter that appends a few dozen entries and writes snapshots. Copy its files to `halfway` midway."""
     alone, store = voter(root, node_id)
     for peer in alone.node.membership.other_voters:
-        alone.greet(peer)
+        alone.exchange_handshake(peer)
     leader = next(name for name in VOTERS if name != node_id)
     for at in range(2, LAST + 1, 2):
-        alone.get(leader, AppendEntries(1, at - 1, at - 1, 0 if at == 2 else 1, [entry(at), entry(at + 1)]))
+        alone.receive_from(leader, AppendEntries(1, at - 1, at - 1, 0 if at == 2 else 1, [entry(at), entry(at + 1)]))
         while (job := alone.node.pop_background_task()) is not None:
             job.run()
             job.finish()
-            alone.turn()
+            alone.run_turn()
         if at == LAST // 2:
             shutil.copytree(root, halfway)
     return alone, store

@@ -39,7 +39,7 @@ from ringrift_cluster.raft.messages import (
 )
 from ringrift_cluster.raft.pysyncobj_guard import MAX_TERM_JUMP
 from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, encode_add_work, free_ports
-from tests.ringrift_cluster.raft.single_voter import Guarded, entry
+from tests.ringrift_cluster.raft.single_voter import SingleVoter, entry
 from tests.ringrift_cluster.raft.test_transport import Pair, framed
 from tests.support.waiting import wait_until_async
 
@@ -358,9 +358,9 @@ class TestABadVoter:
         ids=lambda m: type(m).__name__,
     )
     def test_implausibly_high_term_is_refused_to_prevent_overflow(self, tmp_path, message):
-        voter = Guarded(tmp_path)
+        voter = SingleVoter(tmp_path)
         term = voter.raft.term
-        voter.get("b", message)
+        voter.receive_from("b", message)
         assert voter.raft.term == term
         assert voter.node.counters.refusals["term_too_far"] == 1
 
@@ -417,9 +417,9 @@ class TestABadVoter:
         asyncio.run(asyncio.wait_for(story(), 120))
 
     def test_a_term_that_elections_can_reach_is_followed(self, tmp_path):
-        voter = Guarded(tmp_path)
+        voter = SingleVoter(tmp_path)
         term = voter.raft.term + MAX_TERM_JUMP
-        voter.get("b", RequestVote(term, 1, 1))
+        voter.receive_from("b", RequestVote(term, 1, 1))
         assert voter.raft.term == term
 
     natural = hs.one_of(hs.integers(0, 5), hs.integers(0, 2**62))
@@ -441,10 +441,10 @@ class TestABadVoter:
     @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
     @given(sent=hs.lists(hs.tuples(hs.sampled_from(["b", "c"]), messages), max_size=6), leads=hs.booleans())
     def test_arbitrary_voter_messages_raise_only_raft_errors(self, tmp_path, sent, leads):
-        voter = Guarded(tmp_path)
+        voter = SingleVoter(tmp_path)
         if leads:
-            voter.lead()
+            voter.win_election()
         for peer, message in sent:
             # Any exception other than RaftError fails the test.
             with contextlib.suppress(RaftError):
-                voter.get(peer, message)
+                voter.receive_from(peer, message)

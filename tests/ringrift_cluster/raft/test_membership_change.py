@@ -54,9 +54,9 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
             voter = await cluster.join(name)
             assert cluster.running[name].status().role == "learner"
             adding = partial(RaftReplica.add_voter, voter=voter, request=f"r{name}")
-            changed = await cluster.of_leader(adding)
+            changed = await cluster.send_to_leader(adding)
             assert changed.find_voter(name) == voter
-            assert (await cluster.of_leader(adding)).index == changed.index
+            assert (await cluster.send_to_leader(adding)).index == changed.index
         await cluster.all_count("a", "b", "c")
         await wait_until_async(
             lambda: all(r.is_voter for r in cluster.running.values()), "they know that they are voters"
@@ -71,7 +71,7 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         assert leader.status().leader_id != first
         second, last = (n for n in "cba" if n != first)
         for name in (first, second):
-            await cluster.of_leader(partial(RaftReplica.remove_voter, name=name))
+            await cluster.send_to_leader(partial(RaftReplica.remove_voter, name=name))
             await wait_until_async(
                 lambda name=name: cluster.running[name].removal_reason is not None, f"{name} knows that it is out"
             )
@@ -98,9 +98,9 @@ async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_pa
         await cluster.all_count("a", "b", "c")
         for was in before:
             now = VoterInfo(was.node, cluster.voters[was.node], f"http://{was.node}.new", was.log_id)
-            changed = await cluster.of_leader(partial(RaftReplica.add_voter, voter=now, request=f"r{was.node}"))
+            changed = await cluster.send_to_leader(partial(RaftReplica.add_voter, voter=now, request=f"r{was.node}"))
             assert changed.find_voter(was.node) == now
-            assert (await cluster.of_leader(partial(RaftReplica.add_voter, voter=now))).index == changed.index
+            assert (await cluster.send_to_leader(partial(RaftReplica.add_voter, voter=now))).index == changed.index
         await cluster.all_count("a", "b", "c")
 
         # From now on, a voter's configured addresses may be outdated.
@@ -114,7 +114,7 @@ async def test_moved_voters_are_found_through_settings_and_update_the_log(tmp_pa
 async def test_the_list_survives_a_restart_of_all_whatever_is_configured(tmp_path: Path):
     async with Growing(tmp_path, "ab") as cluster:
         await cluster.start()
-        await cluster.of_leader(partial(RaftReplica.add_voter, voter=await cluster.join("c")))
+        await cluster.send_to_leader(partial(RaftReplica.add_voter, voter=await cluster.join("c")))
         await cluster.all_count("a", "b", "c")
         for name in "abc":
             await cluster.stop(name)

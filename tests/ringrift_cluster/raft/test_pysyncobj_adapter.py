@@ -14,13 +14,13 @@ from ringrift_cluster.raft.messages import AppendEntries
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
 from ringrift_cluster.raft.pysyncobj_adapter import VoterSyncObj, build_pysyncobj_settings, private_syncobj
 from statemachine.errors import Halt
-from tests.ringrift_cluster.raft.single_voter import Guarded, Stock
+from tests.ringrift_cluster.raft.single_voter import SingleVoter, UnpatchedSyncObj
 from tests.support.messages import build_mention_pattern
 
 
 @pytest.mark.parametrize("name", pysyncobj_adapter.ATTRIBUTES)
 def test_the_private_attribute_exists(name):
-    assert name in vars(Stock())
+    assert name in vars(UnpatchedSyncObj())
 
 
 def test_the_method_that_is_replaced_exists():
@@ -80,11 +80,11 @@ def test_there_is_one_replicated_method():
 
 
 def test_only_a_leader_appends(tmp_path):
-    voter = Guarded(tmp_path)
+    voter = SingleVoter(tmp_path)
     with pytest.raises(RuntimeError):
         voter.node.sync_obj.append(b"x")
     assert voter.node.journal.last_index == 1
-    voter.lead()
+    voter.win_election()
     last = voter.node.journal.last_index
     voter.node.sync_obj.append(b"x")
     assert voter.node.journal.last_index == last + 1
@@ -102,9 +102,9 @@ def _explode() -> None:
 
 
 def test_a_pickle_in_an_entry_is_bytes_and_nothing_else(tmp_path):
-    voter = Guarded(tmp_path)
+    voter = SingleVoter(tmp_path)
     with pytest.raises(Halt, match=build_mention_pattern(2)):
-        voter.get("b", AppendEntries(1, 2, 1, 0, [(b"\x00" + pickle.dumps(Bomb()), 2, 1)]))
+        voter.receive_from("b", AppendEntries(1, 2, 1, 0, [(b"\x00" + pickle.dumps(Bomb()), 2, 1)]))
     assert not Bomb.exploded
     assert pysyncobj_adapter.RawBytesPickler.loads(pickle.dumps(Bomb()))[0] == 0
     assert not Bomb.exploded

@@ -91,7 +91,7 @@ class TestRecover:
             for name in "ac":
                 # Move the other nodes' Raft data aside, because it belongs to the old cluster.
                 (tmp_path / name / "raft").rename(tmp_path / name / "raft.old")
-                await cluster.of_leader(partial(RaftReplica.add_voter, voter=await cluster.join(name)))
+                await cluster.send_to_leader(partial(RaftReplica.add_voter, voter=await cluster.join(name)))
             await cluster.all_count("a", "b", "c")
             placed = await cluster.running["c"].propose([encode_add_work("new")])
             held = await cluster.running["a"].read(lambda s: set(s.work), at_least=placed.index, wait_s=5)

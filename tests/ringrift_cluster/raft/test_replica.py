@@ -34,7 +34,7 @@ from tests.support.waiting import wait_until_async
 async def test_commands_are_committed_at_any_voter_and_seen_at_all(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
-        leader, others = await cluster.leader(), await cluster.others()
+        leader, others = await cluster.leader(), await cluster.wait_for_other_voters()
         placed = [
             await leader.propose([encode_add_work("w1"), encode_add_work("w2")]),
             await others[0].propose([encode_add_work("w3")]),
@@ -107,7 +107,7 @@ async def test_stopped_leader_is_replaced_and_rejoins(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
         leader = await cluster.leader()
-        await cluster.others()
+        await cluster.wait_for_other_voters()
         gone = leader.status().node_id
         await leader.propose([encode_add_work("w1")])
         await cluster.stop(gone)
@@ -124,7 +124,7 @@ async def test_stopped_leader_is_replaced_and_rejoins(tmp_path):
 async def test_leadership_moves_under_load_and_no_command_fails(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
-        leader, others = await cluster.leader(), await cluster.others()
+        leader, others = await cluster.leader(), await cluster.wait_for_other_voters()
         target = others[0].status().node_id
         done = False
 
@@ -181,7 +181,7 @@ async def test_voter_behind_the_retained_log_receives_a_snapshot(tmp_path):
     limits = RaftLimits(snapshot_entries=20, tail_entries=5, part_bytes=1000)
     async with Loopback(tmp_path, limits=limits) as cluster:
         await cluster.start()
-        leader, others = await cluster.leader(), await cluster.others()
+        leader, others = await cluster.leader(), await cluster.wait_for_other_voters()
         away = others[0].status().node_id
         await cluster.stop(away)
         for i in range(80):
@@ -208,7 +208,7 @@ async def test_offline_the_same_state_is_read(tmp_path):
 async def test_minority_reports_unavailable_operations(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
-        await cluster.others()
+        await cluster.wait_for_other_voters()
         for name in ("a", "b"):
             await cluster.stop(name)
         alone = cluster.running["c"]
@@ -270,7 +270,7 @@ async def test_a_query_that_fails_fails_its_caller_alone(tmp_path):
 async def test_a_wiped_voter_is_told_and_stops(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
-        leader, others = await cluster.leader(), await cluster.others()
+        leader, others = await cluster.leader(), await cluster.wait_for_other_voters()
         wiped = others[0].status().node_id
         await leader.propose([encode_add_work("w")])
         await cluster.stop(wiped)
@@ -312,7 +312,7 @@ async def test_disk_failure_during_shutdown_does_not_block_waiters(tmp_path, ord
 async def test_a_voter_put_back_from_an_older_copy_is_excluded_and_the_status_says_so(tmp_path):
     async with Loopback(tmp_path) as cluster:
         await cluster.start()
-        leader, others = await cluster.leader(), await cluster.others()
+        leader, others = await cluster.leader(), await cluster.wait_for_other_voters()
         old = others[0].status().node_id
         first = await leader.propose([encode_add_work("w1")])
         await wait_until_async(lambda: others[0].status().applied >= first.index, "it has the first one")

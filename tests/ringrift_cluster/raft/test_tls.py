@@ -36,7 +36,7 @@ async def test_certified_voters_need_no_other_secret(tmp_path: Path) -> None:
         await cluster.start()
         leader = await cluster.leader()
         assert (await leader.propose([encode_add_work("w1")])).index > 0
-        await cluster.others()
+        await cluster.wait_for_other_voters()
 
 
 def stranger(kind: str, cluster: Certified, tmp_path: Path) -> None:
@@ -76,7 +76,7 @@ async def test_voter_with_the_wrong_certificate_is_rejected(kind: str, tmp_path:
 async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(tmp_path: Path) -> None:
     async with Certified(tmp_path) as cluster:
         await cluster.start()
-        await cluster.others()
+        await cluster.wait_for_other_voters()
         connections = {name: voter.counters.connections for name, voter in cluster.running.items()}
         cluster.authority.issue("a")
         cluster.tls["a"].refresh()
@@ -102,7 +102,7 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
 async def test_the_links_of_a_voter_whose_certificate_is_revoked_end_until_it_has_a_new_one(tmp_path: Path) -> None:
     async with Certified(tmp_path) as cluster:
         await cluster.start()
-        await cluster.others()
+        await cluster.wait_for_other_voters()
         cluster.authority.revoke("c")
         # The revoked voter may never receive the revocation list, so only its peers get the list.
         for name in "ab":
@@ -163,7 +163,7 @@ async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(t
         count = 0
         for stage in ("both", "tls"):
             for name in "cab":
-                await cluster.others()
+                await cluster.wait_for_other_voters()
                 await cluster.stop(name)
                 cluster.stage[name] = stage
                 assert (await (await cluster.leader()).propose([encode_add_work(f"w{count}")])).index > 0
@@ -175,7 +175,7 @@ async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(t
             if stage == "both":
                 # A connection uses TLS whenever both ends support it.
                 await wait_until_async(lambda: cluster.sealed()["b"] == {True}, "the links of b to be under TLS")
-        await cluster.others()
+        await cluster.wait_for_other_voters()
         assert cluster.sealed() == {"a": {True}, "b": {True}, "c": {True}}
         refusals = cluster.running["c"].counters.refusals
         before = refusals["tls"]

@@ -26,38 +26,40 @@ class Page:
     def open(self, url: str) -> None:
         self.browser.get(url)
 
-    def run(self, script: str, *arguments: Any) -> Any:
+    def run_script(self, script: str, *arguments: Any) -> Any:
         return self.browser.execute_script(script, *arguments)
 
     def text(self, selector: str = "body") -> str:
         """Return the visible text of the first matching element, or an empty string if there is none."""
-        return str(self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector))
+        return str(self.run_script("return document.querySelector(arguments[0])?.innerText ?? ''", selector))
 
     def texts(self, selector: str) -> list[str]:
-        return list(self.run("return [...document.querySelectorAll(arguments[0])].map((e) => e.textContent)", selector))
+        return list(
+            self.run_script("return [...document.querySelectorAll(arguments[0])].map((e) => e.textContent)", selector)
+        )
 
     def count(self, selector: str) -> int:
-        return int(self.run("return document.querySelectorAll(arguments[0]).length", selector))
+        return int(self.run_script("return document.querySelectorAll(arguments[0]).length", selector))
 
     def numbers(self, selector: str) -> list[float]:
         return numbers(self.text(selector))
 
-    def until(self, condition: Callable[[], T | None], description: str) -> T:
+    def wait_for_condition(self, condition: Callable[[], T | None], description: str) -> T:
         """Wait for a truthy result; a failure includes the text of the page."""
         try:
             return wait_until(condition, description, 60.0)
         except AssertionError as error:
             raise AssertionError(f"{error}; the page shows:\n{self.text()}") from None
 
-    def wait(self, text: str, selector: str = "body") -> str:
+    def wait_for_text(self, text: str, selector: str = "body") -> str:
         """Wait until the element contains the text, and return its whole text."""
-        return self.until(
+        return self.wait_for_condition(
             lambda: content if text in (content := self.text(selector)) else None, f"{text!r} in {selector}"
         )
 
     def wait_for(self, selector: str) -> str:
         """Wait until a matching element exists, and return its text."""
-        self.until(lambda: self.count(selector), selector)
+        self.wait_for_condition(lambda: self.count(selector), selector)
         return self.text(selector)
 
     def wait_until_loaded(self) -> None:
@@ -65,16 +67,16 @@ class Page:
         self.wait_for("#foot a")
 
     def refresh_until(self, text: str, selector: str) -> str:
-        """Like `wait`, but advance the page's clock and poll the node instead of waiting for the page's timer."""
+        """Like `wait_for_text`, but advance the page's clock and poll the node instead of waiting for its timer."""
 
         def refreshed() -> str | None:
             if text in (content := self.text(selector)):
                 return content
             script = "const now = Date.now, ms = arguments[0]; Date.now = () => now() + ms"
-            self.run(f"{script}; dispatchEvent(new Event('poll'))", CACHE_MS)
+            self.run_script(f"{script}; dispatchEvent(new Event('poll'))", CACHE_MS)
             return None
 
-        return self.until(refreshed, f"{text!r} in {selector}")
+        return self.wait_for_condition(refreshed, f"{text!r} in {selector}")
 
     def click(self, selector: str) -> None:
         """Click the first matching element as soon as it is visible."""
@@ -89,9 +91,9 @@ class Page:
                 pass
             return False
 
-        self.until(clicked, f"{selector} to be clickable")
+        self.wait_for_condition(clicked, f"{selector} to be clickable")
 
-    def follow(self, address: str, within: str = "main") -> None:
+    def follow_link(self, address: str, within: str = "main") -> None:
         """Click the first link whose address starts with `address`."""
         self.click(f'{within} a[href^="{address}"]')
 
@@ -107,7 +109,7 @@ class Page:
         self.type(f"{DIALOG} {form} input[name=reason]", reason)
         before = self.text(DIALOG)
         self.click(f"{DIALOG} {form} button")
-        self.until(lambda: self.text(DIALOG) != before, "the outcome of the form")
+        self.wait_for_condition(lambda: self.text(DIALOG) != before, "the outcome of the form")
 
     def console_messages(self) -> list[str]:
         """Return what the browser has logged since the last call."""

@@ -81,7 +81,7 @@ def phone(browser: webdriver.Chrome) -> Iterator[None]:
 
 def open_view(page: Page, url: str, view: str) -> None:
     """Open a view or a dialog, and wait until its content has loaded."""
-    page.run("location.hash = arguments[0]", f"#{view}")
+    page.run_script("location.hash = arguments[0]", f"#{view}")
     view_name = view.partition("/")[0]
     is_dialog = view_name in ("work", "drain", "test", "cup", "pause")
     # A view that is still loading has a heading and nothing else.
@@ -96,11 +96,13 @@ def test_every_view_works_under_a_path_prefix_on_a_phone_with_unusual_names(
     problems = {}
     for view in VIEWS:
         open_view(page, url, view)
-        hrefs = page.run("return [...document.querySelectorAll('a[href]')].map((element) => element.href)")
+        hrefs = page.run_script("return [...document.querySelectorAll('a[href]')].map((element) => element.href)")
         external_links = [href for href in hrefs if not href.startswith((url, "http://10.0.0."))]
-        problems[view] = [*external_links, *page.run(TOO_WIDE), *page.run(NOT_KEYBOARD_ACCESSIBLE)]
-        assert page.run("return document.querySelectorAll('img, b').length") == 0, "user input is not rendered as HTML"
-        if page.run("return document.querySelector('dialog').open"):
+        problems[view] = [*external_links, *page.run_script(TOO_WIDE), *page.run_script(NOT_KEYBOARD_ACCESSIBLE)]
+        assert page.run_script("return document.querySelectorAll('img, b').length") == 0, (
+            "user input is not rendered as HTML"
+        )
+        if page.run_script("return document.querySelector('dialog').open"):
             page.press("ESCAPE")
     assert {view: details for view, details in problems.items() if details} == {}
     assert unprefixed_paths == []
@@ -111,7 +113,7 @@ def test_actions_and_downloads_work_under_a_path_prefix(page: Page, url: str, re
     page.open(f"{url}#pause")
     page.type(f"{DIALOG} input[name=reason]", "power work")
     page.press("ENTER")
-    page.wait("power work", DIALOG)
+    page.wait_for_text("power work", DIALOG)
     assert replica.machine.state.cluster.paused
     script = """
     const [digest, done] = arguments

@@ -56,24 +56,24 @@ def start(url: str, name: str, **fields: Any) -> None:
 
 def test_branch_can_be_taken_over_taken_back_and_ended(page: Page, url: str, fleet: Fleet) -> None:
     page.open(f"{url}/#branches")
-    page.wait("ringrift-node branch start", "#branches")
+    page.wait_for_text("ringrift-node branch start", "#branches")
     start(url, "slow", gpu_hours=40)
     for _ in range(40):
         fleet.run_round()
     page.open(f"{url}/?again#branches/{GAME}")
-    page.wait("slow", "h1")
-    assert page.run("return document.querySelector('#branches .runs progress').max") == 40
+    page.wait_for_text("slow", "h1")
+    assert page.run_script("return document.querySelector('#branches .runs progress').max") == 40
     assert f"{RATE}\t0.0003\t0.004" in page.text(".differs")
-    curves = page.run("return document.querySelector('#branches .chart').textContent")
+    curves = page.run_script("return document.querySelector('#branches .chart').textContent")
     assert all(name in curves for name in ("slow", GAME))
-    assert page.run("return document.querySelectorAll('#branches .chart .band').length") == 2
+    assert page.run_script("return document.querySelectorAll('#branches .chart .band').length") == 2
     entered_reason = "it was tried"
     for action, status, reason in (
         ("take-over", BranchStatus.TAKEN_OVER, entered_reason),
         ("take-back", BranchStatus.RUNNING, ""),
         ("end", BranchStatus.CANCELLED, entered_reason),
     ):
-        page.follow(f"#branch/{action}/{GAME}/slow")
+        page.follow_link(f"#branch/{action}/{GAME}/slow")
         page.submit(entered_reason)
         assert (fleet.state.branches[SLOW].status, fleet.state.branches[SLOW].reason) == (status, reason)
         page.press("ESCAPE")
@@ -100,7 +100,7 @@ def test_population_shows_its_members_and_rounds(page: Page, url: str, fleet: Fl
     while not fleet.state.populations[f"{GAME}.rates"].rounds:
         fleet.run_round()
     page.open(f"{url}/#branches/{GAME}/rates")
-    page.wait("1e-4..1e-2,log", "#branches")
+    page.wait_for_text("1e-4..1e-2,log", "#branches")
     assert page.count("#branches .part:not(.runs) tbody tr") == 1, "one round"
     assert "rates-3" in page.text("#branches .runs")
 
@@ -114,20 +114,22 @@ def test_branch_is_never_listed_as_a_separate_game(page: Page, url: str, fleet: 
     page.open(url)
     page.wait_for("#cost table")
     assert re.search(r"\b(three|3)\b", page.text("h1"), re.IGNORECASE), "the number of games"
-    assert SLOW not in page.run("return document.querySelector('#strength > .chart').textContent")
+    assert SLOW not in page.run_script("return document.querySelector('#strength > .chart').textContent")
     link = f'a[href="#branches/{GAME}"]'
     assert page.numbers(f"#strength > p {link}") == [2]
     assert page.count(f"#cost {link}") == 1
     assert SLOW not in page.text("#cost")
     page.click(f"#strength > p {link}")
-    page.until(lambda: sorted(page.texts(".branch > div > a > strong")) == ["slow", "slower"], "both branches")
+    page.wait_for_condition(
+        lambda: sorted(page.texts(".branch > div > a > strong")) == ["slow", "slower"], "both branches"
+    )
     page.open(f"{url}/?games#games")
-    page.wait(GAME, "#games .choices")
+    page.wait_for_text(GAME, "#games .choices")
     assert SLOW not in page.text("#games .choices")
     page.open(f"{url}/?game#config/{GAME}")
-    page.wait("2", f"#config {link}")
+    page.wait_for_text("2", f"#config {link}")
     page.open(f"{url}/?branch#config/{SLOW}")
-    page.wait(GAME, f"#config {link}")
+    page.wait_for_text(GAME, f"#config {link}")
 
 
 def test_default_config_to_play_is_not_a_branch(page: Page, empty_page: str) -> None:

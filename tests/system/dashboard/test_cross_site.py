@@ -117,9 +117,9 @@ def test_dashboard_works_when_opened_from_a_link_on_another_site(host: str, page
     with serve_app(site) as url:
         page.open(url)
         page.click("a")
-        page.wait("v1", "#foot")
-    page.follow("#queue", "nav")
-    page.follow("#pause")
+        page.wait_for_text("v1", "#foot")
+    page.follow_link("#queue", "nav")
+    page.follow_link("#pause")
     page.submit("power work")
     assert node.get("/status")["paused"]
     page.submit("finished")
@@ -140,10 +140,10 @@ def test_proxy_that_rewrites_the_host_header_works_or_shows_the_fix(page: Page, 
 
     with serve_app(Starlette(routes=[Route("/{path:path}", forward)])) as url:
         page.open(url)
-        page.wait("v1", "#foot")
+        page.wait_for_text("v1", "#foot")
         address = url.replace("127.0.0.1", REBOUND)
         page.open(address)
-        page.wait(f"--server-names {address.removeprefix('http://')}", "main")
+        page.wait_for_text(f"--server-names {address.removeprefix('http://')}", "main")
 
 
 def test_a_page_whose_name_was_bound_anew_neither_does_nor_reads_anything(page: Page, node: NodeProcess) -> None:
@@ -151,6 +151,6 @@ def test_a_page_whose_name_was_bound_anew_neither_does_nor_reads_anything(page: 
     address = f"http://{REBOUND}:{node.port}"
     page.open(f"{address}/status")
     assert f"--server-names {REBOUND}" in page.text()
-    assert page.run("return location.origin") == address
+    assert page.run_script("return location.origin") == address
     assert attack(page, address) == []
     assert is_unchanged(node)

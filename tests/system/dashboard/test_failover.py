@@ -19,11 +19,11 @@ def test_dashboard_shows_new_leader_unreachable_voters_and_recovery_steps(page: 
         follower = cluster.nodes["f1"]
         assert follower.get("/metrics/history")["step"] > 0, "the follower forwards the request to a voter"
         page.open(follower.url)
-        page.wait(f" {first.name} ", "#foot")
-        page.follow("#cluster", "nav")
-        page.until(lambda: page.numbers("#cluster h1") == [1], "one tolerated failure")
+        page.wait_for_text(f" {first.name} ", "#foot")
+        page.follow_link("#cluster", "nav")
+        page.wait_for_condition(lambda: page.numbers("#cluster h1") == [1], "one tolerated failure")
         old = cluster.nodes[next(name for name in ("v1", "v2") if name != first.name)]
-        page.follow(f"#transfer/{old.name}")
+        page.follow_link(f"#transfer/{old.name}")
         page.click(f"{DIALOG} form button")
         page.refresh_until(old.name, "#leader-changes tbody tr")
         old.kill()
@@ -38,7 +38,7 @@ def test_dashboard_shows_new_leader_unreachable_voters_and_recovery_steps(page: 
         page.refresh_until("1", "#cluster h1.bad")
         assert page.count("#voters .bad") == 2
         assert not page.count('.stale, a[href^="#transfer/"]'), "the view is current, but offers no transfer"
-        page.follow("#queue", "nav")
+        page.follow_link("#queue", "nav")
         page.wait_for(".stale")
         follower.kill()
         page.refresh_until("f1", "#standstill h1")

@@ -43,7 +43,7 @@ def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
 def test_a_game_is_stepped_through_with_the_arrow_keys(page: Page, url: str) -> None:
     address = f"{url}/{FILE}"
     page.open(f"{address}/3")
-    page.wait("b2", ".turn")
+    page.wait_for_text("b2", ".turn")
     assert page.numbers("h1") == [1, 2], "the winner and the number of moves"
     assert page.numbers(".turn") == [2]
     assert "90%" in page.text(".game")
@@ -53,34 +53,34 @@ def test_a_game_is_stepped_through_with_the_arrow_keys(page: Page, url: str) -> 
     assert "K" in page.text(".game")
     page.press("END")
     assert page.numbers(".turn") == [1], "the winner"
-    assert page.run("return document.querySelectorAll('.board .mark').length") == 3
+    assert page.run_script("return document.querySelectorAll('.board .mark').length") == 3
     page.press("ARROW_RIGHT")
     page.press("ARROW_LEFT")
     assert page.numbers(".steps-of-game") == [2, 2]
-    page.follow(f"{FILE}/2")
-    page.wait("4", ".turn")
-    assert page.run(
+    page.follow_link(f"{FILE}/2")
+    page.wait_for_text("4", ".turn")
+    assert page.run_script(
         "return [document.querySelectorAll('.board .cell').length, document.querySelectorAll('.move').length]"
     ) == [7, 2]
-    page.follow(f"{FILE}/1")
-    page.wait("<b>two</b> pairs", ".lines")
+    page.follow_link(f"{FILE}/1")
+    page.wait_for_text("<b>two</b> pairs", ".lines")
     page.open(f"{address}/4")
-    page.wait("broken-viewer", ".game .bad")
+    page.wait_for_text("broken-viewer", ".game .bad")
     assert page.numbers(".game .bad") == [4]
 
 
 def test_games_can_be_sorted_by_length_and_by_comeback(page: Page, url: str) -> None:
     page.open(f"{url}/{FILE}/2")
     page.click("#order button:nth-child(2)")  # longest first
-    page.until(lambda: page.count("#order li") == 3, "all games to be read")
+    page.wait_for_condition(lambda: page.count("#order li") == 3, "all games to be read")
     assert [numbers(text) for text in page.texts("#order li .dim")] == [[2], [1], [0]]
     page.click("#order button:nth-child(3)")  # the winner's lowest expected score first
     assert page.numbers("#order li .dim") == [25]
     page.click("#order a")
-    page.wait("b2", ".turn")
+    page.wait_for_text("b2", ".turn")
 
 
 def test_config_without_stored_games_shows_a_message(page: Page, url: str) -> None:
     page.open(f"{url}/#games/square8_2p")
-    page.wait("square8_2p", "#games > p:not(.dim)")
+    page.wait_for_text("square8_2p", "#games > p:not(.dim)")
     assert not page.count(".game")

@@ -38,12 +38,12 @@ def url(page: Page, tmp_path: Path) -> Iterator[str]:
 
 def test_every_rank_of_a_gang_is_linked_and_the_gang_is_one_attempt(page: Page, url: str) -> None:
     page.open(f"{url}/#work/w")
-    page.follow("#job/w.1.r1", DIALOG)
+    page.follow_link("#job/w.1.r1", DIALOG)
     page.wait_for("#gang")
     assert page.texts("#gang td:nth-child(3)") == ["a", "b"]
     assert page.count("#attempts tbody tr") == 1
-    page.follow("#job/w.1", "#gang")
-    page.wait("w.1:", "h1")
+    page.follow_link("#job/w.1", "#gang")
+    page.wait_for_text("w.1:", "h1")
 
 
 def test_the_curves_of_a_gang_are_those_of_rank_0(page: Page, url: str) -> None:
@@ -68,8 +68,8 @@ def test_a_model_is_downloaded_with_the_extension_of_its_file(page: Page, url: s
 
 def test_an_evaluation_only_config_leads_to_its_tests_instead_of_a_chart(page: Page, url: str) -> None:
     page.open(url)
-    page.wait(CONFIG, "#evaluation-only")
+    page.wait_for_text(CONFIG, "#evaluation-only")
     assert (page.count("h1"), page.count("main .chart")) == (1, 0)
     page.open(f"{url}/#config/{CONFIG}")
-    page.follow(f"#tests?config={CONFIG}")
+    page.follow_link(f"#tests?config={CONFIG}")
     page.wait_for(f"select[name=config] option[value={CONFIG}]")

@@ -34,7 +34,7 @@ def test_gpu_memory_usage_is_shown_per_job(page: Page, services: Services, repli
     ]
     with serve_app(create_app(services)) as url:
         page.open(f"{url}/#node/{node_id}")
-        row = page.wait("10.0 GiB", "#node tbody tr")
+        row = page.wait_for_text("10.0 GiB", "#node tbody tr")
         assert re.search(r"12\.0 GiB.*24\.0 GiB.*training.*hex8_2p.*10\.0 GiB", row, re.DOTALL), row
         result = CliRunner().invoke(app, ["why", node_id], env={"RINGRIFT_API": url, "COLUMNS": "200"})
     assert re.search(r"L4.*12\.0 GiB.*24\.0 GiB.*big\.1.*10\.0 GiB.* 2\.0 GiB", result.output), result.output

@@ -16,18 +16,20 @@ def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(
     voter.adopt(build_large_state(ClusterSize(nodes=500, configs=12, models=60, matches=240, waiting=0, busy=1)))
     with serve_app(create_app(build_services(voter, {"node-0": "http://127.0.0.1:1"}))) as url:
         page.open(url)
-        page.until(lambda: page.numbers("#at-work h2") == [2_000, 2_000], "all GPUs to be counted")
-        requests = page.run("return performance.getEntriesByType('resource').map((entry) => entry.name)")
+        page.wait_for_condition(lambda: page.numbers("#at-work h2") == [2_000, 2_000], "all GPUs to be counted")
+        requests = page.run_script("return performance.getEntriesByType('resource').map((entry) => entry.name)")
         assert not [path for path in requests if "pipeline" in path], "not needed once there are champions"
         page.wait_until_loaded()
-        sizes = page.run("return performance.getEntriesByType('resource').map((entry) => entry.transferSize)")
+        sizes = page.run_script("return performance.getEntriesByType('resource').map((entry) => entry.transferSize)")
         assert 0 < sum(sizes) < 300_000, "the size of the first load"
-        games = page.run("return [...document.querySelectorAll('.small-charts h2 a')].map((link) => link.textContent)")
+        games = page.run_script(
+            "return [...document.querySelectorAll('.small-charts h2 a')].map((link) => link.textContent)"
+        )
         assert games == [f"board{n}_2p" for n in range(12)], "configs are sorted numerically"
-        page.follow("#nodes", "nav")
-        page.until(lambda: page.numbers(".pager") == [1, 50, 500], "the first page of nodes")
+        page.follow_link("#nodes", "nav")
+        page.wait_for_condition(lambda: page.numbers(".pager") == [1, 50, 500], "the first page of nodes")
         page.type("input[name=text]", "node-31")
-        page.until(lambda: page.numbers(".pager") == [1, 11, 11], "the matching nodes")
+        page.wait_for_condition(lambda: page.numbers(".pager") == [1, 11, 11], "the matching nodes")
         page.click("th button[name=node_id]")
-        page.wait("node-319", ".paged tbody tr")
+        page.wait_for_text("node-319", ".paged tbody tr")
         page.browser.get("about:blank")

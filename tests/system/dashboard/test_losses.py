@@ -39,16 +39,16 @@ def test_loss_curves_update_live_and_include_the_previous_training_job(
     report_losses(services, 6, range(40))
     report_losses(services, 7, range(10))
     page.open(f"{url}/#config/{CONFIG}")
-    page.wait("g6", "#losses .key-list")
-    while_running = page.wait("g7", "#losses h2")
+    page.wait_for_text("g6", "#losses .key-list")
+    while_running = page.wait_for_text("g7", "#losses h2")
     assert "policy loss 0.3" in page.text("#losses")
     report_losses(services, 7, range(10, 30))
     page.refresh_until("policy loss 0.1", "#losses")
-    page.run("document.querySelector('#losses svg[tabindex]').focus()")
+    page.run_script("document.querySelector('#losses svg[tabindex]').focus()")
     page.press("ARROW_LEFT")
-    assert "g7" not in page.wait("g6 0.0769", "#losses .reading"), "g7 has not reached step 38"
+    assert "g7" not in page.wait_for_text("g6 0.0769", "#losses .reading"), "g7 has not reached step 38"
     report_losses(services, 7, range(30, 60))
     replica.commit_commands(finish_command)
     page.refresh_until("policy loss 0.05", "#losses")
-    page.until(lambda: page.text("#losses h2") != while_running, "the heading of a finished training job")
+    page.wait_for_condition(lambda: page.text("#losses h2") != while_running, "the heading of a finished training job")
     assert page.console_messages() == []

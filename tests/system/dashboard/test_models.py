@@ -65,36 +65,36 @@ def event_details(replica: MemoryReplica, kind: str) -> list[str]:
 
 def test_model_view_shows_provenance_and_match_results(page: Page, url: str) -> None:
     page.open(f"{url}/#model/{CONFIG}/g2")
-    assert "± " in page.wait("g2", "#model h1")
+    assert "± " in page.wait_for_text("g2", "#model h1")
     row = page.text("#matches")
     assert "42–0–18" in row
     assert len(page.numbers("#matches tbody td:last-child")) == 4, "the Elo difference and its labelled interval"
     assert page.console_messages() == []
-    page.follow(f"#model/{CHAMPION}", "#matches")
-    page.wait("g1", "#model h1")
+    page.follow_link(f"#model/{CHAMPION}", "#matches")
+    page.wait_for_text("g1", "#model h1")
     assert "18–0–42" in page.text("#matches")
     page.open(f"{url}/?3#model/{CONFIG}/g4")
-    assert "±" not in page.wait("g4", "#model h1")
+    assert "±" not in page.wait_for_text("g4", "#model h1")
     provenance = page.text("#origin")
     assert page.texts("#origin .line-of-models li") == ["g2", "g3", "g4"]
     for pattern in (r"learning_rate.*0\.0005.*0\.001", "1,500", "^gpu-1", "^15 s$", r"3\.9 MiB.*gpu-1"):
         assert re.search(pattern, provenance, re.MULTILINE), pattern
     page.open(f"{url}/?again#model/{CONFIG}/g77")
-    page.wait("g77", "main .bad")
+    page.wait_for_text("g77", "main .bad")
 
 
 def test_keep_and_promote_record_their_reasons(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#model/{DIGEST}")
-    page.follow("#keep/")
+    page.follow_link("#keep/")
     page.submit("published")
     assert replica.machine.state.models[DIGEST].kept
     assert "published" in event_details(replica, "ModelKept")[0]
     page.press("ESCAPE")
-    page.follow("#promote/")
+    page.follow_link("#promote/")
     page.submit("arena-winner")
     assert replica.machine.state.index.champions[CONFIG] == DIGEST
     page.press("ESCAPE")
-    page.wait("arena-winner", "#model")
+    page.wait_for_text("arena-winner", "#model")
     assert not page.count('a[href^="#promote/"]')
 
 
@@ -102,17 +102,17 @@ def test_ab_test_and_gating_match_can_be_started_from_the_model_view(
     page: Page, url: str, replica: MemoryReplica
 ) -> None:
     page.open(f"{url}/#model/{DIGEST}")
-    page.follow("#test/")
+    page.follow_link("#test/")
     page.submit("is search worth it?", "form:has([name=opponent])")
-    page.wait("is search worth it?", "#abtest")
+    page.wait_for_text("is search worth it?", "#abtest")
     assert page.numbers("#test-facts dd") == [0, 250], "the finished and the planned games"
     (plan,) = replica.machine.state.plans.values()
     assert plan.spec.note == "is search worth it?"
-    page.follow(f"#model/{DIGEST}")
+    page.follow_link(f"#model/{DIGEST}")
     assert {"g2", "g1"} <= set(page.wait_for('#trials a[href^="#abtest/"]').split())
-    page.follow("#test/")
+    page.follow_link("#test/")
     page.submit("after the fix", "form:has([name=mode])")
-    wait_until(lambda: page.run("return document.querySelector('dialog[open]')") is None, "the dialog to close")
+    wait_until(lambda: page.run_script("return document.querySelector('dialog[open]')") is None, "the dialog to close")
     wait_until(
         lambda: any("after the fix" in detail for detail in event_details(replica, "OperatorActed")), "the event"
     )
@@ -120,14 +120,14 @@ def test_ab_test_and_gating_match_can_be_started_from_the_model_view(
 
 def test_tournament_can_be_started_from_the_config_view(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#config/{CONFIG}")
-    page.follow("#cup/")
+    page.follow_link("#cup/")
     page.wait_for(f"{DIALOG} [name=players]")
-    page.run("document.querySelector('dialog [name=players]').value = 'g77, random'")
+    page.run_script("document.querySelector('dialog [name=players]').value = 'g77, random'")
     page.submit("who is best?")
-    page.wait("g77", f"{DIALOG} .feedback")
+    page.wait_for_text("g77", f"{DIALOG} .feedback")
     assert not replica.machine.state.plans
-    page.run("document.querySelector('dialog form').reset()")
-    page.run("document.querySelector('dialog [name=players]').value = 'g2, champion, random'")
+    page.run_script("document.querySelector('dialog form').reset()")
+    page.run_script("document.querySelector('dialog [name=players]').value = 'g2, champion, random'")
     page.submit("who is best?")
-    page.wait("who is best?", f"{DIALOG} h2")
+    page.wait_for_text("who is best?", f"{DIALOG} h2")
     assert page.numbers(f"{DIALOG} .lead") == [0, 3], "finished matches and all matches"

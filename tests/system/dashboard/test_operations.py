@@ -142,19 +142,27 @@ def choose(page: Page, name: str, value: str) -> None:
 
 def test_a_failure_is_traced_from_its_alert_to_the_traceback(page: Page, url: str) -> None:
     page.open(url)
-    page.follow("#items?status=failed", "#needs")
-    page.follow("#work/broken")
-    page.follow("#job/broken.2", DIALOG)
-    assert page.wait("Traceback", "#log-stderr pre").splitlines()[:2] == ["100%", "Traceback (most recent call last):"]
-    assert "game 7 " not in page.wait("game 999 ", "#log-stdout pre")
-    assert page.run("const log = document.querySelector('pre'); return log.scrollTop > log.scrollHeight / 2")
+    page.follow_link("#items?status=failed", "#needs")
+    page.follow_link("#work/broken")
+    page.follow_link("#job/broken.2", DIALOG)
+    assert page.wait_for_text("Traceback", "#log-stderr pre").splitlines()[:2] == [
+        "100%",
+        "Traceback (most recent call last):",
+    ]
+    assert "game 7 " not in page.wait_for_text("game 999 ", "#log-stdout pre")
+    assert page.run_script("const log = document.querySelector('pre'); return log.scrollTop > log.scrollHeight / 2")
     assert page.count("#attempts tbody tr") == 2
     assert "model" in page.text("#inputs")
     page.type("input[name=search]", "GAME 7 ")
-    page.until(lambda: page.texts("#log-stdout mark") == ["game 7 "], "a match before the displayed lines")
-    page.run("URL.createObjectURL = (blob) => { blob.text().then((text) => { window.saved = text }); return '#x' }")
+    page.wait_for_condition(lambda: page.texts("#log-stdout mark") == ["game 7 "], "a match before the displayed lines")
+    page.run_script(
+        "URL.createObjectURL = (blob) => { blob.text().then((text) => { window.saved = text }); return '#x' }"
+    )
     page.click("#log-stdout button")
-    assert len(page.until(lambda: page.run("return window.saved"), "the download").splitlines()) == 1_000
+    assert (
+        len(page.wait_for_condition(lambda: page.run_script("return window.saved"), "the download").splitlines())
+        == 1_000
+    )
     assert page.console_messages() == []
 
 
@@ -164,18 +172,19 @@ def test_jobs_are_paged_filtered_and_sorted(page: Page, url: str, fleet: Fleet) 
 
     page.open(f"{url}/#jobs")
     page.click("button[name=next]")
-    page.until(lambda: page.numbers(".pager") == [51, 100, len(fleet.state.jobs)], "the second page")
+    page.wait_for_condition(lambda: page.numbers(".pager") == [51, 100, len(fleet.state.jobs)], "the second page")
     page.type("input[name=text]", "positive")
-    page.until(lambda: listed_jobs() == ["broken.2", "broken.1"], "the first page of the matches")
-    assert page.run("return document.activeElement.name") == "text"
+    page.wait_for_condition(lambda: listed_jobs() == ["broken.2", "broken.1"], "the first page of the matches")
+    assert page.run_script("return document.activeElement.name") == "text"
     page.click("th button[name=job]")
-    page.until(lambda: listed_jobs() == ["broken.1", "broken.2"], "the jobs by name")
+    page.wait_for_condition(lambda: listed_jobs() == ["broken.1", "broken.2"], "the jobs by name")
     choose(page, "status", "succeeded")
-    page.until(lambda: page.numbers("h1") == [0], "no match")
-    page.follow("#jobs", "nav")
-    page.until(lambda: len(listed_jobs()) == 50, "all jobs")
+    page.wait_for_condition(lambda: page.numbers("h1") == [0], "no match")
+    page.follow_link("#jobs", "nav")
+    page.wait_for_condition(lambda: len(listed_jobs()) == 50, "all jobs")
     assert (
-        page.run("return [...document.querySelectorAll('.filters [name]')].map((field) => field.value).join('')") == ""
+        page.run_script("return [...document.querySelectorAll('.filters [name]')].map((field) => field.value).join('')")
+        == ""
     )
 
 
@@ -187,41 +196,45 @@ def test_every_test_has_its_llr_bounds_and_pair_counts(page: Page, url: str) -> 
         page.open(f"{url}/#tests")
         page.click(f"{section} tbody tr:last-child a")
         page.wait_for("#llr .series")
-        expected = httpx.get(f"{url}/{history}={page.run('return location.hash').partition('/')[2]}").json()
+        expected = httpx.get(f"{url}/{history}={page.run_script('return location.hash').partition('/')[2]}").json()
         assert page.count("#llr .guide") == 2
         assert page.count("#llr .mark") == len(expected["points"]) > 0
         assert [int(text) for text in page.texts("#pairs td:last-child")] == expected["pairs"]
-        page.follow("#items?test_id=")
-        page.wait("evaluation", ".paged")
+        page.follow_link("#items?test_id=")
+        page.wait_for_text("evaluation", ".paged")
     assert page.console_messages() == []
 
 
 def test_curves_of_a_branch_continue_those_of_its_parent(page: Page, url: str, fleet: Fleet) -> None:
     def last_step() -> float:
-        page.run("document.querySelector('#curves svg[tabindex]').focus()")
+        page.run_script("document.querySelector('#curves svg[tabindex]').focus()")
         for key in ("ARROW_LEFT", "ARROW_RIGHT"):
             page.press(key)
         return page.numbers("#curves .reading")[0]
 
     def start_of_lines() -> list[float]:
         script = "return [...document.querySelectorAll('.chart .series:not(.raw)')].map((line) => line.getBBox().x)"
-        return list(page.run(script))
+        return list(page.run_script(script))
 
     run_count = sum(job.work_type == "training" and job.config == GAME for job in fleet.state.jobs.values())
     page.open(f"{url}/#curves?metric=policy_loss&runs=100&configs={GAME}")
-    page.until(lambda: page.count(".series") and not page.text("#curves > [role=status]"), "all runs")
+    page.wait_for_condition(lambda: page.count(".series") and not page.text("#curves > [role=status]"), "all runs")
     assert last_step() >= STEPS * (run_count - 1) > STEPS
     choose(page, "add", f"{GAME}.slow")
-    page.until(lambda: len(start_of_lines()) == 2 and not page.text("#curves > [role=status]"), "the branch")
+    page.wait_for_condition(
+        lambda: len(start_of_lines()) == 2 and not page.text("#curves > [role=status]"), "the branch"
+    )
     branch_start, parent_start = start_of_lines()
     assert branch_start > parent_start + 50
     choose(page, "smoothing", "0.9")
-    page.until(lambda: page.count(".series.raw") == 2, "the unsmoothed lines")
-    linear_chart = page.run("return document.querySelector('.chart').innerHTML")
+    page.wait_for_condition(lambda: page.count(".series.raw") == 2, "the unsmoothed lines")
+    linear_chart = page.run_script("return document.querySelector('.chart').innerHTML")
     choose(page, "scale", "log")
-    page.until(lambda: page.run("return document.querySelector('.chart').innerHTML") != linear_chart, "the log scale")
+    page.wait_for_condition(
+        lambda: page.run_script("return document.querySelector('.chart').innerHTML") != linear_chart, "the log scale"
+    )
     choose(page, "x", "step")
-    page.until(lambda: len(start_of_lines()) > run_count - 1, "one line per run")
+    page.wait_for_condition(lambda: len(start_of_lines()) > run_count - 1, "one line per run")
     assert len(set(start_of_lines())) == 1
     assert page.console_messages() == []
 
@@ -249,10 +262,10 @@ def test_a_branch_is_started_and_its_promotion_warns_without_evidence(page: Page
     page.type(f"{DIALOG} [name=name]", "fast")
     page.type(f"{DIALOG} [name=changes]", "training.stage.params.learning_rate")
     page.click(f"{DIALOG} form button")
-    page.wait("FIELD=VALUE", f"{DIALOG} .feedback")
+    page.wait_for_text("FIELD=VALUE", f"{DIALOG} .feedback")
     page.type(f"{DIALOG} [name=changes]", " = 0.02\n")
     page.click(f"{DIALOG} form button")
-    page.follow(f"#branch/take-over/{GAME}/fast")
+    page.follow_link(f"#branch/take-over/{GAME}/fast")
     page.wait_for(f"{DIALOG} .warning")
     assert fleet.state.config(f"{GAME}.fast").training.stage.params["learning_rate"] == "0.02"  # type: ignore[union-attr]
 
@@ -267,7 +280,7 @@ def test_a_replay_counts_the_opening_and_marks_the_winning_line(page: Page, url:
 
 def test_the_cost_rows_add_up_to_the_bill(page: Page, url: str) -> None:
     page.open(url)
-    bill = numbers(page.wait("USD", "#cost h2"))[0]
+    bill = numbers(page.wait_for_text("USD", "#cost h2"))[0]
     *job_costs, idle_cost = (numbers(text)[0] for text in page.texts("#cost td:nth-child(3)"))
     assert sum(job_costs) + idle_cost == pytest.approx(bill, abs=0.05)
     assert bill > idle_cost > 0.05
@@ -275,8 +288,8 @@ def test_the_cost_rows_add_up_to_the_bill(page: Page, url: str) -> None:
 
 def test_data_that_cannot_be_refreshed_is_kept_and_labelled(page: Page, url: str) -> None:
     page.open(f"{url}/#nodes")
-    page.wait(NODE, ".paged")
-    page.run(
+    page.wait_for_text(NODE, ".paged")
+    page.run_script(
         "const real = fetch; window.fetch = async (path, options) => "
         "(path.startsWith('search/') ? Response.json({ detail: 'overloaded' }, { status: 503 }) : real(path, options))"
     )
@@ -301,13 +314,15 @@ def test_every_view_is_accessible(page: Page, url: str, fleet: Fleet, theme: str
     try:
         page.open(url)
         page.wait_until_loaded()
-        page.run(AXE.read_text())
+        page.run_script(AXE.read_text())
         for address in views + dialogs:
-            page.run("location.hash = arguments[0]", address)
+            page.run_script("location.hash = arguments[0]", address)
             view_name = address.partition("/")[0]
             page.wait_for(f"{DIALOG} .body > *" if address in dialogs else f"#{view_name}.view > :nth-child(2)")
-            page.until(lambda: "Loading" not in page.text("main") or address.startswith("play"), "all data")  # noqa: B023
-            problems[address] = [*page.browser.execute_async_script(FIND_VIOLATIONS), *page.run(TOO_WIDE)]
+            page.wait_for_condition(
+                lambda address=address: "Loading" not in page.text("main") or address.startswith("play"), "all data"
+            )
+            problems[address] = [*page.browser.execute_async_script(FIND_VIOLATIONS), *page.run_script(TOO_WIDE)]
             if directory := os.environ.get("RINGRIFT_TEST_SCREENSHOTS"):
                 image = run_command("Page.captureScreenshot", {"captureBeyondViewport": address in views})["data"]
                 Path(directory, f"{view_name}-{theme}-{width}.png").write_bytes(base64.b64decode(image))

@@ -54,15 +54,15 @@ def promote(replica: MemoryReplica, number: int, digest: str) -> None:
 
 def test_strength_view_shows_progress_utilization_and_cost(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(url)
-    unrated = page.wait(CONFIG, "h1")
+    unrated = page.wait_for_text(CONFIG, "h1")
     promote(replica, 2, "a2" * 32)
     promote(replica, 3, "a3" * 32)
     page.open(f"{url}/?again")
-    assert page.wait(CONFIG, "h1") != unrated
+    assert page.wait_for_text(CONFIG, "h1") != unrated
     assert {CONFIG, "g2", "g1"} <= set(page.wait_for("#running-tests li p").split())
     assert CONFIG in page.text("#cost table")
     assert page.numbers("#at-work h2") == [0, 1]
-    page.run("document.querySelector('.chart svg').focus()")
+    page.run_script("document.querySelector('.chart svg').focus()")
     page.press("ARROW_LEFT")
     assert "hex8_2p 1," in page.text(".reading"), "chart values are accessible by keyboard"
     page.wait_until_loaded()
@@ -93,7 +93,7 @@ def test_chart_handles_zero_one_and_ten_thousand_points(page: Page, url: str) ->
 def test_unreachable_node_raises_an_alert_with_advice(page: Page, url: str, replica: MemoryReplica) -> None:
     replica.advance_time(60_000)
     page.open(url)
-    assert "ringrift-node fleet update --restart" in page.wait("gpu-1", "#needs")
+    assert "ringrift-node fleet update --restart" in page.wait_for_text("gpu-1", "#needs")
     assert page.numbers("#at-work > .dim") == [1], "the GPU of the unreachable node"
 
 
@@ -110,38 +110,38 @@ def test_a_node_that_is_not_the_leader_warns_of_the_last_tolerated_voter_failure
 def test_unknown_name_in_url_shows_an_error_and_navigation_still_works(page: Page, url: str) -> None:
     for view, name in (("config", "%"), ("config", "nothing"), ("node", "%E0%A4%A")):
         page.open(f"{url}/#{view}/{name}")
-        page.wait(name, f"#{view} h1")
+        page.wait_for_text(name, f"#{view} h1")
         assert page.text("main .bad")
-    page.follow("#queue", "nav")
-    page.wait("sp-9", "#work-items")
+    page.follow_link("#queue", "nav")
+    page.wait_for_text("sp-9", "#work-items")
 
 
 def test_queue_view_shows_pending_items_jobs_and_events(page: Page, url: str) -> None:
     page.open(url)
-    page.follow("#queue", "nav")
-    page.wait("sp-9", "#work-items")
-    page.wait("sp-0.1", "#active-jobs")
+    page.follow_link("#queue", "nav")
+    page.wait_for_text("sp-9", "#work-items")
+    page.wait_for_text("sp-0.1", "#active-jobs")
     page.wait_for('#events .good + a[href^="#model/"]')  # the promotion
-    page.follow("#nodes", "nav")
-    page.wait("gpu-1", "#nodes")
+    page.follow_link("#nodes", "nav")
+    page.wait_for_text("gpu-1", "#nodes")
     assert page.console_messages() == []
 
 
 def test_changes_appear_without_a_reload(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
-    page.wait("sp-9", "#work-items")
+    page.wait_for_text("sp-9", "#work-items")
     httpx.post(f"{url}/work/add", json={"work_type": "selfplay", "work_id": "made-just-now"}).raise_for_status()
     httpx.post(f"{url}/admin/pause", json={"paused": True, "reason": "power work"}).raise_for_status()
     # This is the only test that waits for the dashboard's own polling timer.
     page.wait_for("#controls .alert-count")
     page.refresh_until("made-just-now", "#work-items")
     page.click("#controls .alert-count")
-    page.wait("power work", "#needs")
+    page.wait_for_text("power work", "#needs")
 
 
 def test_wait_reason_disappears_when_the_item_starts(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#queue")
-    page.wait("sp-9", "#work-items .reason")
+    page.wait_for_text("sp-9", "#work-items .reason")
     replica.commit_commands(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
     page.refresh_until("sp-9.1", "#active-jobs")
     assert "sp-9" not in page.text("#work-items .reason")
@@ -149,13 +149,13 @@ def test_wait_reason_disappears_when_the_item_starts(page: Page, url: str, repli
 
 def test_dialog_opens_and_closes_with_the_keyboard(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
-    page.wait("sp-9", "#work-items")
-    page.run("document.querySelector('#queue a[href=\"#work/sp-9\"]').focus()")
+    page.wait_for_text("sp-9", "#work-items")
+    page.run_script("document.querySelector('#queue a[href=\"#work/sp-9\"]').focus()")
     page.press("ENTER")
-    page.wait("sp-9", f"{DIALOG} h2")
+    page.wait_for_text("sp-9", f"{DIALOG} h2")
     page.press("ESCAPE")
-    assert page.run("return document.querySelector('dialog[open]')") is None
-    assert page.run("return document.activeElement.textContent") == "sp-9"
+    assert page.run_script("return document.querySelector('dialog[open]')") is None
+    assert page.run_script("return document.activeElement.textContent") == "sp-9"
     page.open(f"{url}/#job/sp-0.1")
     assert page.wait_for("#log-stderr .bad"), "the reason why the log is unavailable"
 
@@ -165,8 +165,8 @@ def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None
     page.wait_until_loaded()
     closings = ("dialog.querySelector('header button').click()", "dialog.click()", "dialog.requestClose()")
     for closing, address in product(closings, ("#work/sp-0", "#work/sp-9")):
-        page.run("location.hash = '#work/sp-9'")
-        page.wait("sp-9", f"{DIALOG} h2")
+        page.run_script("location.hash = '#work/sp-9'")
+        page.wait_for_text("sp-9", f"{DIALOG} h2")
         script = f"""
         const [address, done] = arguments, dialog = document.querySelector('dialog')
         dialog.addEventListener('close', () => done(location.hash), {{ once: true }})
@@ -174,7 +174,7 @@ def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None
         location.hash = address
         """
         assert page.browser.execute_async_script(script, address) == address
-        page.wait(address.partition("/")[2], f"{DIALOG} h2")
+        page.wait_for_text(address.partition("/")[2], f"{DIALOG} h2")
 
 
 def test_job_log_updates_while_the_job_runs(page: Page, url: str, tmp_path: Path) -> None:
@@ -182,10 +182,10 @@ def test_job_log_updates_while_the_job_runs(page: Page, url: str, tmp_path: Path
     log.parent.mkdir(parents=True)
     log.write_text("game 1: <b>won</b>\n")
     page.open(f"{url}/#job/sp-0.1")
-    page.wait("game 1: <b>won</b>", "#log-stdout pre")
+    page.wait_for_text("game 1: <b>won</b>", "#log-stdout pre")
     with log.open("a") as file:
         file.write("game 2: lost\n")
-    page.wait("game 2: lost", "#log-stdout pre")
+    page.wait_for_text("game 2: lost", "#log-stdout pre")
 
 
 def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: MemoryReplica) -> None:
@@ -194,31 +194,31 @@ def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: Memor
         AddWork(work="sp-m", work_type="selfplay", config=MARKUP[:64], params={MARKUP: MARKUP}, priority=90),
     )
     page.open(f"{url}/#machines")
-    page.wait("onerror", "#nodes")
+    page.wait_for_text("onerror", "#nodes")
     page.open(f"{url}/#queue")
-    page.wait("<img", "#work-items")
+    page.wait_for_text("<img", "#work-items")
     page.open(f"{url}/#work/sp-m")
-    page.wait(MARKUP, DIALOG)
-    assert page.run("return document.querySelectorAll('img, b').length") == 0
+    page.wait_for_text(MARKUP, DIALOG)
+    assert page.run_script("return document.querySelectorAll('img, b').length") == 0
     assert "owned" not in page.browser.title
 
 
 def test_node_view_shows_idle_reason_and_can_drain_and_undrain(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#machines")
-    page.wait("gpu-1", "#nodes")
-    page.follow("#node/gpu-1")
-    page.wait("gpu-1", "#node .lead")
+    page.wait_for_text("gpu-1", "#nodes")
+    page.follow_link("#node/gpu-1")
+    page.wait_for_text("gpu-1", "#node .lead")
     assert page.numbers("h1") == [0, 1], "allocated GPUs and all GPUs"
     replica.commit_commands(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
     page.refresh_until("sp-9.1", "#node")
     assert page.count(".timeline .bar")
-    page.follow("#drain/gpu-1")
+    page.follow_link("#drain/gpu-1")
     page.submit("new disk")
-    page.wait("new disk", DIALOG)
+    page.wait_for_text("new disk", DIALOG)
     assert replica.machine.state.peers["gpu-1"].draining
     page.submit("disk replaced")
     page.press("ESCAPE")
-    page.until(lambda: "new disk" not in page.text("#node"), "the node to be shown as undrained")
+    page.wait_for_condition(lambda: "new disk" not in page.text("#node"), "the node to be shown as undrained")
     assert not replica.machine.state.peers["gpu-1"].draining
     events = replica.live_state().events.values()
     assert [event.detail["reason"] for event in events if event.kind == "PeerUndrained"] == ["disk replaced"]
@@ -234,13 +234,15 @@ def test_config_view_lists_generations_and_downloads_the_champion(
     promote(replica, 3, digest)
     services.files.blobs.add(weights)
     page.open(f"{url}/#config/{CONFIG}")
-    page.wait("1,821 ± ", "h1")
+    page.wait_for_text("1,821 ± ", "h1")
     assert page.text("#config tr:has(.champion) a") == "g4"
-    page.run(
+    page.run_script(
         "URL.createObjectURL = (blob) => { blob.text().then((text) => { window.downloaded = text }); return '#config' }"
     )
     page.click("#config .actions > button")
-    wait_until(lambda: page.run("return window.downloaded") == weights.decode(), "the model file to be downloaded")
+    wait_until(
+        lambda: page.run_script("return window.downloaded") == weights.decode(), "the model file to be downloaded"
+    )
 
 
 def test_token_is_requested_and_forbidden_actions_are_hidden(
@@ -258,20 +260,22 @@ def test_token_is_requested_and_forbidden_actions_are_hidden(
         page.press("ENTER")
         page.wait_for(f"{DIALOG} .body > button")  # The dialog reopens and offers to remove the rejected token.
         page.press("ESCAPE")
-        page.follow("#token", "#standstill")
+        page.follow_link("#token", "#standstill")
         page.type(f"{DIALOG} input[name=secret]", "read-only-secret")
         page.press("ENTER")
         page.wait_until_loaded()
-        assert "read" in page.wait("viewer", "#controls")
-        page.follow("#queue", "nav")
-        page.wait("sp-9", "#work-items")
+        assert "read" in page.wait_for_text("viewer", "#controls")
+        page.follow_link("#queue", "nav")
+        page.wait_for_text("sp-9", "#work-items")
         assert not page.count('a[href="#pause"]')
-        assert page.run("return [Object.values(sessionStorage).length, localStorage.getItem('ringrift-token')]") == [
+        assert page.run_script(
+            "return [Object.values(sessionStorage).length, localStorage.getItem('ringrift-token')]"
+        ) == [
             1,
             None,
         ]
         page.open(f"{url}/#node/gpu-1")
-        page.wait("gpu-1", "#node h1")
+        page.wait_for_text("gpu-1", "#node h1")
         assert not page.count('a[href^="#drain/"]')
 
 
@@ -289,10 +293,10 @@ def test_tournaments_ab_tests_and_searches_are_listed(page: Page, url: str) -> N
     for path, body in bodies.items():
         httpx.post(f"{url}/{path}", json=body).raise_for_status()
     page.open(f"{url}/?again#queue")
-    panel_text = page.wait("weights", "#experiments")
+    panel_text = page.wait_for_text("weights", "#experiments")
     assert CONFIG in panel_text, "the title of the tournament"
-    page.follow("#tournament/cup")
-    page.wait("heuristic", f"{DIALOG} table")
+    page.follow_link("#tournament/cup")
+    page.wait_for_text("heuristic", f"{DIALOG} table")
     assert page.numbers(f"{DIALOG} .lead") == [1, 3], "finished matches and all matches"
     page.open(f"{url}/#tests")
     assert "random" in page.wait_for('a[href="#abtest/deeper"]')
@@ -300,7 +304,7 @@ def test_tournaments_ab_tests_and_searches_are_listed(page: Page, url: str) -> N
 
 def test_the_cluster_is_paused_with_a_reason_and_resumed(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#queue")
-    page.follow("#pause")
+    page.follow_link("#pause")
     page.submit("power work")
     assert replica.machine.state.cluster.pause_reason == "power work"
     page.submit("finished")
@@ -310,5 +314,5 @@ def test_the_cluster_is_paused_with_a_reason_and_resumed(page: Page, url: str, r
 def test_an_item_is_cancelled_with_a_reason(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#work/sp-9")
     page.submit("superseded")
-    page.wait("cancelled", "dialog dl")
+    page.wait_for_text("cancelled", "dialog dl")
     assert replica.machine.state.work["sp-9"].reason == "superseded"

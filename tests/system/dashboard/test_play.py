@@ -61,12 +61,14 @@ def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]: 
 
 
 def count_pieces(page: Page) -> int:
-    return int(page.run("return document.querySelectorAll('.board .mark').length"))
+    return int(page.run_script("return document.querySelectorAll('.board .mark').length"))
 
 
 def wait_for_turn(page: Page, piece_count: int) -> list[float]:
     """Wait for the user's turn on a board with `piece_count` pieces, and return the status line's numbers."""
-    page.until(lambda: count_pieces(page) == piece_count and page.count(".hit"), f"a turn with {piece_count} pieces")
+    page.wait_for_condition(
+        lambda: count_pieces(page) == piece_count and page.count(".hit"), f"a turn with {piece_count} pieces"
+    )
     return page.numbers(".turn")
 
 
@@ -96,7 +98,7 @@ def test_two_click_moves_hints_and_undo_work_as_the_second_player(page: Page, ur
     page.click(".hit")
     assert wait_for_turn(page, 3)[:2] == [1, 2]
     page.click(".game button[aria-pressed]")  # hints
-    page.wait("100%", ".game")
+    page.wait_for_text("100%", ".game")
     # The first click picks the user's own piece, and the second its destination.
     page.click(".hit")
     page.click(".hit")
@@ -107,4 +109,4 @@ def test_two_click_moves_hints_and_undo_work_as_the_second_player(page: Page, ur
 
 def test_unknown_model_shows_an_error(page: Page, url: str) -> None:
     page.open(f"{url}/#play/{CONFIG}/g77")
-    page.wait("g77", "main .bad")
+    page.wait_for_text("g77", "main .bad")

@@ -63,22 +63,24 @@ def url(services: Services, replica: MemoryReplica, tmp_path: Path) -> Iterator[
 
 def replay(page: Page, url: str, content: str) -> None:
     page.open(f"{url}/#gating/g-0")
-    page.follow(f"#games/{CONFIG}/{sha256(content.encode()).hexdigest()}", "#test-games")
+    page.follow_link(f"#games/{CONFIG}/{sha256(content.encode()).hexdigest()}", "#test-games")
 
 
 def test_a_pgn_file_is_downloaded_and_shown_as_text(page: Page, url: str) -> None:
     page.open(f"{url}/#gating/g-0")
-    page.run("URL.createObjectURL = (blob) => { blob.text().then((text) => { window.saved = text }); return '#' }")
-    page.run("addEventListener('click', (event) => event.target.download && event.preventDefault())")
+    page.run_script(
+        "URL.createObjectURL = (blob) => { blob.text().then((text) => { window.saved = text }); return '#' }"
+    )
+    page.run_script("addEventListener('click', (event) => event.target.download && event.preventDefault())")
     page.click("#test-games button[title$='match.pgn']")
-    assert page.until(lambda: page.run("return window.saved"), "the download") == PGN
+    assert page.wait_for_condition(lambda: page.run_script("return window.saved"), "the download") == PGN
 
     replay(page, url, PGN)
-    assert "Qh4#" in page.wait("Réti", ".lines")
+    assert "Qh4#" in page.wait_for_text("Réti", ".lines")
     assert not page.numbers("h1"), "the number of moves is unknown"
     assert not page.count(".steps-of-game, #order")
     page.click(".game .choices a")
-    assert "Qh4#" not in page.wait('"<b>"', ".lines")
+    assert "Qh4#" not in page.wait_for_text('"<b>"', ".lines")
     assert page.numbers(".game .choices .dim") == [2, 2]
 
 
@@ -93,5 +95,5 @@ def test_records_that_the_viewer_of_the_project_cannot_read_are_shown_as_text(
     page.wait_for(".board")
     assert page.numbers("h1") == [1, 7], "the winner and the number of moves"
     replay(page, url, PGN)
-    page.wait("Qh4#", ".lines")
+    page.wait_for_text("Qh4#", ".lines")
     assert "JSONDecodeError" in page.text("#record-note")

@@ -36,7 +36,7 @@ from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
 from tests.support.endpoints import ENDPOINTS
 from tests.support.memory_replica import MemoryReplica
-from tests.support.shapes import shapes
+from tests.support.shapes import build_shapes
 
 PEER_OF_THE_NEXT_RELEASE = JoinPeer(
     "gpu-1", PEER.incarnation, PEER.boot_id, "follower", PEER.address, replace(PEER.facts, feature_level=3)
@@ -100,8 +100,8 @@ async def test_the_metrics_show_each_gpu_of_this_node_in_full(services: Services
     quiet = GpuTelemetry(Gpu("GPU-1", memory_bytes=8, fault="lost: it is gone"), None, 0, settling=True)
     services.gpus = lambda: (GpuTelemetry(GPU, reading, 5, settling=False), quiet)
     transport = httpx.ASGITransport(app=create_app(services))
-    async with httpx.AsyncClient(transport=transport, base_url="http://node") as door:
-        text = (await door.get("/metrics")).text
+    async with httpx.AsyncClient(transport=transport, base_url="http://node") as auth_client:
+        text = (await auth_client.get("/metrics")).text
     for line in (
         'ringrift_gpu_memory_used_bytes{gpu="GPU-5c0e"} 9.0',
         'ringrift_gpu_memory_foreign_bytes{gpu="GPU-5c0e"} 5.0',
@@ -246,7 +246,7 @@ async def test_settings_that_came_later_are_not_shown_before(client: httpx.Async
     joined = replace(PEER_OF_THE_NEXT_RELEASE, facts=facts)
     for level in range(1, SUPPORTED_FEATURE_LEVEL + 1):
         replica.commit_commands(joined, RaiseFeatureLevel(level))
-        known = shapes(level)["settings"]
+        known = build_shapes(level)["settings"]
         for name, value in (await shown()).items():
             fields = {path for path in known[name.partition("/")[0]] if path and not set(path) & set(".[{")}
             assert set(value) == fields, name

@@ -173,14 +173,14 @@ async def test_only_administrators_choose_what_runs_and_only_nodes_get_it(
         )
     )
     app = create_app(dataclasses.replace(services, token="root"))
-    async with httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://node") as door:
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app=app), base_url="http://node") as auth_client:
         for scope in Scope:
             headers = {"authorization": f"Bearer {scope}"}
-            got = await door.get(f"/artifacts/{digest}", headers=headers)
+            got = await auth_client.get(f"/artifacts/{digest}", headers=headers)
             assert got.is_success == (scope in (Scope.NODE, Scope.ADMIN)), scope
             if scope is Scope.NODE:
                 proven = node_authorization_header("gpu-1", hashlib.sha256(b"node").hexdigest(), f"/artifacts/{digest}")
-                got = await door.get(f"/artifacts/{digest}", headers={"authorization": proven})
+                got = await auth_client.get(f"/artifacts/{digest}", headers={"authorization": proven})
                 assert got.content == b"secret recipe"
-            chosen = await door.post("/projects/select", json={"version": digest}, headers=headers)
+            chosen = await auth_client.post("/projects/select", json={"version": digest}, headers=headers)
             assert chosen.is_success == (scope is Scope.ADMIN), scope

@@ -224,8 +224,8 @@ async def test_whoever_cancels_a_run_is_named_in_the_event_of_each_item(
     replica.commit_commands(CreateToken("alice", Scope.SUBMIT, hashlib.sha256(b"secret").hexdigest()))
     transport = httpx.ASGITransport(app=create_app(dataclasses.replace(services, token="root")))
     bearer = {"authorization": "Bearer secret"}
-    async with httpx.AsyncClient(transport=transport, base_url="http://node", headers=bearer) as door:
-        assert (await cancel(door)).json()["cancelled"] == 3
+    async with httpx.AsyncClient(transport=transport, base_url="http://node", headers=bearer) as auth_client:
+        assert (await cancel(auth_client)).json()["cancelled"] == 3
     acts = [e.detail for e in replica.machine.state.events.values() if e.kind == "OperatorActed" and e.key == "alice"]
     assert [(a["act"], a["target"]) for a in acts] == [("work.cancel", f"ssh-tournament/r1/{n}") for n in range(3)]
 

@@ -10,42 +10,44 @@ from tests.ringrift_cluster.api.guarded import bearer, hash_secret, propose_with
 from tests.support.memory_replica import MemoryReplica
 
 
-async def test_a_token_is_made_shown_once_used_and_revoked(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_a_token_is_made_shown_once_used_and_revoked(
+    auth_client: httpx.AsyncClient, replica: MemoryReplica
+) -> None:
     admin = bearer("admin")
-    made = (await door.post("/tokens", json={"name": "grafana", "scope": "read"}, headers=admin)).json()
+    made = (await auth_client.post("/tokens", json={"name": "grafana", "scope": "read"}, headers=admin)).json()
     own = {"authorization": f"Bearer {made['secret']}"}
-    assert (await door.get("/status", headers=own)).status_code == 200
-    listed = await door.get("/tokens", headers=admin)
+    assert (await auth_client.get("/status", headers=own)).status_code == 200
+    listed = await auth_client.get("/tokens", headers=admin)
     assert made["secret"] not in listed.text
     assert hash_secret(made["secret"]) not in listed.text
     assert "grafana" in [row["name"] for row in listed.json()["tokens"]]
-    dump = (await door.get("/state/dump", headers=admin)).text
+    dump = (await auth_client.get("/state/dump", headers=admin)).text
     assert made["secret"] not in dump
     body = {"name": "grafana", "reason": "in a screenshot"}
-    assert (await door.post("/tokens/revoke", json=body, headers=admin)).json()["result"] is True
-    refused = await door.get("/status", headers=own)
+    assert (await auth_client.post("/tokens/revoke", json=body, headers=admin)).json()["result"] is True
+    refused = await auth_client.get("/status", headers=own)
     assert (refused.status_code, refused.json()["code"]) == (401, "token_over")
     assert "in a screenshot" in refused.json()["detail"]
 
 
-async def test_a_client_may_keep_the_secret_to_itself(door: httpx.AsyncClient) -> None:
+async def test_a_client_may_keep_the_secret_to_itself(auth_client: httpx.AsyncClient) -> None:
     body = {"name": "own", "scope": "read", "sha256": hash_secret("own-secret"), "expires_seconds": 60}
     for _ in range(2):
-        made = (await door.post("/tokens", json=body, headers=bearer("admin"))).json()
+        made = (await auth_client.post("/tokens", json=body, headers=bearer("admin"))).json()
         assert (made["secret"], made["expires_at_ms"] > 0) == ("", True)
-    assert (await door.get("/status", headers=bearer("own"))).status_code == 200
+    assert (await auth_client.get("/status", headers=bearer("own"))).status_code == 200
 
 
-async def test_join_token_is_exchanged_for_a_node_token(door: httpx.AsyncClient, replica: MemoryReplica) -> None:
+async def test_join_token_is_exchanged_for_a_node_token(auth_client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     body = {"node_id": "gpu-7", "sha256": hash_secret("seven-secret")}
-    joined = await door.post("/tokens/join", json=body, headers=bearer("join"))
+    joined = await auth_client.post("/tokens/join", json=body, headers=bearer("join"))
     assert joined.json()["name"] == "node:gpu-7"
     assert replica.machine.state.tokens["node:gpu-7"].bought_with == "join"
-    assert (await door.post("/tokens/join", json=body, headers=bearer("join"))).status_code == 200
+    assert (await auth_client.post("/tokens/join", json=body, headers=bearer("join"))).status_code == 200
     beat = RecordHeartbeats((Beat("gpu-7", 1),))
-    assert (await propose_with_token(door, "seven", beat)).status_code == 200
+    assert (await propose_with_token(auth_client, "seven", beat)).status_code == 200
     stolen = {"node_id": "gpu-7", "sha256": hash_secret("another")}
-    answer = await door.post("/tokens/join", json=stolen, headers=bearer("join"))
+    answer = await auth_client.post("/tokens/join", json=stolen, headers=bearer("join"))
     assert (answer.status_code, answer.json()["code"]) == (409, "conflict")
-    not_a_join_token = await door.post("/tokens/join", json=stolen, headers=bearer("admin"))
+    not_a_join_token = await auth_client.post("/tokens/join", json=stolen, headers=bearer("admin"))
     assert not_a_join_token.status_code == 400
