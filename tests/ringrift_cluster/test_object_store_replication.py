@@ -148,7 +148,7 @@ def test_failed_bucket_audit_is_reported_and_retried_soon(
     monkeypatch.setattr(bucket_audit, "AUDIT_BACKOFF", Backoff(first_s=0.02, max_s=0.02))
     failures = 10**6
     tries = 0
-    contents = S3ObjectStore.contents
+    contents = S3ObjectStore.list_contents
 
     async def fails(store: S3ObjectStore) -> BucketContents:
         nonlocal tries
