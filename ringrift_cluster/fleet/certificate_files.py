@@ -14,6 +14,7 @@ from urllib.parse import quote
 
 from msgspec import Struct
 
+from executors.storage import durable_files
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.client.defaults import find_saved_cluster
 from ringrift_cluster.client.destinations import write_via_draft_file
@@ -86,6 +87,8 @@ def write_files(*files: tuple[Path, bytes, int]) -> None:
                 draft = drafts.enter_context(write_via_draft_file(path, suffix=f".{os.getpid()}"))
                 with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as out:
                     out.write(data)
+                    out.flush()
+                    durable_files.sync_descriptor(out.fileno())
     except OSError as error:
         problem = diagnose_error(files[0][0], error)
         raise InvalidFleetInputError(f"{problem.path} cannot be written ({problem}).") from error

@@ -1,4 +1,4 @@
-"""The node ID, the last bind address and the saved API addresses are synced before they get their names."""
+"""Small state files, such as the node ID and private keys, are synced before they get their names."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from executors.storage import durable_files
 from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import NODE_ID_FILE, store_node_id
+from ringrift_cluster.fleet.certificate_files import write_files
 from ringrift_cluster.node.address_wait import LAST_BIND_FILE, record_bind_result
 
 
@@ -28,6 +29,10 @@ def write_api_addresses(directory: Path) -> None:
     OwnCluster(directory).save_api_addresses(["https://a:1", "https://b:2"])
 
 
+def write_private_key(directory: Path) -> None:
+    write_files((directory / "ca.key", b"secret", 0o600))
+
+
 @pytest.mark.parametrize("umask", [0o002, 0o022, 0o077])
 @pytest.mark.parametrize(
     ("write_file", "name", "content", "mode"),
@@ -35,8 +40,9 @@ def write_api_addresses(directory: Path) -> None:
         (write_node_id, NODE_ID_FILE, b"n1\n", 0o666),
         (write_bind_address, LAST_BIND_FILE, b"127.0.0.1", 0o600),
         (write_api_addresses, "api", b"https://a:1,https://b:2", 0o666),
+        (write_private_key, "ca.key", b"secret", 0o600),
     ],
-    ids=["node ID", "bind address", "API addresses"],
+    ids=["node ID", "bind address", "API addresses", "private key"],
 )
 def test_the_file_is_synced_before_the_rename_and_keeps_its_mode(
     tmp_path: Path,
