@@ -55,7 +55,7 @@ def test_rejected_membership_changes(tmp_path: Path, snapshot: SnapshotAssertion
     messages["unknown voter"] = leader.refused()
     leader.remove("b")
     leader.settle("b")
-    leader.wait(1.1)
+    leader.advance_time(1.1)
     messages["no majority would remain"] = leader.refused()
     leader.settle("b", "c")
     messages["replaced disk"] = leader.node.membership.accept_or_reject_peer(hello("c", log="another")).detail
