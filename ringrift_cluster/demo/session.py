@@ -245,7 +245,8 @@ class _DemoSession:
 
     async def _sleep_unless_stopped(self, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._stop.wait(), seconds)
+            async with asyncio.timeout(seconds):
+                await self._stop.wait()
 
     @contextlib.contextmanager
     def _open_live_display(self) -> Iterator[Live | None]:

@@ -76,7 +76,8 @@ async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bo
                 log.error("event=address_missing detail=%s", message)
             attempts += 1
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(shutdown.wait(), RETRY_INTERVAL_S)
+                async with asyncio.timeout(RETRY_INTERVAL_S):
+                    await shutdown.wait()
             if await asyncio.to_thread(_is_address_available, config.bind, all_addresses):
                 break
     parent.cancel()

@@ -63,7 +63,9 @@ async def replace_token(
             http, voters, config.node_id, config.join_token.get_secret_value(), config.data_dir, lambda: False
         )
         try:
-            if token := await asyncio.wait_for(join, RETRY_INTERVAL_S):
+            async with asyncio.timeout(RETRY_INTERVAL_S):
+                token = await join
+            if token:
                 auth.set_own_token(token)
                 return True
         except (credentials.JoinRefused, TimeoutError) as error:

@@ -52,6 +52,13 @@ def find_conditional_iterables(module: ast.Module) -> Iterator[int]:
             yield node.iter.lineno
 
 
+def find_asyncio_wait_for(module: ast.Module) -> Iterator[int]:
+    """Yield the line of each use of `asyncio.wait_for`."""
+    for node in ast.walk(module):
+        if isinstance(node, ast.Attribute) and ast.unparse(node) == "asyncio.wait_for":
+            yield node.lineno
+
+
 def test_every_class_named_after_raises_exists() -> None:
     modules = parse_source()
     known_names = {*dir(builtins), *PROPER_NOUNS}
@@ -65,6 +72,12 @@ def test_every_class_named_after_raises_exists() -> None:
 def test_no_loop_hides_a_condition_in_its_iterable() -> None:
     modules = parse_source()
     assert [f"{path}:{line}" for path, module in modules.items() for line in find_conditional_iterables(module)] == []
+
+
+def test_the_source_does_not_use_asyncio_wait_for() -> None:
+    """In Python 3.11, it loses a cancellation that arrives as the awaited call finishes. Use `asyncio.timeout`."""
+    modules = parse_source()
+    assert [f"{path}:{line}" for path, module in modules.items() for line in find_asyncio_wait_for(module)] == []
 
 
 def test_only_the_consensus_package_has_an_import_cycle() -> None:

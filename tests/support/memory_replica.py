@@ -122,7 +122,8 @@ class MemoryReplica:
         while self.machine.index < index and loop.time() < deadline:
             self._grown = self._grown or asyncio.Event()
             try:
-                await asyncio.wait_for(self._grown.wait(), deadline - loop.time())
+                async with asyncio.timeout_at(deadline):
+                    await self._grown.wait()
             except TimeoutError:
                 break
         return self.machine.index

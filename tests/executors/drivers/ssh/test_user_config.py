@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import asyncssh
 import pytest
@@ -133,6 +135,29 @@ async def test_without_openssh_a_plain_configuration_works(
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     await assert_logs_in(configure(server, tmp_path, DIRECT))
+
+
+async def test_a_cancellation_at_the_end_of_a_login_is_not_lost_with_a_configured_timeout(
+    server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    target = configure(server, tmp_path, DIRECT + " ConnectTimeout 60\n")
+    connect = asyncssh.connection._connect
+
+    async def connect_and_cancel(*arguments: Any) -> Any:
+        connection = await connect(*arguments)
+        asyncio.get_running_loop().call_soon(task.cancel)
+        return connection
+
+    async def log_in_and_disconnect() -> None:
+        connection = await log_in(target)
+        connection.abort()
+        await asyncio.sleep(0)
+
+    monkeypatch.setattr(asyncssh.connection, "_connect", connect_and_cancel)
+    task = asyncio.create_task(log_in_and_disconnect())
+    with pytest.raises(asyncio.CancelledError):
+        await task
 
 
 async def test_a_gateway_uses_the_configuration_with_its_own_key(server: Sshd, tmp_path: Path) -> None:
