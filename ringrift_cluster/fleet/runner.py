@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from ringrift_cluster.fleet.errors import OperationAbortedError
+from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.machines import NamedMachine
 from ringrift_cluster.fleet.ssh import (
     MachineConnection,
@@ -17,6 +17,7 @@ from ringrift_cluster.fleet.ssh import (
     SshMachineConnection,
     fetch_host_key_if_unknown,
 )
+from ringrift_cluster.protocol.fleet import Fleet
 
 ConnectionT = TypeVar("ConnectionT", bound=MachineConnection)
 ResultT = TypeVar("ResultT")
@@ -83,6 +84,35 @@ class MachineRunner:
     #: Machines whose recorded host key is ignored, because their operating system was reinstalled.
     reinstalled_names: Sequence[str] = ()
     max_parallel: int = MAX_PARALLEL
+
+    def reject_unused_reinstalled_names(self, machine_names: Sequence[str]) -> None:
+        """Raise InvalidFleetInputError if `--forget-host-key` names a machine that is not one of `machine_names`."""
+        for name in self.reinstalled_names:
+            if name not in machine_names:
+                raise InvalidFleetInputError(
+                    f"--forget-host-key {name!r}: expected one of the machines of this command"
+                    f" ({', '.join(machine_names) or 'none'}); correct the name or omit the option."
+                )
+
+    def check_reinstalled_names(self, targets: Sequence[NamedMachine], current_inventory: Fleet | None) -> None:
+        """Warn about each `--forget-host-key` that does not name a target, which release 0.4.0 accepted.
+
+        Raises InvalidFleetInputError if the cluster does not have the machine either. Pass None for a saved inventory,
+        because it may lack a machine that exists.
+        """
+        target_names = {target.name for target in targets}
+        unused_names = [name for name in self.reinstalled_names if name not in target_names]
+        if current_inventory is not None:
+            known_names = {view.name for view in current_inventory.machines}.union(current_inventory.unknown)
+            for name in unused_names:
+                if name not in known_names:
+                    raise InvalidFleetInputError(
+                        f"--forget-host-key {name!r}: unknown machine; use a name from `ringrift-node fleet list`."
+                    )
+        for name in unused_names:
+            self.reporter.report_notice(
+                f"warning: --forget-host-key {name!r} has no effect, because it is not a target of this command"
+            )
 
     def trust_host_keys(self, targets: Sequence[NamedMachine]) -> list[NamedMachine]:
         """Return the machines, adding the host keys of unknown machines if the operator trusts those keys."""

@@ -51,12 +51,12 @@ def fetch_inventory(cluster: ClusterAccess, client: Client) -> Fleet:
     return fleet
 
 
-def fetch_inventory_or_saved_copy(cluster: ClusterAccess) -> Fleet:
-    """Return the cluster's inventory, or the saved copy if the cluster is down."""
+def fetch_inventory_or_saved_copy(cluster: ClusterAccess) -> tuple[Fleet, bool]:
+    """Return the cluster's inventory and True, or the saved copy and False if the cluster is down."""
     with cluster.connect(retry_s=OPTIONAL_RETRY_S) as client:
         try:
             fleet = client.fleet()
         except (Unreachable, Unavailable):
-            return read_saved_inventory(cluster.saved_cluster)
+            return read_saved_inventory(cluster.saved_cluster), False
     save_inventory(cluster.saved_cluster, fleet)
-    return fleet
+    return fleet, True

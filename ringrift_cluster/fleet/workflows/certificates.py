@@ -87,8 +87,10 @@ def renew_certificates(
             f"the CA is valid for only {max(days_left, 0)} more days, but the certificates would be valid for {days};"
             " pass fewer --days, or replace the CA."
         )
-    fleet = fetch_inventory_or_saved_copy(cluster)
-    targets = runner.trust_host_keys(select_named_or_all_machines(hosts, fleet))
+    fleet, is_current = fetch_inventory_or_saved_copy(cluster)
+    targets = select_named_or_all_machines(hosts, fleet)
+    runner.check_reinstalled_names(targets, fleet if is_current else None)
+    targets = runner.trust_host_keys(targets)
     revoked_serials = read_revoked_serials(cluster_files.certs)
     revocation_files = _read_revocation_list_if_present(cluster_files.ca)
 

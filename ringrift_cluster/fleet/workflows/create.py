@@ -78,6 +78,7 @@ def plan_new_cluster(
     extras: str,
 ) -> NewClusterPlan:
     """Choose the voter list. `voter_addresses` is the value of `--cluster`. Raises InvalidFleetInputError."""
+    runner.reject_unused_reinstalled_names([target.name for target in targets])
     try:
         hosts = {target.name: resolve_host_name(build_ssh_target(target.machine, runner.access)) for target in targets}
         voter_entries = build_initial_voter_list(hosts, split_voter_entries(voter_addresses), settings)

@@ -77,6 +77,7 @@ def plan_restore(
     members = _choose_voter_addresses(runner, new_voters, fleet, old_voters, voter_addresses, settings)
     new_names = [target.name for target in new_voters]
     other_machines = [other for other in list_managed_machines(fleet) if other.name not in new_names]
+    runner.check_reinstalled_names([*new_voters, *other_machines], None)
     all_machines = runner.trust_host_keys([*new_voters, *other_machines])
     new_voters = all_machines[: len(new_voters)]
     installations = runner.broadcast_request(all_machines, "inspect")

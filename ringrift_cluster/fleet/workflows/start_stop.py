@@ -20,20 +20,27 @@ from ringrift_cluster.fleet.ssh import MachineFailed, SshMachineConnection
 
 def start_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[str], ready_s: float) -> bool:
     """Start the named nodes, or all nodes. Return whether all of them are ready."""
-    fleet = fetch_inventory_or_saved_copy(cluster)
+    fleet, is_current = fetch_inventory_or_saved_copy(cluster)
     if hosts:
-        return _start_and_wait_until_ready(runner, resolve_machine_arguments(hosts, fleet), ready_s)
+        targets = resolve_machine_arguments(hosts, fleet)
+        runner.check_reinstalled_names(targets, fleet if is_current else None)
+        return _start_and_wait_until_ready(runner, targets, ready_s)
     if not fleet.machines:
         raise InvalidFleetInputError(
             "no machines are known; name the voters, as in `ringrift-node fleet start a=USER@ADDRESS "
             "b=USER@ADDRESS`, and then run `ringrift-node fleet start` for the other nodes."
         )
+    if is_current:
+        runner.check_reinstalled_names(list_managed_machines(fleet), fleet)
     voter_names = {view.name for view in fleet.machines if view.votes}
     voters = [target for target in list_managed_machines(fleet) if target.name in voter_names]
     voters_are_ready = _start_and_wait_until_ready(runner, voters, ready_s)
     # The saved inventory may be outdated, and the running voters have the current one.
-    fleet = fetch_inventory_or_saved_copy(cluster)
+    fleet, _ = fetch_inventory_or_saved_copy(cluster)
     followers = [target for target in list_managed_machines(fleet) if target.name not in voter_names]
+    if not is_current:
+        # The followers were not known earlier. The voters already run, so an unknown name only causes a warning.
+        runner.check_reinstalled_names([*voters, *followers], None)
     followers_are_ready = _start_and_wait_until_ready(runner, followers, ready_s)
     return voters_are_ready and followers_are_ready
 
@@ -55,8 +62,10 @@ def _start_and_wait_until_ready(runner: MachineRunner, targets: Sequence[NamedMa
 
 def stop_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[str]) -> bool:
     """Stop the named nodes, or all nodes. Return whether all of them have stopped."""
-    fleet = fetch_inventory_or_saved_copy(cluster)
-    targets = runner.trust_host_keys(select_named_or_all_machines(hosts, fleet))
+    fleet, is_current = fetch_inventory_or_saved_copy(cluster)
+    targets = select_named_or_all_machines(hosts, fleet)
+    runner.check_reinstalled_names(targets, fleet if is_current else None)
+    targets = runner.trust_host_keys(targets)
 
     async def stop_node(name: str, shell: SshMachineConnection) -> None:
         installation = await shell.send_request("inspect")

@@ -38,7 +38,9 @@ def uninstall_node(cluster: ClusterAccess, runner: MachineRunner, host: str, *, 
     """Retire a node, and delete it from its machine and the inventory. Every step can be repeated."""
     client = cluster.client
     fleet = fetch_inventory(cluster, client)
-    (target,) = runner.trust_host_keys(resolve_machine_arguments([host], fleet))
+    targets = resolve_machine_arguments([host], fleet)
+    runner.check_reinstalled_names(targets, fleet)
+    (target,) = runner.trust_host_keys(targets)
     entry = next((view for view in fleet.machines if view.name == target.name), None)
     installation = _inspect_installation(runner, target)
     node = installation["node_id"]
@@ -63,7 +65,9 @@ def uninstall_node(cluster: ClusterAccess, runner: MachineRunner, host: str, *, 
 def uninstall_node_offline(cluster: ClusterAccess, runner: MachineRunner, host: str, *, purge: bool) -> None:
     """Delete a node of a cluster that has been shut down, unless one of its voters responds."""
     fleet = read_saved_inventory(cluster.saved_cluster)
-    (target,) = runner.trust_host_keys(resolve_machine_arguments([host], fleet))
+    targets = resolve_machine_arguments([host], fleet)
+    runner.check_reinstalled_names(targets, None)
+    (target,) = runner.trust_host_keys(targets)
     installation = _inspect_installation(runner, target)
     if _is_any_voter_running(runner, target, installation):
         raise OperationAbortedError(

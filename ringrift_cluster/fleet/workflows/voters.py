@@ -167,6 +167,7 @@ def add_or_replace_voter(
     fleet = fetch_inventory(cluster, client)
     voters = client.voters()
     (target,) = resolve_machine_arguments([new], fleet)
+    runner.check_reinstalled_names([target], fleet)
     known_nodes = [*(view.name for view in fleet.machines), *fleet.unknown]
     if obstacle := find_voter_change_obstacle(voters, old, target.name, known_nodes):
         raise OperationAbortedError(f"{obstacle}.")

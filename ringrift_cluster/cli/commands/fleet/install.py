@@ -45,6 +45,7 @@ def run_install_command(
         try:
             targets = [resolve_machine(text, fleet) for text in hosts]
             reject_duplicate_names(targets)
+            runner.reject_unused_reinstalled_names([target.name for target in targets])
             overrides = parse_node_settings(settings, validate=not to)
             specs = {}
             for target in targets:

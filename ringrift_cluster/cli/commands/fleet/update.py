@@ -45,6 +45,7 @@ def run_update_command(
     if unknown := find_unknown_machine_names(fleet, [*only, *skip]):
         raise fail(f"unknown machine {unknown[0]!r}; see `ringrift-node fleet list`.", EXIT_USAGE)
     order = plan_rolling_update(fleet, leader, only, skip)
+    runner.reject_unused_reinstalled_names([*order.followers, *order.voters])
     if dry_run:
         runner.reporter.report_result(order, "\n".join(_format_update_plan(order, wheel)))
         return

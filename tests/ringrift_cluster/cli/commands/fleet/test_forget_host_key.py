@@ -14,8 +14,11 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.fleet.certificate_files import make_authority_files
+from ringrift_cluster.fleet.cluster_access import ClusterAccess
+from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
 from ringrift_cluster.fleet.ssh import MachineFailed, SshAccessOptions, SshMachineConnection
 from ringrift_cluster.fleet.wheel import Wheel
+from ringrift_cluster.protocol.fleet import Fleet
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.settings import Machine
 from statemachine.types import VoterInfo
@@ -38,6 +41,8 @@ class ReadyNodeShell:
             installation = {"release": "", "next_release": "", "pid": 0, "node_token": "", "has_root_token": False}
             machine = {"platform": "linux", "bind": "127.0.0.1", "taken": [], "service": "process", "folder": "/nodes"}
             return installation | machine
+        if op == "start":
+            return {"started": True, "release": WHEEL.release}
         return {"ready": True, "answers": True, "changed": False, "release": WHEEL.release}
 
     async def close(self) -> None:
@@ -111,6 +116,60 @@ def test_install_trusts_and_records_the_new_key_of_only_the_named_machine(fleet:
 def test_a_repeated_machine_is_refused_before_any_login(fleet: ReinstalledFleet, command: str, repetition: str) -> None:
     fleet.run_command(command, "gpu-1", repetition, "--accept-new", "--forget-host-key", "gpu-1", code=2)
     assert not fleet.logins
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "create b=me@127.0.0.1",
+        "install gpu-1",
+        "update",
+        "start",
+        "start gpu-1",
+        "stop --all",
+        "renew-certs",
+        "add-voter gpu-1",
+        "replace-voter a",
+        "uninstall gpu-1",
+    ],
+)
+def test_forgetting_the_key_of_an_unknown_machine_is_refused(fleet: ReinstalledFleet, command: str) -> None:
+    options = ["--accept-new", "--forget-host-key", "gpu-3"]
+    assert "gpu-3" in fleet.run_command(*command.split(), *options, code=2)
+    assert not fleet.logins
+
+
+@pytest.mark.parametrize("command", ["install gpu-1", "update --only gpu-1", "update --skip gpu-2 --dry-run"])
+def test_install_and_update_refuse_to_forget_the_key_of_another_machine(fleet: ReinstalledFleet, command: str) -> None:
+    options = ["--accept-new", "--forget-host-key", "gpu-1", "--forget-host-key", "gpu-2"]
+    assert "gpu-2" in fleet.run_command(*command.split(), *options, code=2)
+    assert not fleet.logins
+
+
+def test_start_only_warns_about_forgetting_the_key_of_another_machine(fleet: ReinstalledFleet) -> None:
+    arguments = ["start", "gpu-1", "--accept-new", "--forget-host-key", "gpu-1"]
+    assert "--forget-host-key" not in fleet.run_command(*arguments)
+    assert "gpu-2" in fleet.run_command(*arguments, "--forget-host-key", "gpu-2")
+    assert fleet.logins == {"gpu-1"}
+
+
+def test_start_forgets_the_keys_of_followers_that_the_saved_inventory_lacks(
+    fleet: ReinstalledFleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fetch_once_the_voter_runs(cluster: ClusterAccess) -> tuple[Fleet, bool]:
+        inventory, _ = fetch_inventory_or_saved_copy(cluster)
+        if "a" in fleet.logins:
+            return inventory, True
+        return Fleet([view for view in inventory.machines if view.votes], []), False
+
+    monkeypatch.setattr(
+        "ringrift_cluster.fleet.workflows.start_stop.fetch_inventory_or_saved_copy", fetch_once_the_voter_runs
+    )
+    options = [f"--forget-host-key={name}" for name in ("a", "gpu-1", "gpu-2", "gpu-3")]
+    output = fleet.run_command("start", "--accept-new", *options)
+    assert fleet.logins == {"a", "gpu-1", "gpu-2"}
+    (warning,) = [line for line in output.splitlines() if "--forget-host-key" in line]
+    assert "gpu-3" in warning
 
 
 def test_update_ignores_the_old_key_of_only_the_named_machine(fleet: ReinstalledFleet) -> None:
