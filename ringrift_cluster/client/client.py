@@ -17,13 +17,13 @@ from ringrift_cluster.client.session import (
     EmitValueStep,
     Flow,
     HttpReply,
-    OpenStreamStep,
-    ReadChunkStep,
-    SendRequestStep,
+    Next,
+    Open,
+    Send,
     Session,
-    SleepStep,
     Step,
     StreamFlow,
+    Wait,
 )
 from ringrift_cluster.client.sockets import BrokenSocket, HttpConnectionPool
 
@@ -148,14 +148,14 @@ class Client(Operations, BlockingClientMarker):
 
     def _perform_io_step(self, step: Step) -> object:
         match step:
-            case SendRequestStep():
+            case Send():
                 try:
                     response = self._http.open(step, step.timeout_s)
                     with closing(response):
                         return HttpReply(response.status, response.headers, response.read())
                 except BrokenSocket as error:
                     return error.failed
-            case SleepStep():
+            case Wait():
                 time.sleep(step.seconds)  # This is the retry backoff, not a polling loop.
                 return None
         raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
@@ -175,7 +175,7 @@ class Client(Operations, BlockingClientMarker):
                 match step:
                     case EmitValueStep():
                         yield step.value
-                    case OpenStreamStep(request):
+                    case Open(request):
                         if response is not None:
                             response.close()
                         try:
@@ -185,7 +185,7 @@ class Client(Operations, BlockingClientMarker):
                             chunks = response.iter_body_chunks()
                         except BrokenSocket as error:
                             reply = error.failed
-                    case ReadChunkStep():
+                    case Next():
                         try:
                             reply = next(chunks, None)
                         except BrokenSocket as error:
@@ -247,7 +247,7 @@ class AsyncClient(Operations, AsyncClientMarker):
 
     async def _perform_io_step(self, step: Step) -> object:
         match step:
-            case SendRequestStep():
+            case Send():
                 try:
                     response = await self._http.open(step, step.timeout_s)
                     try:
@@ -256,7 +256,7 @@ class AsyncClient(Operations, AsyncClientMarker):
                         await response.close()
                 except BrokenSocket as error:
                     return error.failed
-            case SleepStep():
+            case Wait():
                 import asyncio  # Imported lazily to speed up the CLI, which uses only the blocking client.
 
                 await asyncio.sleep(step.seconds)
@@ -278,7 +278,7 @@ class AsyncClient(Operations, AsyncClientMarker):
                 match step:
                     case EmitValueStep():
                         yield step.value
-                    case OpenStreamStep(request):
+                    case Open(request):
                         if response is not None:
                             await response.close()
                         try:
@@ -288,7 +288,7 @@ class AsyncClient(Operations, AsyncClientMarker):
                             chunks = response.iter_body_chunks()
                         except BrokenSocket as error:
                             reply = error.failed
-                    case ReadChunkStep():
+                    case Next():
                         try:
                             reply = await anext(chunks, None) if chunks is not None else None
                         except BrokenSocket as error:

@@ -29,7 +29,7 @@ from statemachine.errors import UNDECODABLE
 T = TypeVar("T")
 
 
-class SendRequestStep(Struct, frozen=True):
+class Send(Struct, frozen=True):
     """A step that sends a request and reads the whole response. The reply is HttpReply or RequestFailure."""
 
     method: str
@@ -40,17 +40,17 @@ class SendRequestStep(Struct, frozen=True):
     timeout_s: float = 10.0
 
 
-class OpenStreamStep(Struct, frozen=True):
+class Open(Struct, frozen=True):
     """A step that opens a streaming response. The reply is HttpReply (without a body for 200) or RequestFailure."""
 
-    request: SendRequestStep
+    request: Send
 
 
-class ReadChunkStep(Struct, frozen=True):
+class Next(Struct, frozen=True):
     """A step that reads the next chunk of the open response. The reply is bytes, None at the end, or RequestFailure."""
 
 
-class SleepStep(Struct, frozen=True):
+class Wait(Struct, frozen=True):
     """A step that sleeps for `seconds`. The reply is None."""
 
     seconds: float
@@ -75,11 +75,11 @@ class RequestFailure(Struct, frozen=True):
     sent: bool
 
 
-Step = SendRequestStep | OpenStreamStep | ReadChunkStep | SleepStep | EmitValueStep[Any]
+Step = Send | Open | Next | Wait | EmitValueStep[Any]
 #: An API request as a generator, which yields steps, receives their replies and returns the result.
 Flow = Generator[Step, Any, T]
 #: A streaming API request, which emits its results incrementally.
-StreamFlow = Generator[SendRequestStep | OpenStreamStep | ReadChunkStep | SleepStep | EmitValueStep[T], Any, None]
+StreamFlow = Generator[Send | Open | Next | Wait | EmitValueStep[T], Any, None]
 
 #: HTTP status codes after which a request is retried.
 _RETRYABLE_STATUSES = frozenset({429, 502, 503, 504})
@@ -206,7 +206,7 @@ class Session:
         ambiguous_problem: ProblemDocument | None = None
         while True:
             node_url = self._choose_node_url(at_leader or (write and self._is_direct))
-            send = SendRequestStep(
+            send = Send(
                 method,
                 node_url + path,
                 params or {},
@@ -214,10 +214,10 @@ class Session:
                 self._build_request_headers(headers),
                 self._timeout_s + timeout_s,
             )
-            response = yield OpenStreamStep(send) if opens else send
+            response = yield Open(send) if opens else send
             problem = self._record_response(node_url, response)
             if problem is None:
-                return response  # type: ignore[no-any-return]  # The reply to SendRequestStep is an HttpReply.
+                return response  # type: ignore[no-any-return]  # The reply to Send is an HttpReply.
             is_transient = isinstance(response, RequestFailure) or response.status in _RETRYABLE_STATUSES
             if (isinstance(response, RequestFailure) and response.sent) or problem.status == 504:
                 ambiguous_problem = problem
@@ -228,7 +228,7 @@ class Session:
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
                 raise Unreachable(problem) if isinstance(response, RequestFailure) else build_client_error(problem)
-            yield SleepStep(wait_s)
+            yield Wait(wait_s)
 
     def open(self, path: str, params: Mapping[str, str], body: bytes | None = None) -> Flow[None]:
         """Open a stream on any node. Raises ClientError.
@@ -264,7 +264,7 @@ class Session:
         if self.leader_url is not None or self._clock() < self._avoid_leader_until:
             return
         for _ in range(len(self._addresses)):
-            response = yield SendRequestStep(
+            response = yield Send(
                 "GET", f"{self._addresses[0]}/election/leader", headers=self._build_request_headers(None), timeout_s=3.0
             )
             self._has_contact |= isinstance(response, HttpReply)

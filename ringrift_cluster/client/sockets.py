@@ -10,7 +10,7 @@ from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, IncompleteRead
 from urllib.parse import SplitResult, quote, unquote, urlencode, urlsplit
 
-from ringrift_cluster.client.session import RequestFailure, SendRequestStep
+from ringrift_cluster.client.session import RequestFailure, Send
 
 #: Timeout for establishing a connection. A running node accepts connections much faster than this.
 CONNECT_S = 3.0
@@ -71,7 +71,7 @@ class HttpConnectionPool:
         self._trust = trust
         self._idle: dict[tuple[str, str], HTTPConnection] = {}
 
-    def open(self, send: SendRequestStep, read_s: float) -> SocketResponse:
+    def open(self, send: Send, read_s: float) -> SocketResponse:
         """Send a request; `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         url = urlsplit(send.url)
         headers = _encode_headers(url, send)
@@ -122,7 +122,7 @@ class HttpConnectionPool:
             self._idle.popitem()[1].close()
 
 
-def _encode_headers(url: SplitResult, send: SendRequestStep) -> dict[str, bytes]:
+def _encode_headers(url: SplitResult, send: Send) -> dict[str, bytes]:
     """Encode the headers as UTF-8, because a token may contain non-ASCII letters. Raises BrokenSocket."""
     headers = dict(send.headers)
     if url.username:

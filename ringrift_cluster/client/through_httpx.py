@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import httpx
 
-from ringrift_cluster.client.session import SendRequestStep
+from ringrift_cluster.client.session import Send
 from ringrift_cluster.client.sockets import CONNECT_S, BrokenSocket
 from ringrift_cluster.protocol.http_errors import NOT_SENT, safe_error_text
 
@@ -16,7 +16,7 @@ def _to_broken_socket(error: httpx.HTTPError) -> BrokenSocket:
     return BrokenSocket(safe_error_text(error), sent=not isinstance(error, NOT_SENT))
 
 
-def _build_request(http: httpx.Client | httpx.AsyncClient, send: SendRequestStep, read_s: float) -> httpx.Request:
+def _build_request(http: httpx.Client | httpx.AsyncClient, send: Send, read_s: float) -> httpx.Request:
     timeout = httpx.Timeout(send.timeout_s, connect=min(CONNECT_S, send.timeout_s), read=read_s)
     # A token may contain non-ASCII characters, which httpx rejects by default.
     headers = httpx.Headers(dict(send.headers), encoding="utf-8")
@@ -52,7 +52,7 @@ class CustomTransportSender:
     def __init__(self, transport: httpx.BaseTransport) -> None:
         self._http = httpx.Client(transport=transport, trust_env=False)
 
-    def open(self, send: SendRequestStep, read_s: float) -> Response:
+    def open(self, send: Send, read_s: float) -> Response:
         """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         try:
             return Response(self._http.send(_build_request(self._http, send, read_s), stream=True))
@@ -93,7 +93,7 @@ class AsyncRequestSender:
         empty_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._http = httpx.AsyncClient(transport=transport, verify=trust or empty_context, trust_env=False)
 
-    async def open(self, send: SendRequestStep, read_s: float) -> AsyncResponse:
+    async def open(self, send: Send, read_s: float) -> AsyncResponse:
         """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         try:
             return AsyncResponse(await self._http.send(_build_request(self._http, send, read_s), stream=True))

@@ -18,7 +18,7 @@ from ringrift_cluster.client.operations.operation import (
     stream_operation,
 )
 from ringrift_cluster.client.paths import build_resource_path
-from ringrift_cluster.client.session import EmitValueStep, Flow, ReadChunkStep, RequestFailure, SleepStep, StreamFlow
+from ringrift_cluster.client.session import EmitValueStep, Flow, Next, RequestFailure, StreamFlow, Wait
 from ringrift_cluster.protocol.admin import Pause
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
@@ -146,13 +146,13 @@ class ClusterOperations(OperationGroup):
         while True:
             yield from self.session.open("/events", {k: v for k, v in {**params, "since": str(seq)}.items() if v})
             lines = JsonLinesDecoder(msgspec.json.Decoder(Event), "an event")
-            while isinstance(chunk := (yield ReadChunkStep()), bytes):
+            while isinstance(chunk := (yield Next()), bytes):
                 for event in lines.decode_chunk(chunk):
                     seq = event.seq
                     yield EmitValueStep(event)
             if not follow and chunk is None:
                 return
-            yield SleepStep(PAUSE_S)
+            yield Wait(PAUSE_S)
 
     @operation
     def dump(self, table: str = "") -> Flow[Dump]:
@@ -163,7 +163,7 @@ class ClusterOperations(OperationGroup):
     def backup(self) -> StreamFlow[bytes]:
         """Stream the bytes of a snapshot that includes every write acknowledged so far. Raises ClientError."""
         yield from self.session.open("/feed/backup", {})
-        while isinstance(chunk := (yield ReadChunkStep()), bytes):
+        while isinstance(chunk := (yield Next()), bytes):
             yield EmitValueStep(chunk)
         if isinstance(chunk, RequestFailure):
             raise Unreachable(

@@ -17,7 +17,7 @@ from ringrift_cluster.client.operations.operation import (
     stream_operation,
 )
 from ringrift_cluster.client.paths import build_resource_path
-from ringrift_cluster.client.session import EmitValueStep, Flow, ReadChunkStep, SleepStep, StreamFlow
+from ringrift_cluster.client.session import EmitValueStep, Flow, Next, StreamFlow, Wait
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
 from ringrift_cluster.protocol.pipeline import PipelineStatus
@@ -174,12 +174,12 @@ class WorkOperations(OperationGroup):
             yield from self.session.open(
                 f"{build_resource_path('jobs', job_id)}/log", {**params, "offset": str(offset)} if offset else params
             )
-            while isinstance(chunk := (yield ReadChunkStep()), bytes):
+            while isinstance(chunk := (yield Next()), bytes):
                 offset += len(chunk)
                 yield EmitValueStep(chunk)
             if chunk is None or not follow:
                 return
-            yield SleepStep(PAUSE_S)
+            yield Wait(PAUSE_S)
 
     @operation
     def schedule(self, view: View = View()) -> Flow[Schedule]:
@@ -201,7 +201,7 @@ class WorkOperations(OperationGroup):
         """Start a trial run of a job template and stream the node's reports. An interrupted run is not retried."""
         yield from self.session.open("/workload/try", {}, body=msgspec.json.encode(wanted))
         lines = JsonLinesDecoder(msgspec.json.Decoder(Seen), "a line of the trial run's output")
-        while isinstance(chunk := (yield ReadChunkStep()), bytes):
+        while isinstance(chunk := (yield Next()), bytes):
             for report in lines.decode_chunk(chunk):
                 yield EmitValueStep(report)
                 if isinstance(report, Ended | NotTried):

@@ -25,12 +25,12 @@ from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.session import (
     EmitValueStep,
     HttpReply,
-    OpenStreamStep,
-    ReadChunkStep,
+    Next,
+    Open,
     RequestFailure,
-    SendRequestStep,
+    Send,
     Session,
-    SleepStep,
+    Wait,
 )
 from ringrift_cluster.protocol.work import NewWork
 
@@ -56,7 +56,7 @@ class Play:
             addresses, clock=self.clock, rng=random.Random(1), new_id=lambda: f"id{next(numbers)}", **options
         )
         self.answers: dict[str, list[HttpReply | RequestFailure]] = {}
-        self.sent: list[SendRequestStep] = []
+        self.sent: list[Send] = []
         self.emitted: list[Any] = []
         self.chunks: list[bytes | RequestFailure | None] = []
 
@@ -72,19 +72,19 @@ class Play:
             except StopIteration as done:
                 return done.value
             match step:
-                case SendRequestStep() | OpenStreamStep():
-                    request = step.request if isinstance(step, OpenStreamStep) else step
+                case Send() | Open():
+                    request = step.request if isinstance(step, Open) else step
                     reply = self._answer(request)
-                case SleepStep(seconds):
+                case Wait(seconds):
                     self.clock.now += seconds
                     reply = None
                 case EmitValueStep(value):
                     self.emitted.append(value)
                     reply = None
-                case ReadChunkStep():
+                case Next():
                     reply = self.chunks.pop(0)
 
-    def _answer(self, request: SendRequestStep) -> HttpReply | RequestFailure:
+    def _answer(self, request: Send) -> HttpReply | RequestFailure:
         self.sent.append(request)
         host = request.url.split("/")[2]
         script = self.answers.get(host, [])

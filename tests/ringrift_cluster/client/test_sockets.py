@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from ringrift_cluster.client.session import SendRequestStep
+from ringrift_cluster.client.session import Send
 from ringrift_cluster.client.sockets import BrokenSocket, HttpConnectionPool
 
 HELLO = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello"
@@ -38,7 +38,7 @@ def node(*connections: Sequence[bytes], ended: threading.Event | None = None) ->
 
 
 def ask(sockets: HttpConnectionPool, url: str, **headers: str) -> tuple[int, bytes]:
-    with closing(sockets.open(SendRequestStep("GET", url, headers=headers, timeout_s=10.0), 10.0)) as response:
+    with closing(sockets.open(Send("GET", url, headers=headers, timeout_s=10.0), 10.0)) as response:
         return response.status, response.read()
 
 

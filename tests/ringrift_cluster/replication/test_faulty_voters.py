@@ -18,7 +18,7 @@ from ringrift_cluster.api.examples import BEAT
 from ringrift_cluster.client.client import Client
 from ringrift_cluster.client.errors import ClientError
 from ringrift_cluster.client.operations import Operations
-from ringrift_cluster.client.session import HttpReply, OpenStreamStep, ReadChunkStep
+from ringrift_cluster.client.session import HttpReply, Next, Open
 from ringrift_cluster.connections.voters import MAX_RESPONSE_BYTES
 from ringrift_cluster.replication import protocol, voter_client
 from ringrift_cluster.replication.voter_client import LogPositionRefused, ReceivedBatch, VoterClient, VoterFailed
@@ -178,9 +178,9 @@ def test_invalid_node_response_is_a_client_error(body: bytes) -> None:
 
 def test_endless_event_line_is_not_buffered() -> None:
     flow = Operations.events(Client("http://a"))
-    assert isinstance(next(flow), OpenStreamStep)
-    assert isinstance(flow.send(HttpReply(200, {}, b"")), ReadChunkStep)
-    assert isinstance(flow.send(b"x" * 65_536), ReadChunkStep)
+    assert isinstance(next(flow), Open)
+    assert isinstance(flow.send(HttpReply(200, {}, b"")), Next)
+    assert isinstance(flow.send(b"x" * 65_536), Next)
     with pytest.raises(ClientError):
         for _ in range(100):
             flow.send(b"x" * 65_536)
