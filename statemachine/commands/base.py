@@ -36,9 +36,9 @@ class BaseCommand(CommandStruct, frozen=True):
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         for name in BaseCommand.__annotations__:
-            if name not in vars(cls):
+            if name not in cls.__dict__:
                 raise TypeError(f"the command {cls.__name__} does not declare {name}; assign it in the class body")
-            if isinstance(vars(cls)[name], MemberDescriptorType):
+            if isinstance(cls.__dict__[name], MemberDescriptorType):
                 raise TypeError(
                     f"the command {cls.__name__} declares {name} as a field of the wire format; "
                     "remove the type annotation, or give the field another name"

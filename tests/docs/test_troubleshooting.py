@@ -13,7 +13,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text(encoding="utf-8")
 RULES = (ROOT / "deploy" / "prometheus" / "rules.yml").read_text(encoding="utf-8")
 SOURCES = [path for room in ("ringrift_cluster", "executors", "statemachine") for path in (ROOT / room).rglob("*.py")]
-#: Log levels of events that need operator attention. Events that stop a node are logged by `fail`.
+#: Log levels of events that need operator attention. Events that stop a node are logged by `begin_with_error`.
 TROUBLE = {"error", "exception", "critical"}
 #: Alerts that a single loop generates from two series.
 FILLING = {"disk_filling", "memory_filling"}
@@ -26,7 +26,7 @@ def documented() -> set[str]:
 
 def given(source: str) -> Iterator[str]:
     """Yield a module's alerts and its log events that need operator attention."""
-    if "event=" not in source and "Alarm.of(" not in source and ".fail(" not in source:
+    if "event=" not in source and "Alarm.of(" not in source and ".begin_with_error(" not in source:
         return
     for call in ast.walk(ast.parse(source)):
         match call:
@@ -34,7 +34,9 @@ def given(source: str) -> Iterator[str]:
                 func=ast.Attribute(attr="of", value=ast.Name(id="Alarm")), args=[ast.Constant(str(kind)), *_]
             ):
                 yield kind
-            case ast.Call(func=ast.Attribute(attr="fail"), args=[ast.Constant(str(sign)), _, ast.Name(id=code), *_]):
+            case ast.Call(
+                func=ast.Attribute(attr="begin_with_error"), args=[ast.Constant(str(sign)), _, ast.Name(id=code), *_]
+            ):
                 if code.startswith("EXIT_"):
                     yield sign
             case ast.Call(func=ast.Attribute(attr=level), args=[ast.Constant(str(text)), *_]) if level in TROUBLE:
