@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec import Raw, Struct
 
-from statemachine.commands import Command, decode_or_raise
+from statemachine.commands import Command, decode_msgpack_or_raise
 
 #: Size at which no more commands are batched into an entry.
 MAX_ENTRY_BYTES = 512 * 1024
@@ -23,7 +23,7 @@ class Entry(Struct, frozen=True, array_like=True):
     commands: list[Command]
 
 
-class _PreEncodedEntry(Struct, frozen=True, array_like=True):
+class _EntryWithEncodedCommands(Struct, frozen=True, array_like=True):
     format: int
     clock_term: int
     elapsed_ms: int
@@ -36,9 +36,9 @@ _decoder = msgspec.msgpack.Decoder(Entry)
 
 def encode_entry(clock_term: int, elapsed_ms: int, commands: Sequence[bytes]) -> bytes:
     """Combine a timestamp and encoded commands into one entry, without encoding the commands again."""
-    return _encoder.encode(_PreEncodedEntry(ENTRY_FORMAT, clock_term, elapsed_ms, [Raw(c) for c in commands]))
+    return _encoder.encode(_EntryWithEncodedCommands(ENTRY_FORMAT, clock_term, elapsed_ms, [Raw(c) for c in commands]))
 
 
 def decode_entry(entry: bytes) -> Entry:
     """Decode an entry; raises msgspec.MsgspecError when it cannot be read."""
-    return decode_or_raise(_decoder, entry)
+    return decode_msgpack_or_raise(_decoder, entry)

@@ -155,7 +155,7 @@ class StateMachine:
         if previous_id and txn.cluster.supports(EARLIER_CLUSTER_IDS):
             earlier_ids = (*(txn.cluster.earlier_ids or ()), previous_id)
             txn.cluster = replace(txn.cluster, earlier_ids=earlier_ids[-MAX_EARLIER_IDS:])
-        orphans.mark_orphan_reports_pending(txn)
+        orphans.mark_nodes_as_owing_orphan_reports(txn)
         txn.voters.put(VOTERS_KEY, Voters(self.index, "", (voter,)))
         txn.emit("ClusterBegunAnew", cluster_id, voter=voter.node, why=why)
         txn.commit()

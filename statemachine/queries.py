@@ -168,16 +168,16 @@ def events_after(state: State, seq: int, limit: int = 1_000) -> list[Event]:
     first = max(seq + 1, last - len(state.events) + 1)
     end = min(last + 1, first + limit)
     events = (state.events.get(str(n)) for n in range(first, end))
-    return [_rename_election_event(event) for event in events if event is not None]
+    return [_convert_to_leader_elected_event(event) for event in events if event is not None]
 
 
 def newest_events(state: State) -> Iterator[Event]:
     """Yield all retained events, newest first."""
     last = state.cluster.event_seq
-    return (_rename_election_event(state.events[str(n)]) for n in range(last, last - len(state.events), -1))
+    return (_convert_to_leader_elected_event(state.events[str(n)]) for n in range(last, last - len(state.events), -1))
 
 
-def _rename_election_event(event: Event) -> Event:
+def _convert_to_leader_elected_event(event: Event) -> Event:
     """Present an election as `LeaderElected`. It is stored as an operator action, which all releases can decode."""
     if event.kind != OPERATOR_ACTED or event.detail.get("act") != ELECTED:
         return event

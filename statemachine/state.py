@@ -439,7 +439,7 @@ class Txn:
         self.fence += 1
         return self.fence
 
-    def optional_event_details(self, **detail: str) -> dict[str, str]:
+    def event_details_if_supported(self, **detail: str) -> dict[str, str]:
         """Return the given event details if the cluster supports `EVENT_DETAILS`, and otherwise no details."""
         # Nearly every job event comes through here or `work_event_details`, so both avoid the call of `supports`.
         return detail if self.cluster.feature_level >= EVENT_DETAILS else {}
@@ -479,7 +479,7 @@ class Txn:
             if table.name in copies.tables:
                 copies.queue_write(table.name, key, row)
 
-    def _repeat_rollback_in_copies(self) -> None:
+    def _mirror_rollback_in_snapshot_tables(self) -> None:
         """Apply the command's writes to the copies, and undo them there too.
 
         A row that is deleted and restored moves to the end of its table. A snapshot must list it there as well, or a
@@ -505,7 +505,7 @@ class Txn:
 
     def rollback(self) -> None:
         """Undo all writes of the command."""
-        self._repeat_rollback_in_copies()
+        self._mirror_rollback_in_snapshot_tables()
         while self.undo:
             table, key, old, _ = self.undo.pop()
             if old is None:

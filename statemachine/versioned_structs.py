@@ -75,12 +75,12 @@ def minimum_feature_level(value: Struct) -> int:
     return next(n for n in levels if convert_struct(convert_to_feature_level(value, n), kind) == value)
 
 
-def first_unsupported_field(value: Struct, level: int) -> str:
+def find_field_above_feature_level(value: Struct, level: int) -> str:
     """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
     round_tripped = convert_struct(convert_to_feature_level(value, level), type(value))
     for name in value.__struct_fields__:
         if (field_value := getattr(value, name)) != getattr(round_tripped, name):
-            inner = first_unsupported_field(field_value, level) if isinstance(field_value, Struct) else ""
+            inner = find_field_above_feature_level(field_value, level) if isinstance(field_value, Struct) else ""
             return f"{name}.{inner}" if inner else name
     return ""
 

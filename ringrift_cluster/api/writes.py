@@ -15,7 +15,14 @@ from ringrift_cluster.controllers.health.heartbeat_batches import split_into_bat
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
-from statemachine.commands import CheckedCommand, Command, Effect, IdempotentCommand, SignedCommand, encode_command
+from statemachine.commands import (
+    Command,
+    Effect,
+    IdempotentCommand,
+    SignedCommand,
+    ValidatedCommandBytes,
+    encode_command,
+)
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.cluster import RecordAuditEvent
 from statemachine.errors import Code, Rejected, Result
@@ -34,7 +41,7 @@ AUDIT_TIMEOUT_S = 2.0
 log = logging.getLogger("ringrift.api")
 
 
-def _authorize_and_encode(call: RequestContext, command: Command) -> CheckedCommand:
+def _authorize_and_encode(call: RequestContext, command: Command) -> ValidatedCommandBytes:
     """Authorize and encode a command. An operator command is signed with the name of the caller's token.
 
     Raises Problem if the token does not permit the command, or if a field is invalid.
@@ -43,7 +50,7 @@ def _authorize_and_encode(call: RequestContext, command: Command) -> CheckedComm
     if authorizer is not None:
         command = authorizer.authorize_command(call.caller, command)
     try:
-        data = CheckedCommand(encode_command(command))
+        data = ValidatedCommandBytes(encode_command(command))
     except (msgspec.MsgspecError, UnicodeEncodeError, OverflowError) as error:
         raise Problem(
             Code.INVALID, f"invalid {command.__struct_config__.tag} command: {decoder_errors.explain(error)}"

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from statemachine.nodes.rentals import (
     MAX_TRIAL_MACHINES,
-    earlier_name_prefixes,
     machine_name_prefix,
-    may_be_rented_by_cluster,
+    machine_name_prefixes_before_restore,
+    matches_cluster_machine_name_format,
 )
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
@@ -82,9 +82,11 @@ def update_rentals(
     hours = Counter({hour: cents for hour, cents in previous.cent_ms.items() if hour * HOUR_MS > now_ms - MONTH_MS})
     failures = dict(previous.failures)
     machines = {}
-    earlier_prefixes = earlier_name_prefixes(state, cluster_id)
+    earlier_prefixes = machine_name_prefixes_before_restore(state, cluster_id)
     prefixes = (machine_name_prefix(cluster_id), *earlier_prefixes)
-    listed_names = (name for name in report.copies if may_be_rented_by_cluster(name, cluster_id, earlier_prefixes))
+    listed_names = (
+        name for name in report.copies if matches_cluster_machine_name_format(name, cluster_id, earlier_prefixes)
+    )
     for name in sorted({*inventory, *previous.machines, *listed_names}):
         old, machine = previous.machines.get(name), inventory.get(name)
         if machine is None:

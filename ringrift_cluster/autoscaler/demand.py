@@ -14,7 +14,7 @@ from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_functi
 from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
 from statemachine import queries
 from statemachine.alarms.failing import find_selfplay_failures
-from statemachine.evaluation.elo import describe_reached_target_elo
+from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Autoscaling
 from statemachine.settings.game_configs import GameConfig
@@ -173,7 +173,7 @@ def _explain_selfplay_pause(state: State, key: str, config: GameConfig, job_limi
         return f"{key} has no model yet"
     if find_selfplay_failures(state, key) is not None:
         return f"self-play of {key} is failing"
-    if describe_reached_target_elo(state, key):
+    if describe_if_target_elo_reached(state, key):
         return f"{key} has reached its target_elo"
     if not job_limit:
         return f"self-play of {key} is ahead of training (selfplay.ahead_games is {config.selfplay.ahead_games})"

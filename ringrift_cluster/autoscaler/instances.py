@@ -178,7 +178,7 @@ def choose_next_machine_step(
         return RemoveFromInventoryStep()
 
     if is_ending:
-        is_paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price(state, name))
+        is_paid = bool(machine.rented and machine.rented.cents) or bool(costs.hourly_price_cents(state, name))
         may_lose_games = is_paid and (hurry or over_budget)
         reason = explain_why_termination_is_blocked(state, name, over_budget=may_lose_games, gone=gone)
         if reason:

@@ -17,8 +17,8 @@ from ringrift_cluster.autoscaler.costs import DAY_MS
 from ringrift_cluster.autoscaler.demand import JobProgramIdentity, WaitingDemand, can_idle_node_run_work
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_node_of_size, get_machine_size_from_facts
 from ringrift_cluster.autoscaler.trials import RentedMachineAssessment, identify_program_of_job, list_unproven_machines
-from statemachine.nodes.rental_use import useful_jobs
-from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, reset_machine_type_record, suspended_programs
+from statemachine.nodes.rental_use import iter_jobs_proving_node_works
+from statemachine.nodes.rentals import MAX_TRIAL_MACHINES, programs_failing_on_machine_type, reset_machine_type_record
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
 from statemachine.state import State
@@ -96,7 +96,7 @@ def _select_current_failures(
     for name, trial in machines.items():
         if name in failed_machines:
             continue
-        for job in islice(useful_jobs(state, name), MAX_EXAMINED_JOBS):
+        for job in islice(iter_jobs_proving_node_works(state, name), MAX_EXAMINED_JOBS):
             program = str(identify_program_of_job(state, job))
             newest_launch_ms[program] = max(newest_launch_ms.get(program, 0), trial.launched_ms)
     current, counts = [], Counter[str]()
@@ -145,7 +145,7 @@ def cap_offer_at_reported_resources(offer: MachineOffer, record: MachineTypeReco
 
 def is_type_suspended_for_program(record: MachineTypeRecord | None, program: JobProgramIdentity) -> bool:
     """Check whether a type is no longer launched for a program."""
-    return record is not None and str(program) in suspended_programs(record)
+    return record is not None and str(program) in programs_failing_on_machine_type(record)
 
 
 def may_launch_another_unproven_machine(

@@ -22,7 +22,7 @@ from ringrift_cluster.autoscaler.machine_types import update_type_records
 from ringrift_cluster.autoscaler.offers import MachineOffer
 from ringrift_cluster.autoscaler.policy import ScalingDecision, ScalingMemory
 from ringrift_cluster.autoscaler.trials import assess_machines
-from statemachine.nodes.rentals import earlier_name_prefixes, machine_name_prefix, untracked_machines
+from statemachine.nodes.rentals import machine_name_prefix, machine_name_prefixes_before_restore, untracked_machines
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rentals
 from statemachine.state import State
@@ -95,7 +95,7 @@ def build_scaling_plan(
     pilots = {name for name, rental in leader_state.rentals.machines.items() if rental.queued_ms}
     pilots |= {name for name, terms in rental_terms.items() if terms.type in view.pilot_types}
     queued = {name for name in pilots if instances.is_queued(present.get(name, ()))}
-    earlier_prefixes = earlier_name_prefixes(state, view.cluster_id)
+    earlier_prefixes = machine_name_prefixes_before_restore(state, view.cluster_id)
     prefixes = (machine_name_prefix(view.cluster_id), *earlier_prefixes)
 
     missing, hidden = leader_state.missing, leader_state.hidden

@@ -24,7 +24,7 @@ from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
 from ringrift_cluster.autoscaler.reconcile import LeaderScalingState, ProviderView, ScalingPlan, build_scaling_plan
 from ringrift_cluster.autoscaler.state_writer import ScalingStateWriter
 from ringrift_cluster.supervise import TaskReport
-from statemachine.alarms.rented_machines import describe_unsuitable_types
+from statemachine.alarms.rented_machines import describe_unsuitable_machine_types
 from statemachine.feature_levels import MACHINE_TYPE_RECORDS, PILOTS, RENTAL_RECORDS
 from statemachine.replica import Replica, ReplicaError
 from statemachine.settings import Autoscaling, Rentals
@@ -211,7 +211,7 @@ class Autoscaler:
             yield f"rented machines keep running until autoscaling is enabled (machines: {len(plan.rented)})"
         for machine_type, error in self._executor.list_unavailable_types().items():
             yield f"machine type {machine_type} is temporarily unavailable: {error}"
-        yield from describe_unsuitable_types(plan.leader_state.rentals).values()
+        yield from describe_unsuitable_machine_types(plan.leader_state.rentals).values()
         yield from plan.warnings
         if failure is not None:
             yield f"no machines are launched because the provider failed: {failure}"

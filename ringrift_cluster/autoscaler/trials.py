@@ -17,11 +17,11 @@ from ringrift_cluster.autoscaler.demand import JobProgramIdentity, WaitingDemand
 from ringrift_cluster.autoscaler.offers import MachineOffer, build_node_of_size, get_machine_size_from_facts
 from statemachine.indexes.rented_jobs import MIN_USEFUL_RUN_MS
 from statemachine.nodes.rental_use import (
+    iter_jobs_proving_node_works,
+    iter_jobs_that_failed_early,
     list_live_jobs,
     rental_cost_cents,
     time_since_useful_job_ms,
-    useful_jobs,
-    wasted_jobs,
 )
 from statemachine.nodes.rentals import STEM
 from statemachine.schema.jobs import Actual, Job
@@ -123,7 +123,9 @@ class _RentedMachineAssessor:
         self._has_wasted_job = name in state.index.wasted_jobs
         jobs_have_expired = state.now_ms - max(terms.since_ms, rental.started_ms) > state.retention.work_ms
         self.has_worked = (
-            any(useful_jobs(state, name)) or (self._is_running and not self._has_wasted_job) or jobs_have_expired
+            any(iter_jobs_proving_node_works(state, name))
+            or (self._is_running and not self._has_wasted_job)
+            or jobs_have_expired
         )
         self.is_ending = bool(rental.ending_ms or rental.gone)
 
@@ -209,7 +211,7 @@ class _RentedMachineAssessor:
         now_ms = self._state.now_ms
         last_useful_ms = now_ms - self._unused_ms
         failed_jobs = []
-        for job in wasted_jobs(self._state, self._name):
+        for job in iter_jobs_that_failed_early(self._state, self._name):
             if job.finished_at_ms < last_useful_ms:
                 break
             if not _was_held_at_gang_barrier(job):

@@ -21,7 +21,7 @@ from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input, Needs, Take
-from statemachine.work.assignment import has_active_worker
+from statemachine.work.assignment import has_active_external_worker
 
 #: The inputs that a game config supplies automatically to programs that read them.
 DEFAULT_INPUTS = {"model": queries.champion_digest, WEIGHTS: heuristics.selfplay_weights_digest}
@@ -41,7 +41,9 @@ def apply_work_defaults(state: State, command: AddWork) -> AddWork:
     if config is None and not command.template:
         return command
     stage = config.stages.get(command.work_type) if config is not None else None
-    is_left_to_worker = not command.asks_for_gang and has_active_worker(state, command.work_type, command.config)
+    is_left_to_worker = not command.asks_for_gang and has_active_external_worker(
+        state, command.work_type, command.config
+    )
     if not command.template and stage is not None and not is_left_to_worker:
         stage_item = _apply_stage_defaults(state, command, stage)
         # If only the model is missing, use the template, so that the item is rejected until a model exists. An item
@@ -96,7 +98,7 @@ def explain_wait_for_external_worker(state: State, command: AddWork) -> str:
 
 def _suggest_config_or_template(state: State, command: AddWork) -> str:
     """Return a hint on how to run a work item on the cluster, if it has no config and no external worker handles it."""
-    if command.config or has_active_worker(state, command.work_type, command.config):
+    if command.config or has_active_external_worker(state, command.work_type, command.config):
         return ""
     suggestion = "a template"
     for key, config in state.configs().items():

@@ -13,7 +13,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from statemachine.work import gang_members
 from statemachine.work.eligibility import Obstacle
-from statemachine.work.project_versions import describe_build
+from statemachine.work.project_versions import describe_build_job_waits_for
 
 #: Maximum number of nodes or members that one message names.
 MAX_NAMED = 8
@@ -32,7 +32,7 @@ def describe_live_gang(state: State, first_job: Job) -> str:
             f"the attempt ends when {remaining} has stopped or lost its lease"
         )
     if late := [member for member in members if member.gang and not member.gang.ready]:
-        build = describe_build(state, late[0])
+        build = describe_build_job_waits_for(state, late[0])
         text += f", which waits at the start barrier for {_format_name_list(map(_describe_gang_member, late))}"
         if build:
             text += f" ({build})"

@@ -13,7 +13,7 @@ from ringrift_cluster.controllers.work_items import compute_retry_time_ms, list_
 from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
 from statemachine.alarms.failing import find_selfplay_failures
-from statemachine.evaluation.elo import describe_reached_target_elo
+from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.feature_levels import EXACT_LLR
@@ -54,8 +54,8 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         if not queries.champion_digest(state, key):
             return "waiting for the first model"
         if (failing := find_selfplay_failures(state, key)) is not None:
-            return failing.describe_with_last_error(state.now_ms)
-        if target_message := describe_reached_target_elo(state, key):
+            return failing.describe_throttling_and_last_error(state.now_ms)
+        if target_message := describe_if_target_elo_reached(state, key):
             return target_message
         if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:
             if state_message := _explain_wait_for_training_state(state, key):

@@ -41,7 +41,7 @@ from statemachine.work.eligibility import (
     find_placement_obstacle,
     find_unavailable_input_obstacle,
 )
-from statemachine.work.project_versions import describe_build, programs_missing_on_nodes
+from statemachine.work.project_versions import describe_build_job_waits_for, programs_missing_on_nodes
 
 #: Maximum number of nodes examined per item, and of queues examined per node. Larger sets are sampled evenly.
 MAX_SAMPLE_SIZE = 1_000
@@ -89,7 +89,7 @@ class SchedulingExplainer:
             message = f"{item.status} {gangs.describe_live_gang(self._state, job)}"
             return Why(item.status, message + self._describe_unreachable_nodes(job))
         message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
-        if build := describe_build(self._state, job):
+        if build := describe_build_job_waits_for(self._state, job):
             message += f" ({build})"
         if job.desired == "stop":
             message += f" and has been asked to stop: {job.reason}"
@@ -278,7 +278,7 @@ class SchedulingExplainer:
         failures = get_node_cache(state).for_work.get_avoided_nodes(state, item).suspended.get(peer.peer)
         if failures is None:
             return None
-        wait_s = (start_failures.suspended_until_ms(failures) - state.now_ms + 999) // 1000
+        wait_s = (start_failures.node_backoff_end_ms(failures) - state.now_ms + 999) // 1000
         text = f"{peer.peer} is avoided for another {wait_s} s because jobs fail to start on it ({failures.reason})"
         return Obstacle("not_starting", f"{text}; check the node's log and restart the node")
 

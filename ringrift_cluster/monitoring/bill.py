@@ -66,7 +66,7 @@ def _uptime_cost(state: State, name: str, since_ms: int, end_ms: int) -> Cost:
     if not periods:
         return Cost()
     parts = []
-    for period, duration_ms in prices.overlapping_periods(periods, max(since_ms, periods[0].since_ms), end_ms):
+    for period, duration_ms in prices.iter_periods_in_time_range(periods, max(since_ms, periods[0].since_ms), end_ms):
         if not period.billed:
             continue
         machine_ms = duration_ms * (period.gpus or period.cpu_slots)

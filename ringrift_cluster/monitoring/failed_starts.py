@@ -20,7 +20,7 @@ def find_failed_start_alarms(state: State) -> Iterator[Alarm]:
     worst_by_node: dict[str, StartFailures] = {}
     for name in sorted(set().union(*state.index.start_failures.values())):
         node = state.peers[name]
-        records = start_failures.relevant_failures(node, state.now_ms)
+        records = start_failures.list_active_start_failures(node, state.now_ms)
         worst = max(records, key=attrgetter("count", "work_type"), default=None)
         if worst is not None and worst.count >= MIN_FAILURES and node.status is PeerStatus.ALIVE and not node.draining:
             worst_by_node[name] = worst

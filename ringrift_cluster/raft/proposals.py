@@ -23,8 +23,8 @@ from ringrift_cluster.raft.options import RaftLimits, RaftTiming
 from ringrift_cluster.raft.status import RaftCounters
 from statemachine.commands import (
     COMMAND_TYPES,
-    CheckedCommand,
     Command,
+    ValidatedCommandBytes,
     command_wire_name,
     decode_command,
     required_feature_level,
@@ -201,7 +201,9 @@ class ProposalQueue:
                 continue
             # An entry that cannot be decoded would stop every voter, so the leader decodes commands before appending.
             try:
-                decoded = [c.command if isinstance(c, CheckedCommand) else decode_command(c) for c in proposal.commands]
+                decoded = [
+                    c.command if isinstance(c, ValidatedCommandBytes) else decode_command(c) for c in proposal.commands
+                ]
             except msgspec.MsgspecError as error:
                 proposal.complete(ReplicaError(f"the command cannot be decoded: {error}"))
                 continue

@@ -38,11 +38,11 @@ def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Pe
     for work_type in work_types:
         failing_nodes.update(state.index.start_failures.get(work_type, ()))
     for name in failing_nodes & schedulable.keys():
-        for failures in start_failures.relevant_failures(state.peers[name], state.now_ms):
+        for failures in start_failures.list_active_start_failures(state.peers[name], state.now_ms):
             if failures.work_type not in work_types:
                 continue
             failure_counts[name] = max(failure_counts.get(name, 0), failures.count)
-            if state.now_ms < start_failures.suspended_until_ms(failures):
+            if state.now_ms < start_failures.node_backoff_end_ms(failures):
                 suspended[name] = failures
     if suspended and not _are_other_nodes_sufficient(state, spec, schedulable, suspended):
         suspended = {}

@@ -25,7 +25,7 @@ from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.types import Needs
-from statemachine.work.eligibility import WHOLE_GPU_TYPES, find_placement_obstacle, placeable_gpus
+from statemachine.work.eligibility import WHOLE_GPU_TYPES, find_placement_obstacle, list_schedulable_free_gpus
 from statemachine.work.project_versions import programs_missing_on_nodes
 
 #: Maximum number of equally suitable nodes that are compared by how many of a work item's inputs they store.
@@ -299,7 +299,7 @@ def build_work_offer_function(
         for job in jobs:
             for uuid in job.gpus:
                 job_counts[uuid] += 1
-        free_gpus = placeable_gpus(peer, demand.work_type, needs, jobs, state.limits)
+        free_gpus = list_schedulable_free_gpus(peer, demand.work_type, needs, jobs, state.limits)
         if demand.is_sharing_measured:
             gpu_names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
             free_gpus = [uuid for uuid in free_gpus if job_counts[uuid] < get_max_jobs(gpu_names[uuid])]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from statemachine.alarms.failing import find_selfplay_failures
-from statemachine.evaluation.elo import describe_reached_target_elo
+from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.settings.game_configs import Selfplay
 from statemachine.state import State
 from statemachine.work.window import select_training_window, totals_with_shared_games
@@ -30,7 +30,7 @@ def compute_selfplay_job_limit(state: State, key: str, selfplay: Selfplay, games
     failing = find_selfplay_failures(state, key)
     if failing is not None:
         return int(state.now_ms >= failing.retry_at_ms)
-    if describe_reached_target_elo(state, key):
+    if describe_if_target_elo_reached(state, key):
         return 0
     if not selfplay.ahead_games:
         return math.inf

@@ -38,8 +38,8 @@ from statemachine.work.eligibility import (
     find_item_obstacle,
     find_placement_obstacle,
     find_unavailable_input_obstacle,
+    list_schedulable_free_gpus,
     needs_whole_gpu,
-    placeable_gpus,
 )
 from statemachine.work.gang_members import gang_network
 from statemachine.work.project_versions import programs_missing_on_nodes
@@ -249,7 +249,7 @@ def compute_reservation_offer(
         return None
     free_gpus = []
     if demand.needs.gpus:
-        free_gpus = placeable_gpus(peer, demand.work_type, demand.needs, remaining, state.limits)
+        free_gpus = list_schedulable_free_gpus(peer, demand.work_type, demand.needs, remaining, state.limits)
     if demand.preempts:
         return _compute_offer_with_preemption(state, demand, peer, node_jobs, displaceable, free_gpus)
     return _compute_offer_after_jobs_finish(state, demand, peer, node_jobs, displaceable, free_gpus)
@@ -288,7 +288,7 @@ def _compute_offer_after_jobs_finish(
         gpu_jobs = [job for job in displaceable if uuid in job.gpus]
         for count in range(len(gpu_jobs)):
             remaining_jobs = list_remaining_jobs(gpu_jobs[:count])
-            if uuid in placeable_gpus(peer, work_type, needs, remaining_jobs, limits):
+            if uuid in list_schedulable_free_gpus(peer, work_type, needs, remaining_jobs, limits):
                 return gpu_jobs[:count]
         return gpu_jobs
 

@@ -19,7 +19,7 @@ MAX_TOTAL = 2**62
 _UNKNOWN_MACHINE = (PricePeriod(0, None, False, 0, 0),)
 
 
-def hourly_price(state: State, peer: str) -> int | None:
+def hourly_price_cents(state: State, peer: str) -> int | None:
     """Return a machine's hourly price in cents, rounded up, or None if the price is unknown."""
     microcents = prices.current_price_microcents(state, peer)
     return None if microcents is None else -(-microcents // prices.MICROCENTS_PER_CENT)
@@ -39,7 +39,8 @@ def job_cost(state: State, job: Job, since_ms: int = 0, until_ms: int = MAX_TOTA
         # Each period is rounded separately. Below level 4, the stored cost must be exactly that of earlier releases.
         periods = periods[:1]
     return sum_costs(
-        _job_cost_in_price_period(job, *overlap) for overlap in prices.overlapping_periods(periods, start_ms, end_ms)
+        _job_cost_in_price_period(job, *overlap)
+        for overlap in prices.iter_periods_in_time_range(periods, start_ms, end_ms)
     )
 
 

@@ -72,7 +72,7 @@ def price_periods(state: State, name: str) -> tuple[PricePeriod, ...]:
     return (uptime,)
 
 
-def overlapping_periods(
+def iter_periods_in_time_range(
     periods: tuple[PricePeriod, ...], start_ms: int, end_ms: int
 ) -> Iterator[tuple[PricePeriod, int]]:
     """Yield each period within a time range, with its duration there. The first period extends back to `start_ms`."""
@@ -83,21 +83,21 @@ def overlapping_periods(
         start_ms, index = until_ms, index + 1
 
 
-def start_price_histories(txn: Txn) -> None:
+def initialize_price_histories(txn: Txn) -> None:
     """Start the history of every machine when the cluster reaches the level of `PRICE_HISTORY`."""
     for name in sorted(txn.peers.rows):
         txn.prices.put(name, PriceHistory(name, price_periods(txn.state, name)))
     for name in sorted(txn.state.rentals.machines):
-        record_node_change(txn, name)
+        update_node_price_history(txn, name)
 
 
-def record_node_change(txn: Txn, name: str) -> None:
+def update_node_price_history(txn: Txn, name: str) -> None:
     """Update a machine's history after its node has joined, died, recovered or changed its size."""
     if txn.cluster.supports(PRICE_HISTORY):
-        _record_period(txn, name, txn.state.machines().get(name), txn.state.rentals.machines.get(name))
+        _append_price_period_if_changed(txn, name, txn.state.machines().get(name), txn.state.rentals.machines.get(name))
 
 
-def record_setting_change(txn: Txn, name: str, value: str) -> None:
+def update_histories_after_setting_change(txn: Txn, name: str, value: str) -> None:
     """Update the histories that a setting affects. `value` is empty if the setting is removed.
 
     The new value is decoded here, because it takes effect in the state only when the transaction commits.
@@ -109,12 +109,14 @@ def record_setting_change(txn: Txn, name: str, value: str) -> None:
     decoded = settings_codec.decode(name, value) if value else None
     if isinstance(decoded, Rentals):
         for machine in sorted(decoded.machines.keys() | state.rentals.machines.keys()):
-            _record_period(txn, machine, state.machines().get(machine), decoded.machines.get(machine))
+            _append_price_period_if_changed(txn, machine, state.machines().get(machine), decoded.machines.get(machine))
     else:
-        _record_period(txn, key, decoded if isinstance(decoded, Machine) else None, state.rentals.machines.get(key))
+        _append_price_period_if_changed(
+            txn, key, decoded if isinstance(decoded, Machine) else None, state.rentals.machines.get(key)
+        )
 
 
-def _record_period(txn: Txn, name: str, machine: Machine | None, rental: Rental | None) -> None:
+def _append_price_period_if_changed(txn: Txn, name: str, machine: Machine | None, rental: Rental | None) -> None:
     """Append a period to a machine's history if its price, size or uptime status has changed."""
     history = txn.prices.get(name)
     periods = history.periods if history is not None else ()

@@ -39,7 +39,7 @@ DEFAULT_GAMES = 50
 HOUR_MS = 3_600_000
 
 
-def resolve_job_params(work: Work, job: Job) -> Params:
+def get_params_with_job_game_count(work: Work, job: Job) -> Params:
     """Return the item's parameters, with `games` set to the number chosen for this job."""
     params = work.spec.params
     return {**params, "games": str(job.games)} if job.games else params
@@ -47,7 +47,7 @@ def resolve_job_params(work: Work, job: Job) -> Params:
 
 def copy_item_with_job_params(work: Work, job: Job) -> Work:
     """Return the work item with the parameters that this job runs it with."""
-    params = resolve_job_params(work, job)
+    params = get_params_with_job_game_count(work, job)
     return work if params is work.spec.params else replace(work, spec=replace(work.spec, params=params))
 
 
@@ -118,13 +118,13 @@ def record_job_speed(txn: Txn, job: Job, games: int) -> None:
     speed = games * HOUR_MS // duration_ms
     row = txn.speeds.get(key)
     if row is None:
-        evict_oldest_if_full(txn.speeds)
+        evict_oldest_row_if_table_full(txn.speeds)
         txn.speeds.put(key, Speed(job.work_type, job.config, device, sharer_count, (speed,), txn.now_ms))
     else:
         txn.speeds.change(key, games_per_hour=(*row.games_per_hour, speed)[-MAX_JOBS:], at_ms=txn.now_ms)
 
 
-def evict_oldest_if_full(table: TransactionTable[Any]) -> None:
+def evict_oldest_row_if_table_full(table: TransactionTable[Any]) -> None:
     """Delete the least recently written row if the table is full."""
     if len(table) >= MAX_ROWS:
         table.delete(min(table.rows, key=lambda key: (table.rows[key].at_ms, key)))

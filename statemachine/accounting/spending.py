@@ -33,11 +33,11 @@ def compute_job_spending(state: State, job: Job) -> Spent:
         return Spent()
     cost = costs.job_cost(state, job)
     device = speeds.job_device(state, job.peer, job.gpus, job.claim)
-    speed = relative_speed(state, state.index.root_config(job.config), device)
+    speed = device_speed_relative_to_fastest(state, state.index.root_config(job.config), device)
     return Spent(cost.machine_ms * speed // FULL_SPEED, cost.cent_ms)
 
 
-def current_spending(state: State, configs: Collection[str]) -> dict[str, Spent]:
+def compute_spending_by_config(state: State, configs: Collection[str]) -> dict[str, Spent]:
     """Return the current spending of each config, including its running jobs."""
     spending = {}
     for key in configs:
@@ -55,7 +55,7 @@ def add_spending(spent: Spent, increment: Spent) -> Spent:
     return Spent(spent.machine_ms + increment.machine_ms, spent.cent_ms + increment.cent_ms)
 
 
-def relative_speed(state: State, game: str, device: str) -> int:
+def device_speed_relative_to_fastest(state: State, game: str, device: str) -> int:
     """Return a device's speed for a game in thousandths of the top speed. Unmeasured devices count as fastest."""
     speed_by_device: dict[str, int] = {}
     for row in state.index.speeds.get(game, {}).values():

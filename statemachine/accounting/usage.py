@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 
-from statemachine.accounting.speeds import evict_oldest_if_full
+from statemachine.accounting.speeds import evict_oldest_row_if_table_full
 from statemachine.feature_levels import USAGE_ACCOUNTING
 from statemachine.schema.figures import Totals, Usage, usage_key
 from statemachine.schema.jobs import Job
@@ -51,7 +51,7 @@ def record_job_usage(txn: Txn, job: Job, games: int = 0) -> None:
     key = usage_key(job.work_type, job.config, on_gpu)
     row = txn.usage.get(key)
     if row is None:
-        evict_oldest_if_full(txn.usage)
+        evict_oldest_row_if_table_full(txn.usage)
         txn.usage.put(key, Usage(job.work_type, job.config, on_gpu, cost, cost, games, now))
         return
     txn.usage.change(

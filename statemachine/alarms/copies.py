@@ -15,11 +15,11 @@ from statemachine.work.availability import REACHABLE
 
 
 def replication_alarms(state: State) -> Iterator[Alarm]:
-    yield from _last_copy_alarms(state)
+    yield from _blocked_node_removal_alarms(state)
     yield from _under_replicated_model_alarms(state)
 
 
-def _last_copy_alarms(state: State) -> Iterator[Alarm]:
+def _blocked_node_removal_alarms(state: State) -> Iterator[Alarm]:
     """Report nodes that cannot be removed because their files could not be copied, and what they cost."""
     stuck = []
     for name in sorted(state.index.draining_or_dead):
@@ -33,7 +33,7 @@ def _last_copy_alarms(state: State) -> Iterator[Alarm]:
         copies = last_copies.summarize_last_copies(state, peer.peer, rows)
         waited_ms = state.now_ms - max(since_ms, min(row.created_at_ms for row in rows))
         if copies.obstacle or waited_ms >= COPY_MS:
-            stuck.append((costs.hourly_price(state, peer.peer) or 0, peer.peer, waited_ms, copies))
+            stuck.append((costs.hourly_price_cents(state, peer.peer) or 0, peer.peer, waited_ms, copies))
     if not stuck:
         return
     _, node, waited_ms, copies = max(stuck, key=lambda entry: entry[:2])

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 
 from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines, training_states
-from statemachine.evaluation.gauntlets import identify_regression_check
+from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.evaluation.validations import iter_candidates_with_failed_evaluation
 from statemachine.queries import champion_digest, champion_history
 from statemachine.query_results import Alarm
@@ -40,15 +40,15 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
     ]
     if unavailable_champions:
         alerts.append(_unavailable_champion_alarm(state, *min(unavailable_champions), len(unavailable_champions)))
-    alerts += training_states.unavailable_state_alarms(state)
+    alerts += training_states.unavailable_training_state_alarms(state)
     alerts += copies.replication_alarms(state)
     alerts += _unready_node_alarms(state)
     alerts += orphans.orphaned_file_alarms(state)
     alerts += _failed_gating_alarms(state)
     alerts += _rollback_alarms(state)
     alerts += failing.failing_selfplay_alarms(state)
-    alerts += learning.learning_alarms(state)
-    alerts += deviations.deviating_node_alarms(state)
+    alerts += learning.poor_training_progress_alarms(state)
+    alerts += deviations.anomalous_match_result_alarms(state)
     alerts += rented_machines.rented_machine_alarms(state)
     missing_templates = list(_find_stages_without_template(state))
     if missing_templates:
@@ -66,7 +66,7 @@ def active_alarms(state: State) -> tuple[Alarm, ...]:
 def _unready_node_alarms(state: State) -> Iterator[Alarm]:
     """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
     peers = [state.peers[name] for name in sorted(state.index.not_ready)]
-    unready = [peer for peer in peers if peer.status in REACHABLE and not _is_unready_by_design(peer)]
+    unready = [peer for peer in peers if peer.status in REACHABLE and not _is_node_intentionally_unready(peer)]
     if unready:
         first, *others = (f"{peer.peer}: {peer.facts.not_ready}" for peer in unready[:MAX_EXPLAINED])
         if len(unready) > MAX_EXPLAINED:
@@ -76,7 +76,7 @@ def _unready_node_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("not_ready", len(unready), text, "".join(f"; {other}" for other in others))
 
 
-def _is_unready_by_design(peer: Peer) -> bool:
+def _is_node_intentionally_unready(peer: Peer) -> bool:
     reason = peer.facts.not_ready
     return reason.startswith((OWNER_HOURS_PREFIX, STOPPING)) or bool(peer.ephemeral and reason.startswith(PREEMPTED))
 
@@ -138,7 +138,7 @@ def _rollback_alarms(state: State) -> Iterator[Alarm]:
     for key, digest in state.index.champions.items():
         latest = (state.models[d] for _, d in islice(reversed(state.index.models.get(key, ())), MAX_MODELS))
         row = next((row for row in latest if row.promoted_at_ms), None)
-        watch = identify_regression_check(state, row) if row is not None and row.digest != digest else None
+        watch = get_regression_check_name_and_opponent(state, row) if row is not None and row.digest != digest else None
         gauntlet = state.gauntlets.get(watch[0]) if watch else None
         if row is not None and gauntlet is not None and gauntlet.status is GauntletStatus.REJECTED:
             rollbacks.append((gauntlet.finished_at_ms, key, row.generation, gauntlet.spec.gauntlet))

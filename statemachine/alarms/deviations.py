@@ -79,7 +79,9 @@ def score_fraction(bins: Sequence[int]) -> float:
 
 
 @lru_cache(maxsize=4 * LATEST_PAIRS)
-def compare_node_scores(nodes: tuple[tuple[str, tuple[int, ...]], ...]) -> tuple[tuple[str, float, float, float], ...]:
+def compare_each_node_score_with_others(
+    nodes: tuple[tuple[str, tuple[int, ...]], ...],
+) -> tuple[tuple[str, float, float, float], ...]:
     """Return (node, its score, the other nodes' score, p-value) for each node that has enough results."""
     all_bins: tuple[int, ...] = ()
     for _, bins in nodes:
@@ -93,13 +95,15 @@ def compare_node_scores(nodes: tuple[tuple[str, tuple[int, ...]], ...]) -> tuple
     return tuple(comparisons)
 
 
-def recent_pair_results(state: State) -> list[Pair]:
+def list_recent_match_results_by_node(state: State) -> list[Pair]:
     """Return the most recent player pairs with their results per node. The result is safe to use on any thread."""
     latest = islice(reversed(state.index.results_by_node.items()), LATEST_PAIRS)
     return [(pair, nodes) for pair, nodes in latest if len(nodes) > 1]
 
 
-def node_score_deviations(pairs: Iterable[Pair], below: float = math.inf, most: float = math.inf) -> list[Deviation]:
+def rank_nodes_by_score_deviation(
+    pairs: Iterable[Pair], below: float = math.inf, most: float = math.inf
+) -> list[Deviation]:
     """Return the comparison of each node with the other nodes, most significant first.
 
     A player pair is omitted unless some node's corrected p-value is less than `below`. The remaining pairs are skipped
@@ -109,9 +113,9 @@ def node_score_deviations(pairs: Iterable[Pair], below: float = math.inf, most: 
     for pair, nodes in pairs:
         if most <= 0:
             break
-        misses_before = compare_node_scores.cache_info().misses
-        compared.append((pair, nodes, compare_node_scores(nodes)))
-        most -= len(nodes) * (compare_node_scores.cache_info().misses - misses_before)
+        misses_before = compare_each_node_score_with_others.cache_info().misses
+        compared.append((pair, nodes, compare_each_node_score_with_others(nodes)))
+        most -= len(nodes) * (compare_each_node_score_with_others.cache_info().misses - misses_before)
     test_count = sum(len(comparisons) for _, _, comparisons in compared)
     rows = []
     for (config, a, b, _), nodes, comparisons in compared:
@@ -147,11 +151,13 @@ def compare_repeated_evaluations(state: State) -> Iterator[Repeated]:
         yield Repeated(name, first.peer, second.peer, first.config, verdict)
 
 
-def deviating_node_alarms(state: State) -> Iterator[Alarm]:
+def anomalous_match_result_alarms(state: State) -> Iterator[Alarm]:
     """Report nodes whose match results should not be trusted until an operator has checked them."""
     outliers = [
         row
-        for row in node_score_deviations(recent_pair_results(state), DEVIATING_P_VALUE, MAX_COMPARED)
+        for row in rank_nodes_by_score_deviation(
+            list_recent_match_results_by_node(state), DEVIATING_P_VALUE, MAX_COMPARED
+        )
         if row.verdict == "deviating"
     ]
     nodes = list(dict.fromkeys(row.node_id for row in outliers))

@@ -40,7 +40,7 @@ class SelfplayFailures(Struct, frozen=True):
         )
         return f"the last {self.count} self-play items failed, so the next item {next_step}"
 
-    def describe_with_last_error(self, now_ms: int) -> str:
+    def describe_throttling_and_last_error(self, now_ms: int) -> str:
         """Return `describe_throttling` followed by the last item's error, which may quote the job's output."""
         return f"{self.describe_throttling(now_ms)}{self.last_error_suffix}"
 

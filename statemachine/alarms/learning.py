@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 
-from statemachine.evaluation.elo import describe_reached_target_elo
+from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.models.regressions import check_ungated_champions_for_regression
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
@@ -37,7 +37,7 @@ def latest_training_metrics(state: State, config: str) -> dict[str, str]:
     return next(_iterate_training_metrics(state, config), {})
 
 
-def learning_alarms(state: State) -> Iterator[Alarm]:
+def poor_training_progress_alarms(state: State) -> Iterator[Alarm]:
     """Report configs whose models are worse than a constant prediction or do not improve. Runs in O(configs).
 
     Branches raise no alert, because they are experiments whose purpose is to measure how well they learn.
@@ -54,7 +54,7 @@ def learning_alarms(state: State) -> Iterator[Alarm]:
             "train for fewer steps, or lower `learning_rate`"
         )
         yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
-    yield from _regression_alarms(state, enabled)
+    yield from _champion_regression_alarms(state, enabled)
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_find_stall_reasons(state, key)))]
     if stuck:
         key, reasons = stuck[0]
@@ -63,7 +63,7 @@ def learning_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("not_learning", len(stuck), text, other_reasons, work_type="training", reasons=reasons)
 
 
-def _regression_alarms(state: State, keys: list[str]) -> Iterator[Alarm]:
+def _champion_regression_alarms(state: State, keys: list[str]) -> Iterator[Alarm]:
     """Report configs without a gate whose champions have become weaker."""
     reviews = ((key, check_ungated_champions_for_regression(state, key, state.configs()[key])[1]) for key in keys)
     regressed = [(key, regression) for key, regression in reviews if regression is not None]
@@ -105,7 +105,7 @@ def _parse_loss(text: str) -> int | None:
     return int(whole) * 10_000 + int(decimals.ljust(4, "0")[:4])
 
 
-def _parse_validation_and_constant_loss(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
+def _parse_validation_and_baseline_loss(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
     """Return the validation loss of a network head and the loss of a constant prediction, or None if one is missing."""
     loss = _parse_loss(metrics.get(f"validation_{head}_loss", ""))
     constant_loss = _parse_loss(metrics.get(f"constant_{head}_loss", ""))
@@ -115,7 +115,7 @@ def _parse_validation_and_constant_loss(metrics: dict[str, str], head: str) -> t
 def _find_losses_worse_than_guessing(state: State, config: str) -> tuple[str, str] | None:
     """Return the latest value loss and constant-prediction loss as strings, if all recent training runs were worse."""
     recent_runs = list(islice(_iterate_training_metrics(state, config), WORSE_IN_A_ROW))
-    pairs = [_parse_validation_and_constant_loss(metrics, "value") for metrics in recent_runs]
+    pairs = [_parse_validation_and_baseline_loss(metrics, "value") for metrics in recent_runs]
     if len(recent_runs) < WORSE_IN_A_ROW or not all(pair and pair[0] > pair[1] for pair in pairs):
         return None
     return recent_runs[0]["validation_value_loss"], recent_runs[0]["constant_value_loss"]
@@ -153,7 +153,7 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
     max_interval_ms = max((later - earlier for later, earlier in pairwise(created_times_ms)), default=0)
     idle_ms = state.now_ms - created_times_ms[0] if created_times_ms else 0
     expects_models = (
-        len(created_times_ms) > 2 and not state.cluster.paused and not describe_reached_target_elo(state, config)
+        len(created_times_ms) > 2 and not state.cluster.paused and not describe_if_target_elo_reached(state, config)
     )
     if expects_models and idle_ms >= max(IDLE_FACTOR * max_interval_ms, IDLE_ALARMS * state.timing.alarm_after_ms):
         text = (
@@ -164,5 +164,5 @@ def _find_stall_reasons(state: State, config: str) -> Iterator[Reason]:
 
 
 def _is_loss_flat(metrics: dict[str, str]) -> bool:
-    pairs = [_parse_validation_and_constant_loss(metrics, head) for head in ("policy", "value")]
+    pairs = [_parse_validation_and_baseline_loss(metrics, head) for head in ("policy", "value")]
     return all(pair and FLAT_DIVISOR * pair[0] >= (FLAT_DIVISOR - 1) * pair[1] for pair in pairs)

@@ -6,12 +6,17 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
 from statemachine.artifacts import last_copies
-from statemachine.nodes.rental_use import HOUR_MS, rental_cost_cents, time_since_useful_job_ms, wasted_jobs
+from statemachine.nodes.rental_use import (
+    HOUR_MS,
+    iter_jobs_that_failed_early,
+    rental_cost_cents,
+    time_since_useful_job_ms,
+)
 from statemachine.nodes.rentals import (
     MAX_TRIAL_MACHINES,
     STEM,
+    programs_failing_on_machine_type,
     suspended_machine_types,
-    suspended_programs,
     untracked_machines,
 )
 from statemachine.query_results import Alarm
@@ -27,8 +32,8 @@ UNUSED_TIMEOUT_MS = HOUR_MS
 def rented_machine_alarms(state: State) -> Iterator[Alarm]:
     yield from _untracked_machine_alarms(state)
     yield from _overdue_termination_alarms(state)
-    yield from _suspended_type_alarms(state.rentals)
-    yield from _unsuitable_type_alarms(state.rentals)
+    yield from _suspended_machine_type_alarms(state.rentals)
+    yield from _unsuitable_machine_type_alarms(state.rentals)
     yield from _idle_machine_alarms(state)
 
 
@@ -69,7 +74,7 @@ def _overdue_termination_alarms(state: State) -> Iterator[Alarm]:
         yield Alarm.of("machines_not_ended", len(overdue), text, advice, waited_ms=waited_ms)
 
 
-def _suspended_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
+def _suspended_machine_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
     if machine_types := suspended_machine_types(rentals):
         text = (
             f"the last machines of type {', '.join(machine_types)} never joined the cluster, so no more are rented: "
@@ -79,8 +84,8 @@ def _suspended_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
         yield Alarm.of("machines_without_node", len(machine_types), text)
 
 
-def _unsuitable_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
-    if descriptions := describe_unsuitable_types(rentals):
+def _unsuitable_machine_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
+    if descriptions := describe_unsuitable_machine_types(rentals):
         cents = sum(rentals.types[machine_type].wasted_cents for machine_type in descriptions)
         text = (
             f"rented machines of type {', '.join(descriptions)} do not run the work that the type is offered for, "
@@ -94,15 +99,17 @@ def _unsuitable_type_alarms(rentals: Rentals) -> Iterator[Alarm]:
         yield Alarm.of("unsuitable_machines", len(descriptions), text, f"; {findings}; {advice}")
 
 
-def describe_unsuitable_types(rentals: Rentals) -> dict[str, str]:
+def describe_unsuitable_machine_types(rentals: Rentals) -> dict[str, str]:
     """Explain, for each machine type that is no longer launched for some work, what its latest machines showed."""
     descriptions = {}
     for machine_type, record in sorted(rentals.types.items()):
         findings = []
         if record.blocked or sum(report.was_too_small for report in record.reports) >= MAX_TRIAL_MACHINES:
             work_type = record.blocked or "the work"
-            findings.append(f"{machine_type} is too small for {work_type} ({_describe_shortfalls(record)})")
-        if programs := suspended_programs(record):
+            findings.append(
+                f"{machine_type} is too small for {work_type} ({_describe_resources_below_advertised(record)})"
+            )
+        if programs := programs_failing_on_machine_type(record):
             latest = next(failure for failure in reversed(record.failures) if failure.program == programs[0])
             findings.append(f"{machine_type} did not run {latest.program} ({latest.machine}: {latest.reason})")
         if findings:
@@ -110,7 +117,7 @@ def describe_unsuitable_types(rentals: Rentals) -> dict[str, str]:
     return descriptions
 
 
-def _describe_shortfalls(record: MachineTypeRecord) -> str:
+def _describe_resources_below_advertised(record: MachineTypeRecord) -> str:
     """List the resources of which the latest node reported less than the provider offers."""
     offered = record.offered
     reported = record.reports[-1].size if record.reports else MachineSize()
@@ -140,7 +147,9 @@ def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
         if machine is None or machine.rented is None or rental.gone or not rental.cents or not name.startswith(STEM):
             continue
         waited_ms = time_since_useful_job_ms(state, name, machine.rented, rental)
-        if waited_ms >= UNUSED_TIMEOUT_MS and not _is_scaling_down(state, name, rental, waited_ms, last_seen_ms):
+        if waited_ms >= UNUSED_TIMEOUT_MS and not _is_machine_awaiting_scale_down(
+            state, name, rental, waited_ms, last_seen_ms
+        ):
             idle.append((waited_ms, name, rental))
     if not idle:
         return
@@ -159,13 +168,15 @@ def _idle_machine_alarms(state: State) -> Iterator[Alarm]:
     yield Alarm.of("idle_machines", len(idle), text, advice, waited_ms=waited_ms)
 
 
-def _is_scaling_down(state: State, name: str, rental: Rental, waited_ms: int, last_seen_ms: Sequence[int]) -> bool:
+def _is_machine_awaiting_scale_down(
+    state: State, name: str, rental: Rental, waited_ms: int, last_seen_ms: Sequence[int]
+) -> bool:
     """Check whether a machine has only run out of work, and is being terminated or is waiting for its turn.
 
     `last_seen_ms` has the latest time at which each rented machine existed, in ascending order.
     """
     policy, since_ms = state.autoscaling, state.now_ms - waited_ms
-    failed_job = next(wasted_jobs(state, name), None)
+    failed_job = next(iter_jobs_that_failed_early(state, name), None)
     has_failed_job = failed_job is not None and failed_job.finished_at_ms > since_ms
     record = state.rentals.types.get(rental.type)
     is_unfit = record is not None and name in record.released

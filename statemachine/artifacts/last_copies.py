@@ -1,7 +1,8 @@
 """Last copies: files that would be lost with a node, because no holder that remains in the cluster has them.
 
 `drain`, `retire`, the autoscaler, the replication plan and the alerts all use these definitions. State machine
-transitions use `remaining_holders` and `has_remaining_copy`, so a change to them needs a new feature level.
+transitions use `nodes_and_stores_not_leaving` and `has_good_copy_on_remaining_holder`, so a change to them needs a
+new feature level.
 """
 
 from __future__ import annotations
@@ -54,20 +55,20 @@ def leaving_nodes(state: State) -> set[str]:
     }
 
 
-def remaining_nodes(state: State) -> list[Peer]:
+def live_nodes_not_leaving(state: State) -> list[Peer]:
     """Return the live nodes that are not leaving. SSH hosts are excluded, because their gateway stores their files."""
     leaving = leaving_nodes(state)
     live = (peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE)
     return [peer for peer in live if peer.role != SSH and peer.peer not in leaving]
 
 
-def remaining_holders(state: State) -> set[str]:
+def nodes_and_stores_not_leaving(state: State) -> set[str]:
     """Return the nodes and object stores that will stay in the cluster, so that their copies count as safe."""
     object_stores = {holder for holder in state.index.held if holder.startswith(STORE)}
-    return {peer.peer for peer in remaining_nodes(state)} | object_stores
+    return {peer.peer for peer in live_nodes_not_leaving(state)} | object_stores
 
 
-def has_remaining_copy(row: Artifact, remaining: set[str]) -> bool:
+def has_good_copy_on_remaining_holder(row: Artifact, remaining: set[str]) -> bool:
     """Check whether one of the `remaining` holders has a copy that is not suspected of corruption."""
     return any(holder in remaining and holder not in row.doubted for holder in row.holders)
 
@@ -77,13 +78,15 @@ def last_copies_on_node(state: State, node: str) -> list[Artifact]:
     digests_of, doubted = state.index.digests_by_holder, state.index.doubted
     if node not in digests_of:
         return []
-    other_holders = remaining_holders(state) - {node}
+    other_holders = nodes_and_stores_not_leaving(state) - {node}
     exposed = digests_of[node] - doubted
     for holder in sorted(other_holders & digests_of.keys()):
         # Intersect first, because the cost of an intersection depends only on the smaller set.
         exposed -= exposed & digests_of[holder]
     exposed.update(
-        d for d in sorted(digests_of[node] & doubted) if not has_remaining_copy(state.artifacts[d], other_holders)
+        d
+        for d in sorted(digests_of[node] & doubted)
+        if not has_good_copy_on_remaining_holder(state.artifacts[d], other_holders)
     )
     return [state.artifacts[digest] for digest in sorted(exposed)]
 
@@ -91,7 +94,7 @@ def last_copies_on_node(state: State, node: str) -> list[Artifact]:
 def durable_upload_targets(state: State, digest: str) -> list[Peer]:
     """Return the nodes that an ephemeral node uploads a file to, best first: storage nodes, then voters."""
     label = state.artifact_rules.storage_label
-    nodes = (peer for peer in remaining_nodes(state) if label in peer.facts.labels or peer.role == "voter")
+    nodes = (peer for peer in live_nodes_not_leaving(state) if label in peer.facts.labels or peer.role == "voter")
     return sorted(
         (peer for peer in nodes if peer.address),
         key=lambda peer: (
@@ -114,7 +117,7 @@ def summarize_last_copies(state: State, node: str, rows: Sequence[Artifact]) -> 
     obstacle = ""
     if state.peers[node].status is PeerStatus.DEAD:
         obstacle = f"{node} is dead"
-    elif all(peer.peer == node or peer.facts.not_ready for peer in remaining_nodes(state)):
+    elif all(peer.peer == node or peer.facts.not_ready for peer in live_nodes_not_leaving(state)):
         obstacle = "no other live node is ready to store files"
     kinds = Counter(row.kind for row in rows)
     ordered_kinds = sorted(kinds, key=copy_priority)

@@ -34,7 +34,7 @@ def record_orphan_counts(txn: Txn, cmd: ReportOrphans) -> bool:
 
 
 @handles(ReportOrphanedStates)
-def record_orphaned_states(txn: Txn, cmd: ReportOrphanedStates) -> bool:
+def record_orphaned_training_states(txn: Txn, cmd: ReportOrphanedStates) -> bool:
     """Replace the configs whose training waits for a node's orphans, and drop the entries of removed nodes."""
     txn.peers.require(cmd.peer)
     earlier_reports = (txn.cluster.orphaned_states or {}).items()
@@ -45,7 +45,7 @@ def record_orphaned_states(txn: Txn, cmd: ReportOrphanedStates) -> bool:
     return True
 
 
-def mark_orphan_reports_pending(txn: Txn) -> None:
+def mark_nodes_as_owing_orphan_reports(txn: Txn) -> None:
     """Record that any node may store training states that are newer than the restored cluster state."""
     if txn.cluster.supports(ORPHAN_ORIGINS):
         names = sorted(name for name, peer in txn.peers.rows.items() if peer.role != SSH)
@@ -79,7 +79,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
             size_bytes=cmd.size_bytes,
             kind=kind,
             config=cmd.config,
-            seq=_restore_sequence_number(txn, origin) if kind == TRAINING_STATE else txn.next_seq(),
+            seq=_adopt_original_sequence_number(txn, origin) if kind == TRAINING_STATE else txn.next_seq(),
             created_at_ms=txn.now_ms,
             counts=cmd.counts,
             job=RECOVERED + origin.job if keeps_job else "",
@@ -97,7 +97,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
         _register_lost_training_state(txn, cmd.config, origin)
 
 
-def _restore_sequence_number(txn: Txn, origin: Origin) -> int:
+def _adopt_original_sequence_number(txn: Txn, origin: Origin) -> int:
     """Return a row's sequence number in its previous cluster, and make all later rows newer.
 
     Training continues from the newest state, which must not depend on the order in which nodes return.
@@ -110,7 +110,7 @@ def _register_lost_training_state(txn: Txn, config: str, origin: Origin) -> None
     """Register a model's state as lost, so that training does not mistake the config for one that never had a state."""
     digest, size_bytes = origin.state, origin.missing_state_bytes
     if digest and size_bytes is not None and digest not in txn.artifacts.rows:
-        seq, job = _restore_sequence_number(txn, origin), RECOVERED + origin.job
+        seq, job = _adopt_original_sequence_number(txn, origin), RECOVERED + origin.job
         txn.artifacts.put(digest, Artifact(digest, size_bytes, TRAINING_STATE, config, seq, txn.now_ms, job=job))
 
 
@@ -145,7 +145,7 @@ def _add_model(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
             config=cmd.config,
             generation=generation,
             status=status,
-            seq=_restore_sequence_number(txn, origin),
+            seq=_adopt_original_sequence_number(txn, origin),
             created_at_ms=txn.now_ms,
             parent=cmd.parent,
             promoted_at_ms=before_champion_ms if status is ModelStatus.FORMER else 0,

@@ -196,7 +196,7 @@ def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
     state = txn.state
     other_holders = [p for p in replication.healthy_holders(state, artifact) if p.peer != cmd.peer]
     if txn.cluster.supports(RELEASE_REQUIRES_REMAINING_COPY):
-        remaining = last_copies.remaining_holders(state)
+        remaining = last_copies.nodes_and_stores_not_leaving(state)
         other_holders = [holder for holder in other_holders if holder.peer in remaining]
     store_copies = len(replication.object_stores_with_valid_copy(artifact))
     if not other_holders and not store_copies:
@@ -226,7 +226,7 @@ def mark_copy_suspect(txn: Txn, cmd: ReportCorruptCopy) -> bool:
 
 
 @handles(RequestSync)
-def request_sync(txn: Txn, cmd: RequestSync) -> int:
+def request_replication_check(txn: Txn, cmd: RequestSync) -> int:
     txn.cluster = replace(txn.cluster, syncs=txn.cluster.syncs + 1)
     txn.emit("SyncRequested", "cluster", reason=cmd.reason)
     return txn.cluster.syncs
@@ -256,7 +256,7 @@ def refuse_deletion_if_in_use(txn: Txn, row: Artifact, *, readers: int) -> None:
     if readers:
         items = "work item" if readers == 1 else "work items"
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is an input of {readers} unfinished {items}")
-    if project_versions.is_version_listed(txn.state, digest):
+    if project_versions.is_version_in_any_project(txn.state, digest):
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is a code version of a project")
     if digest in txn.state.index.kept:
         raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is needed to reproduce a kept model")

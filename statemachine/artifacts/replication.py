@@ -138,7 +138,9 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         full = {p.peer for p in candidates if free_bytes.get(p.peer, row.size_bytes) < row.size_bytes}
         candidates.sort(key=lambda p: (p.peer in full, _rendezvous_hash(row.digest, p.peer)))
         planned = [copy(p.peer, p.address) for p in islice(candidates, max(missing, 0))]
-        planned += [copy(store, "", via=_choose_uploader(row, nodes_by_store[store])) for store in missing_stores]
+        planned += [
+            copy(store, "", via=_choose_node_to_upload_to_store(row, nodes_by_store[store])) for store in missing_stores
+        ]
         if endangered:
             evacuation.plan_evacuation_copy(row, planned, copy)
         else:
@@ -155,7 +157,7 @@ class _EvacuationPlanner:
         self.copies: list[PlannedCopy] = []
         self.fallbacks: list[PlannedCopy] = []
         self._leaving = last_copies.leaving_nodes(state)
-        self._remaining = last_copies.remaining_holders(state) if self._leaving else set()
+        self._remaining = last_copies.nodes_and_stores_not_leaving(state) if self._leaving else set()
         storage, machines = storage_nodes(state), state.machines()
 
         def target_sort_key(peer: Peer) -> tuple[bool, bool, bool, str]:
@@ -163,14 +165,16 @@ class _EvacuationPlanner:
             rented = peer.peer in machines and machines[peer.peer].rented is not None
             return peer.peer not in storage, peer.role != "voter", rented, peer.peer
 
-        nodes = last_copies.remaining_nodes(state) if self._leaving else []
+        nodes = last_copies.live_nodes_not_leaving(state) if self._leaving else []
         self._targets = sorted((peer for peer in nodes if not peer.facts.not_ready), key=target_sort_key)
-        self._free_bytes = {peer.peer: _free_bytes(state, peer) for peer in self._targets}
+        self._free_bytes = {peer.peer: _compute_free_storage_bytes(state, peer) for peer in self._targets}
         self._round = state.now_ms // (FALLBACK_FOR * state.artifact_rules.collect_ms)
 
     def is_only_on_leaving_nodes(self, row: Artifact) -> bool:
         """Check whether a file would be lost with the leaving nodes."""
-        return not self._leaving.isdisjoint(row.holders) and not last_copies.has_remaining_copy(row, self._remaining)
+        return not self._leaving.isdisjoint(row.holders) and not last_copies.has_good_copy_on_remaining_holder(
+            row, self._remaining
+        )
 
     def plan_evacuation_copy(
         self, row: Artifact, planned: list[PlannedCopy], copy_to: Callable[[str, str], PlannedCopy]
@@ -197,14 +201,14 @@ class _EvacuationPlanner:
             self.fallbacks.append(copy_to(fallback.peer, fallback.address))
 
 
-def _free_bytes(state: State, peer: Peer) -> int:
+def _compute_free_storage_bytes(state: State, peer: Peer) -> int:
     """Return the number of bytes that a node can store within its quota and free disk space, if it reports them."""
     facts, unlimited = peer.facts, 2**62
     within_quota = facts.store_bytes - state.index.held_bytes(peer.peer) if facts.store_bytes else unlimited
     return min(within_quota, facts.disk_free_bytes if facts.disk_bytes else unlimited)
 
 
-def _choose_uploader(row: Artifact, store_nodes: list[Peer]) -> str:
+def _choose_node_to_upload_to_store(row: Artifact, store_nodes: list[Peer]) -> str:
     """Choose the node that uploads a file to an object store, preferring a node that already has the file."""
 
     def uploader_sort_key(peer: Peer) -> tuple[bool, bytes]:

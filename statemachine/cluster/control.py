@@ -83,13 +83,13 @@ def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
     if is_removal:
         if old is not None:
             txn.settings.delete(cmd.name)
-            prices.record_setting_change(txn, cmd.name, value)
+            prices.update_histories_after_setting_change(txn, cmd.name, value)
             txn.emit("SettingRemoved", cmd.name, by=cmd.by)
         return {"version": 0}
     if old is not None and old.value == value:
         return {"version": version}
     txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
-    prices.record_setting_change(txn, cmd.name, value)
+    prices.update_histories_after_setting_change(txn, cmd.name, value)
     fields = (
         _format_changed_setting_fields(old.value, value)
         if old is not None and txn.cluster.supports(EVENT_DETAILS)
@@ -138,7 +138,7 @@ def configure_voters(txn: Txn, cmd: ConfigureVoters) -> int:
     return txn.index
 
 
-def nodes_below_level(state: State, level: int) -> list[Peer]:
+def nodes_below_feature_level(state: State, level: int) -> list[Peer]:
     """Return the nodes whose release does not support a feature level, excluding dead non-voting nodes."""
     voters = {v.node for v in state.voters.voters}
     return [
@@ -156,7 +156,7 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
             Code.ILLEGAL_TRANSITION,
             f"cannot lower the feature level from {cluster.feature_level} to {cmd.level}",
         )
-    outdated = nodes_below_level(txn.state, cmd.level)
+    outdated = nodes_below_feature_level(txn.state, cmd.level)
     if outdated:
         names = ", ".join(
             f"{row.peer!r} (release {row.facts.release or 'unknown'}, level {row.facts.feature_level})"
@@ -170,9 +170,9 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
         txn.cluster = replace(cluster, feature_level=cmd.level)
         txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
         if cluster.feature_level < PRICE_HISTORY <= cmd.level:
-            prices.start_price_histories(txn)
+            prices.initialize_price_histories(txn)
         if cluster.feature_level < REGISTRATION_DEADLINES <= cmd.level:
-            tokens.start_registration_deadlines(txn)
+            tokens.set_expiry_on_unused_ephemeral_tokens(txn)
     return cmd.level
 
 

@@ -86,14 +86,14 @@ def _store_token(txn: Txn, row: Token) -> dict[str, str | int]:
     is_resumed = existing is not None and (existing.ended, existing.sha256) == (NODE_NOT_REGISTERED, row.sha256)
     if row.sha256 in txn.state.index.tokens and not (is_resumed and row.bought_with):
         raise Refused(Code.CONFLICT, f"token {row.name!r} has the same secret as another token; generate a new secret")
-    if len(txn.tokens) >= txn.state.limits.tokens and not _delete_oldest_ephemeral_token(txn):
+    if len(txn.tokens) >= txn.state.limits.tokens and not _evict_oldest_ended_ephemeral_token(txn):
         raise Refused(Code.LIMIT, f"too many tokens ({len(txn.tokens)}); revoke some, or raise limits.tokens")
     txn.tokens.put(row.name, row)
     txn.emit("TokenCreated", row.name, scope=row.scope, peer=row.peer, bought_with=row.bought_with)
     return {"name": row.name, "expires_at_ms": row.expires_at_ms}
 
 
-def _delete_oldest_ephemeral_token(txn: Txn) -> bool:
+def _evict_oldest_ended_ephemeral_token(txn: Txn) -> bool:
     """Delete the ephemeral token that ended first, so that short-lived nodes cannot fill the table."""
     ended = [(token.ended_at_ms, name) for name, token in txn.state.tokens.items() if token.ephemeral and token.ended]
     if ended:
@@ -166,7 +166,7 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     deadline_ms = txn.now_ms + REGISTRATION_MS if txn.cluster.supports(REGISTRATION_DEADLINES) else 0
     row = Token(name, Scope.NODE, cmd.sha256, txn.now_ms, deadline_ms, cmd.peer, bought_with=cmd.join)
     if node_token is not None and reclaims:
-        _release_ephemeral_id(txn, node_token)
+        _free_ephemeral_node_id_for_reuse(txn, node_token)
         # A node that never registered may be permanent, and then no other machine may reclaim its ID once it runs.
         ephemeral = join_token.ephemeral if node_token.ended == NODE_NOT_REGISTERED else True
         return _store_token(txn, replace(row, ephemeral=ephemeral))
@@ -180,13 +180,13 @@ def redeem_join_token(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
     return _store_token(txn, replace(row, ephemeral=join_token.ephemeral))
 
 
-def _release_ephemeral_id(txn: Txn, node_token: Token) -> None:
+def _free_ephemeral_node_id_for_reuse(txn: Txn, node_token: Token) -> None:
     """End the token of an ephemeral node so that its successor can have the ID. Refuse if the node may be running."""
     peer = txn.peers.get(node_token.peer)
     # A node is listed as alive only some time after it has received its token.
     is_starting = not node_token.ended and txn.now_ms < node_token.created_at_ms + txn.state.timing.dead_after_ms
     is_listed_as_running = peer is not None and peer.status is not PeerStatus.DEAD
-    if is_listed_as_running or (is_starting and not _has_registered(txn, node_token)):
+    if is_listed_as_running or (is_starting and not _has_node_registered_with_token(txn, node_token)):
         raise Refused(
             Code.INELIGIBLE,
             f"the ephemeral node {node_token.peer!r} may still be running; its ID is free once it has left or is dead",
@@ -195,19 +195,24 @@ def _release_ephemeral_id(txn: Txn, node_token: Token) -> None:
         _invalidate_token(txn, node_token, "another machine reclaimed the node ID")
 
 
-def _has_registered(txn: Txn, node_token: Token) -> bool:
+def _has_node_registered_with_token(txn: Txn, node_token: Token) -> bool:
     """Return whether the token's node is listed and has reported since the token was created."""
     peer = txn.peers.get(node_token.peer)
     return peer is not None and peer.heard_at_ms >= node_token.created_at_ms
 
 
-def start_registration_deadlines(txn: Txn) -> None:
+def set_expiry_on_unused_ephemeral_tokens(txn: Txn) -> None:
     """Give a deadline to the tokens of ephemeral nodes that never registered before `REGISTRATION_DEADLINES` applied.
 
     Other tokens are not changed: a permanent node is no longer listed after a long outage, but may still return.
     """
     for name, token in sorted(txn.state.tokens.items()):
-        if token.bought_with and token.ephemeral and not token.ended and not _has_registered(txn, token):
+        if (
+            token.bought_with
+            and token.ephemeral
+            and not token.ended
+            and not _has_node_registered_with_token(txn, token)
+        ):
             txn.tokens.change(name, expires_at_ms=txn.now_ms + REGISTRATION_MS)
 
 
@@ -225,7 +230,7 @@ def _refuse_node_id_in_use(txn: Txn, join_token: Token, node: str) -> None:
         raise Refused(Code.CONFLICT, f"the ID {node!r} belongs to a permanent node; choose another node ID")
 
 
-def set_node_reclaimable(txn: Txn, peer: str, *, reclaimable: bool) -> None:
+def set_whether_node_id_is_reusable(txn: Txn, peer: str, *, reclaimable: bool) -> None:
     """Record whether the join token that a node used may reclaim the node's ID."""
     token = txn.tokens.get(node_token_name(peer))
     if token is None or (reclaimable and token.ended):
@@ -234,7 +239,7 @@ def set_node_reclaimable(txn: Txn, peer: str, *, reclaimable: bool) -> None:
         txn.tokens.change(token.name, ephemeral=reclaimable)
 
 
-def end_ephemeral_token(txn: Txn, peer: str, reason: str) -> None:
+def invalidate_ephemeral_node_token(txn: Txn, peer: str, reason: str) -> None:
     """End the token of an ephemeral node that is gone, because its disk may be handed to someone else."""
     token = txn.tokens.get(node_token_name(peer))
     if token is not None and not token.ended:
@@ -264,7 +269,7 @@ def handle_token_deadline(txn: Txn, row: Token) -> None:
         txn.tokens.delete(row.name)
     elif not row.bought_with:
         _invalidate_token(txn, row, "expired")
-    elif _has_registered(txn, row):
+    elif _has_node_registered_with_token(txn, row):
         txn.tokens.change(row.name, expires_at_ms=0)
     else:
         _invalidate_token(txn, row, NODE_NOT_REGISTERED)

@@ -113,10 +113,10 @@ def decode_command(data: bytes) -> Command:
 
     Raises msgspec.ValidationError or msgspec.DecodeError with the field's path.
     """
-    return decode_or_raise(_decoder, data)
+    return decode_msgpack_or_raise(_decoder, data)
 
 
-def decode_or_raise(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
+def decode_msgpack_or_raise(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
     """Decode bytes, raising a msgspec error for any kind of invalid input."""
     try:
         return decoder.decode(data)
@@ -126,7 +126,7 @@ def decode_or_raise(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
         raise msgspec.DecodeError(message) from None
 
 
-class CheckedCommand(bytes):
+class ValidatedCommandBytes(bytes):
     """An encoded command that caches its decoded value, so that the leader decodes it only once.
 
     A replica accepts an instance wherever it accepts encoded commands, but msgspec requires `bytes(command)`. The
@@ -135,7 +135,7 @@ class CheckedCommand(bytes):
 
     command: Command
 
-    def __new__(cls, data: bytes) -> CheckedCommand:
+    def __new__(cls, data: bytes) -> ValidatedCommandBytes:
         checked = super().__new__(cls, data)
         checked.command = decode_command(data)
         return checked

@@ -54,7 +54,7 @@ class AbTestVerdict(Struct, frozen=True):
 def build_first_player_score_sample(record: PlanScoreboard, name: str) -> ScoreSample:
     """Return the results of the named match from the perspective of the plan's first player."""
     a, b = record.spec.players
-    standing = record.find_recorded_totals(name, a, b)
+    standing = record.find_head_to_head_totals(name, a, b)
     if standing is None:
         return ScoreSample()
     sample = build_sample(standing.tally, standing.histogram)

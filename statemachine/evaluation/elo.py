@@ -101,7 +101,7 @@ def exclude_promotion_match_games(standing: PairStanding, promoting: Mapping[str
     return standing
 
 
-class _PairGames(Struct, frozen=True):
+class _HeadToHeadTotals(Struct, frozen=True):
     """Games between players i and j: i's wins (with partial credit for draws), game count, log(seats_j / seats_i)."""
 
     i: int
@@ -117,7 +117,7 @@ def compute_rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED)
     totals = _sum_player_results(standings)
     names = sorted(totals)
     indices = {name: k for k, name in enumerate(names)}
-    meetings = list(_iter_pair_games(standings, indices))
+    meetings = list(_iter_head_to_head_totals(standings, indices))
     pinned_by_index = {indices[name]: elo for name, elo in pinned.items() if name in indices}
     theta, errors, anchored = fit_elo_ratings(len(names), meetings, pinned_by_index)
     rows = []
@@ -145,7 +145,7 @@ def compute_rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED)
     return sorted(rows, key=lambda row: (-row.elo, row.participant))
 
 
-def describe_reached_target_elo(state: State, key: str) -> str:
+def describe_if_target_elo_reached(state: State, key: str) -> str:
     """Explain why a config needs no more self-play; return "" while its champion is unrated or below the target."""
     config, champion = state.config(key), state.index.champions.get(key, "")
     if config is None or not config.target_elo or not champion:
@@ -181,7 +181,7 @@ def _fit_rating_with_cache(model: str, standings: tuple[PairStanding, ...]) -> i
 
 
 def fit_elo_ratings(
-    n: int, meetings: Sequence[_PairGames], pinned: Mapping[int, float]
+    n: int, meetings: Sequence[_HeadToHeadTotals], pinned: Mapping[int, float]
 ) -> tuple[list[float], list[float], list[bool]]:
     """Return the maximum-likelihood Elo, standard error and anchored flag of each of `n` players."""
     elo = [0.0] * n
@@ -199,7 +199,7 @@ def fit_elo_ratings(
         variance = _compute_variances(factors)
         shift = 0.0
         if centred:
-            variance = _convert_to_variances_about_mean(variance, factors, component)
+            variance = _recenter_variances_on_mean_rating(variance, factors, component)
             shift = UNANCHORED_ELO - SCALE * sum(theta.values()) / len(component)
         for k in component:
             elo[k] = pinned[k] if k in pinned else SCALE * theta[k] + shift
@@ -219,8 +219,8 @@ def choose_most_informative_pair(
     """
     indices = {name: k for k, name in enumerate(players)}
     relevant_standings = [standing for standing in standings if standing.a in indices and standing.b in indices]
-    meetings = list(_iter_pair_games(relevant_standings, indices))
-    meetings += [_PairGames(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
+    meetings = list(_iter_head_to_head_totals(relevant_standings, indices))
+    meetings += [_HeadToHeadTotals(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
     fixed = {indices[name]: elo / SCALE for name, elo in PINNED.items() if name in indices}
     if not fixed:
         fixed = {0: 0.0}
@@ -253,13 +253,15 @@ def expected_score(elo: float, part: float = 0.5) -> float:
     return odds / (odds + 1 - part)
 
 
-def _iter_pair_games(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_PairGames]:
+def _iter_head_to_head_totals(
+    standings: Iterable[PairStanding], indices: Mapping[str, int]
+) -> Iterable[_HeadToHeadTotals]:
     for standing in standings:
         i, j = indices[standing.a], indices[standing.b]
         for t in standing.tally:
             won = t.wins_a + t.draws * t.seats_a / (t.seats_a + t.seats_b)
-            yield _PairGames(i, j, won, float(t.games), math.log(t.seats_b / t.seats_a))
-        yield _PairGames(i, j, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0)
+            yield _HeadToHeadTotals(i, j, won, float(t.games), math.log(t.seats_b / t.seats_a))
+        yield _HeadToHeadTotals(i, j, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0)
 
 
 def _sum_player_results(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]]:
@@ -273,7 +275,7 @@ def _sum_player_results(standings: Iterable[PairStanding]) -> dict[str, tuple[in
     return totals
 
 
-def _find_connected_components(n: int, meetings: Iterable[_PairGames]) -> list[list[int]]:
+def _find_connected_components(n: int, meetings: Iterable[_HeadToHeadTotals]) -> list[list[int]]:
     """Return the connected components of the graph of games, each with its players in ascending order."""
     root = list(range(n))
 
@@ -293,7 +295,7 @@ def _find_connected_components(n: int, meetings: Iterable[_PairGames]) -> list[l
 
 
 def _fit_by_newton_method(
-    component: list[int], meetings: Sequence[_PairGames], fixed: Mapping[int, float]
+    component: list[int], meetings: Sequence[_HeadToHeadTotals], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
     """Return the log strengths, and the factorized information matrix of the players whose ratings are not fixed.
 
@@ -306,7 +308,7 @@ def _fit_by_newton_method(
     theta, factors = _fit_strengths_jointly([k for k in component if k not in leaf_players], core, fixed)
     leaf_factors = []
     for k, opponent, games in reversed(leaves):
-        distance, weight = _fit_strength_gap(games)
+        distance, weight = _estimate_advantage_over_opponent(games)
         theta[k] = theta[opponent] + distance
         multipliers = [] if opponent in fixed else [(opponent, -1.0)]
         leaf_factors.append((k, weight, multipliers))
@@ -319,7 +321,7 @@ _Games = list[tuple[float, float, float]]
 
 
 def _remove_players_with_one_opponent(
-    meetings: Iterable[_PairGames], fixed: Collection[int]
+    meetings: Iterable[_HeadToHeadTotals], fixed: Collection[int]
 ) -> list[tuple[int, int, _Games]]:
     """Repeatedly remove players that have only one opponent, and return each with its opponent and their games."""
     opponents: dict[int, dict[int, _Games]] = {}
@@ -337,7 +339,7 @@ def _remove_players_with_one_opponent(
     return leaves
 
 
-def _fit_strength_gap(games: _Games) -> tuple[float, float]:
+def _estimate_advantage_over_opponent(games: _Games) -> tuple[float, float]:
     """Return a player's advantage over one opponent in log strength, and the Fisher information of that estimate."""
     won = sum([points for points, _, _ in games])
     played = sum([count for _, count, _ in games])
@@ -356,7 +358,7 @@ def _fit_strength_gap(games: _Games) -> tuple[float, float]:
 
 
 def _fit_strengths_jointly(
-    players: list[int], meetings: Sequence[_PairGames], fixed: Mapping[int, float]
+    players: list[int], meetings: Sequence[_HeadToHeadTotals], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
     start = sum(fixed.values()) / len(fixed)
     theta = {k: fixed.get(k, start) for k in players}
@@ -447,7 +449,7 @@ def _compute_variances(factors: Sequence[_Factor]) -> dict[int, float]:
     return {k: row[k] for k, row in inverse.items()}
 
 
-def _convert_to_variances_about_mean(
+def _recenter_variances_on_mean_rating(
     variances: Mapping[int, float], factors: Sequence[_Factor], component: Sequence[int]
 ) -> dict[int, float]:
     """Convert variances relative to the fixed player into variances relative to the component's mean.

@@ -21,7 +21,7 @@ from statemachine.feature_levels import EXACT_LLR, MATCH_CORRECTIONS, REPEATABLE
 from statemachine.models.registry import (
     find_gauntlet_that_promoted_model,
     participant_model_digest,
-    record_abandoned_gauntlet,
+    record_gauntlet_that_failed_to_run,
     reject_candidate,
 )
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -122,16 +122,16 @@ def conclude_gauntlet(txn: Txn, cmd: ConcludeGauntlet) -> str:
         if verdict not in KEEPS_CANDIDATE:
             reject_candidate(txn, gauntlet.spec.candidate, cmd.evidence)
     elif participant_model_digest(gauntlet.spec.opponent) == txn.state.index.champions.get(gauntlet.spec.config):
-        _apply_verdict(txn, gauntlet, verdict, cmd.evidence)
+        _apply_verdict_to_candidate(txn, gauntlet, verdict, cmd.evidence)
     txn.emit("GauntletConcluded", cmd.gauntlet, config=gauntlet.spec.config, verdict=verdict, games=str(games))
     return verdict
 
 
-def _apply_verdict(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, evidence: Evidence) -> None:
+def _apply_verdict_to_candidate(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, evidence: Evidence) -> None:
     """Apply the verdict of a gauntlet against the champion to the candidate model."""
     spec, games = gauntlet.spec, total_games(gauntlet.tally)
     if verdict is GauntletStatus.ABANDONED:
-        record_abandoned_gauntlet(txn, spec.candidate, evidence.note)
+        record_gauntlet_that_failed_to_run(txn, spec.candidate, evidence.note)
     elif verdict is GauntletStatus.REJECTED:
         config = txn.state.config(spec.config)
         if config is None or games >= config.gate.floor_games:
@@ -165,7 +165,7 @@ def resume_gauntlet(txn: Txn, cmd: ResumeGauntlet) -> bool:
     return True
 
 
-def identify_regression_check(state: State, champion: Model) -> tuple[str, str] | None:
+def get_regression_check_name_and_opponent(state: State, champion: Model) -> tuple[str, str] | None:
     """Return the name of a champion's regression-check gauntlet and the previous champion's participant name.
 
     Return None if the champion was not promoted by a gauntlet.

@@ -44,7 +44,7 @@ def add_match(
     validate_match_result(txn, config, result)
     game = txn.state.index.root_config(config)
     txn.matches.put(match, Match(match, game, result, txn.now_ms, peer, gauntlet, counted=counted))
-    _add_to_standing(txn, game, result, 1)
+    _update_head_to_head_totals(txn, game, result, 1)
     return {"match": match}
 
 
@@ -66,10 +66,10 @@ def validate_match_result(txn: Txn, config: str, result: MatchResult) -> None:
             f"{half_points}, groups: {groups}) does not match the tally (half points: {points}, games: {games})",
         )
     for participant in (result.a, result.b):
-        check_participant(txn, config, participant)
+        validate_participant_model(txn, config, participant)
 
 
-def check_participant(txn: Txn, config: str, participant: str) -> None:
+def validate_participant_model(txn: Txn, config: str, participant: str) -> None:
     """Refuse a participant whose model is unknown or belongs to another config."""
     digest = participant_model_digest(participant)
     if not digest:
@@ -93,14 +93,14 @@ def _find_heuristic_weights(txn: Txn, digest: str) -> Artifact | None:
     return None
 
 
-def subtract_match(txn: Txn, match: Match, reason: str) -> None:
+def void_and_subtract_match_from_totals(txn: Txn, match: Match, reason: str) -> None:
     """Void a match and subtract it from its pair's totals. The match must not already be void."""
-    _add_to_standing(txn, match.config, match.result, -1)
+    _update_head_to_head_totals(txn, match.config, match.result, -1)
     txn.matches.change(match.match, voided=reason or "void")
     txn.emit("MatchVoided", match.match, config=match.config, reason=reason)
 
 
-def _add_to_standing(txn: Txn, config: str, result: MatchResult, sign: int) -> None:
+def _update_head_to_head_totals(txn: Txn, config: str, result: MatchResult, sign: int) -> None:
     key = pair_key(config, result.a, result.b)
     a, b = sorted((result.a, result.b))
     standing = txn.standings.get(key) or txn.standings.put(key, PairStanding(config, a, b))

@@ -164,18 +164,18 @@ class PlanScoreboard:
             return finish_match(choose_default_winner(), self._unplayed[name])
         return MatchState(name, number, a, b, points_a, points_b, games, required_games - games)
 
-    def find_recorded_totals(self, name: str, a: str, b: str) -> PairStanding | None:
+    def find_head_to_head_totals(self, name: str, a: str, b: str) -> PairStanding | None:
         """Return the recorded totals of two players in the named match, if any."""
         return self.results.get((name, a, b) if a < b else (name, b, a))
 
     def has_required_games(self, name: str, a: str, b: str) -> bool:
         """Return whether a match has all its required games. This is faster than calling `compute_match_state`."""
-        standing = self.find_recorded_totals(name, a, b)
+        standing = self.find_head_to_head_totals(name, a, b)
         return standing is not None and total_games(standing.tally) >= self.spec.games
 
     def count_wins_draws_losses(self, name: str, a: str, b: str) -> tuple[int, int, int]:
         """Return the numbers of wins for `a`, draws, and wins for `b` in the named match."""
-        standing = self.find_recorded_totals(name, a, b)
+        standing = self.find_head_to_head_totals(name, a, b)
         if standing is None:
             return 0, 0, 0
         score = wins_draws_losses(standing.tally)

@@ -84,7 +84,7 @@ def start_plan(
             Code.INVALID, f"a {cmd.format} test requires 2 players, but plan {cmd.plan!r} lists {len(cmd.players)}"
         )
     for player in cmd.players:
-        matches.check_participant(txn, cmd.config, player)
+        matches.validate_participant_model(txn, cmd.config, player)
     exact_llr = True if cmd.format is Format.SEQUENTIAL and txn.cluster.supports(EXACT_LLR) else UNSET
     plan = Plan(cmd, PlanStatus.RUNNING, txn.next_seq(), txn.now_ms, exact_llr=exact_llr, sprt=sprt, options=options)
     txn.plans.put(cmd.plan, plan)
@@ -121,7 +121,7 @@ def _validate_result_and_check_match_is_open(txn: Txn, plan: Plan, meeting: str,
     return not PlanScoreboard(plan, standings).compute_match_state(meeting, 0, a, b).over
 
 
-def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | UnsetType:
+def find_plan_match_for_result(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | UnsetType:
     """Return the plan and match that an evaluation counts toward, or UNSET if there is none.
 
     Games that finish after their match or plan count only toward ratings.
@@ -137,7 +137,7 @@ def find_plan_match(txn: Txn, spec: AddWork, result: MatchResult) -> InPlan | Un
 
 
 @handles(RecordPlanGames)
-def record_external_result(txn: Txn, cmd: RecordPlanGames) -> dict[str, object]:
+def record_externally_played_games(txn: Txn, cmd: RecordPlanGames) -> dict[str, object]:
     """Record a result for a plan's match that was played outside the work queue."""
     plan = txn.plans.require(cmd.plan)
     if cmd.match not in txn.matches.rows:

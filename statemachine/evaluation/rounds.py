@@ -93,7 +93,7 @@ def _pair_swiss_round(record: PlanScoreboard, number: int, previous_meetings: li
     # Release 0.2.0 paired such rounds differently, so a round that has already started keeps its original pairings.
     for table, (a, b) in enumerate(pairs, 1):
         is_replaced = (a, b) not in improved_pairs
-        if is_replaced and record.find_recorded_totals(f"{number}.{table}", a, b) is not None:
+        if is_replaced and record.find_head_to_head_totals(f"{number}.{table}", a, b) is not None:
             return pairs
     return improved_pairs
 

@@ -27,7 +27,7 @@ def list_validation_items_and_next_name(state: State, config: str, digest: str) 
     return sorted(items, key=lambda item: item.seq), name
 
 
-class UntestedCandidate(NamedTuple):
+class CandidateEvaluationFailure(NamedTuple):
     """A candidate model that has no verdict because its evaluation failed, with the time and reason of the failure."""
 
     at_ms: int
@@ -35,7 +35,9 @@ class UntestedCandidate(NamedTuple):
     reason: str
 
 
-def iter_candidates_with_failed_evaluation(state: State, config: str, limit: int) -> Iterator[UntestedCandidate]:
+def iter_candidates_with_failed_evaluation(
+    state: State, config: str, limit: int
+) -> Iterator[CandidateEvaluationFailure]:
     """Yield a config's candidate models whose evaluation failed, newest first.
 
     The search examines at most `limit` models and stops at the first model that has a verdict.
@@ -48,11 +50,13 @@ def iter_candidates_with_failed_evaluation(state: State, config: str, limit: int
             break
         failure = get_failed_gauntlets_of_candidate(model)
         if failure is not None:
-            yield UntestedCandidate(failure.at_ms, digest, failure.reason)
+            yield CandidateEvaluationFailure(failure.at_ms, digest, failure.reason)
             continue
         validation = find_failed_validation_item(state, config, digest)
         if validation is not None and not _has_gauntlet_games(state, digest):
-            yield UntestedCandidate(validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}")
+            yield CandidateEvaluationFailure(
+                validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}"
+            )
 
 
 def _has_gauntlet_games(state: State, digest: str) -> bool:

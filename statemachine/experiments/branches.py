@@ -104,7 +104,7 @@ def _iter_branch_spec_errors(txn: Txn, spec: BranchSpec) -> Iterator[str]:
         yield "a config with that name already exists; choose another name"
     if f"{spec.parent}.{spec.group}" in txn.populations.rows:
         yield f"{spec.group!r} is already the name of a population; choose another name"
-    if spec.version and not project_versions.is_version_listed(txn.state, spec.version):
+    if spec.version and not project_versions.is_version_in_any_project(txn.state, spec.version):
         yield f"code version {spec.version[:12]} is not listed by any project"
 
 
@@ -177,7 +177,7 @@ def apply_branch_to_parent(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     if (
         txn.cluster.supports(CHECKED_TAKEOVERS)
         and version
-        and not project_versions.is_version_listed(txn.state, version)
+        and not project_versions.is_version_in_any_project(txn.state, version)
     ):
         raise Refused(
             Code.CONFLICT,
@@ -239,7 +239,7 @@ def _move_champion_to_parent(txn: Txn, digest: str, previous_champion: str, pare
 
 
 @handles(TakeBackBranch)
-def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
+def undo_apply_branch_to_parent(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     """Undo a take-over by restoring the parent config's previous settings and champion."""
     branch = txn.branches.require(cmd.branch)
     takeover, parent = branch.taken_over, branch.spec.parent
@@ -254,7 +254,7 @@ def undo_takeover(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
             )
         restored_version = cluster_control.change_setting(txn, ChangeSetting(name, text, version, cmd.by))["version"]
         if is_checked:
-            _update_setting_version_in_takeovers(txn, name, version - 1, restored_version)
+            _update_setting_version_in_undo_records(txn, name, version - 1, restored_version)
     previous = txn.state.index.champions.get(parent, "")
     # The parent returns to its earlier champion only if the take-over replaced it and no model was promoted since.
     has_replaced_champion = takeover.before not in ("", takeover.champion)
@@ -300,7 +300,7 @@ def _have_training_states_expired(txn: Txn, parent: str, takeover: TakeoverUndoR
     return template is not None and template.state
 
 
-def _update_setting_version_in_takeovers(txn: Txn, setting: str, old_version: int, new_version: int) -> None:
+def _update_setting_version_in_undo_records(txn: Txn, setting: str, old_version: int, new_version: int) -> None:
     """Keep an earlier take-over reversible after its setting text was restored under a new version number."""
     for key, branch in sorted(txn.branches.rows.items()):
         takeover = branch.taken_over

@@ -11,12 +11,12 @@ from statemachine.state import State
 from statemachine.work import availability
 
 
-def weights_player_name(digest: str) -> str:
+def player_name_for_weights(digest: str) -> str:
     """Return the participant name for these weights, or the name of the heuristic baseline if `digest` is empty."""
     return f"{digest}@{HEURISTIC}" if digest else HEURISTIC
 
 
-def weights_test_name(digest: str) -> str:
+def ab_test_name_for_weights(digest: str) -> str:
     """Return the name of the A/B test between these weights and their predecessor."""
     return f"{HEURISTIC}-{digest[:16]}"
 
@@ -24,8 +24,8 @@ def weights_test_name(digest: str) -> str:
 def selfplay_weights_digest(state: State, config: str) -> str:
     """Return the digest of the heuristic weights for a config's self-play, or "" for the built-in weights."""
     for _, digest in reversed(state.index.artifacts.get((HEURISTIC, config), ())):
-        test = state.plans.get(weights_test_name(digest))
-        has_won = test is not None and test.winner == weights_player_name(digest)
+        test = state.plans.get(ab_test_name_for_weights(digest))
+        has_won = test is not None and test.winner == player_name_for_weights(digest)
         if has_won and not availability.is_artifact_unavailable(state, digest):
             return digest
     return ""

@@ -52,18 +52,20 @@ def build_evaluation_item_name(search: str, generation: int, candidate: int) -> 
     return f"search/{search}/{generation}/{candidate}"
 
 
-def count_confirmation_evaluations(search: Search) -> int:
+def count_best_candidate_reevaluations(search: Search) -> int:
     return search.confirmation.evaluations if search.confirmation else 0
 
 
-def is_confirmation_due(search: Search) -> bool:
+def must_reevaluate_best_candidate(search: Search) -> bool:
     """Return whether the search has a best candidate that it must evaluate again before it completes."""
     return search.best is not None and search.confirmation is not UNSET and search.confirmation.values is None
 
 
-def list_confirmation_item_names(search: Search) -> list[str]:
+def list_reevaluation_work_item_ids(search: Search) -> list[str]:
     """Return the IDs of the work items that evaluate a search's best candidate again."""
-    return [f"search/{search.spec.search}/confirm/{number}" for number in range(count_confirmation_evaluations(search))]
+    return [
+        f"search/{search.spec.search}/confirm/{number}" for number in range(count_best_candidate_reevaluations(search))
+    ]
 
 
 def is_search_evaluation(txn: Txn, item: str) -> bool:
@@ -92,7 +94,7 @@ def start_search(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confir
     existing = txn.searches.get(cmd.search)
     if existing is not None:
         # A search that started below feature level 4 has no confirmations, although the same request now has.
-        existing_confirmations = count_confirmation_evaluations(existing) or confirmations
+        existing_confirmations = count_best_candidate_reevaluations(existing) or confirmations
         existing_names = existing.names or ()
         if existing.spec == cmd and existing_names == names and existing_confirmations == confirmations:
             return {"search": cmd.search, "status": existing.status, "repeat": True}
@@ -124,7 +126,7 @@ def iter_search_spec_errors(cmd: StartSearch, names: tuple[str, ...] = ()) -> It
     if len(set(names)) < len(names):
         yield "two parameters have the same name"
     for name, dimension in zip(names, cmd.space, strict=True):
-        if problem := validate_dimension(dimension):
+        if problem := describe_invalid_search_parameter(dimension):
             yield f"parameter {name!r} {problem}"
     if cmd.evaluation is not None and not cmd.measure:
         yield "measure must name the evaluation count or metric to optimize"
@@ -137,7 +139,7 @@ def iter_search_spec_errors(cmd: StartSearch, names: tuple[str, ...] = ()) -> It
         )
 
 
-def validate_dimension(dimension: Dimension) -> str:
+def describe_invalid_search_parameter(dimension: Dimension) -> str:
     """Return an error message to append to the parameter's name, or "" if the parameter is valid."""
     if dimension.choices:
         if dimension != Dimension(name=dimension.name, choices=dimension.choices):
@@ -191,7 +193,7 @@ def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
         "SearchGenerationBegun",
         cmd.search,
         generation=str(cmd.generation),
-        best=_get_best_value(search),
+        best=_get_best_objective_value(search),
     )
     return cmd.generation
 
@@ -212,12 +214,12 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
     recorded_value = search.values[cmd.candidate]
     if recorded_value:
         if recorded_value == value:
-            return {"search": cmd.search, "best": _get_best_value(search), "repeat": True}
+            return {"search": cmd.search, "best": _get_best_objective_value(search), "repeat": True}
         raise Refused(Code.CONFLICT, f"{name} already has the value {recorded_value}")
     values = (*search.values[: cmd.candidate], value, *search.values[cmd.candidate + 1 :])
     if cmd.failure:
         txn.searches.change(cmd.search, values=values, failures=search.failures + 1, reason=cmd.failure)
-        return {"search": cmd.search, "best": _get_best_value(search)}
+        return {"search": cmd.search, "best": _get_best_objective_value(search)}
     best = search.best
     if best is None or is_better_objective_value(search.spec, value, best.value):
         best = BestSearchCandidate(value, search.candidates[cmd.candidate], cmd.generation, cmd.source)
@@ -226,12 +228,12 @@ def record_candidate_result(txn: Txn, cmd: TellCandidate) -> dict[str, object]:
 
 
 @handles(ConfirmSearch)
-def record_confirmations(txn: Txn, cmd: ConfirmSearch) -> None:
+def record_best_candidate_reevaluations(txn: Txn, cmd: ConfirmSearch) -> None:
     """Record the values of the new evaluations of the best candidate."""
     search = _require_running_search(txn, cmd.search)
-    if not is_confirmation_due(search):
+    if not must_reevaluate_best_candidate(search):
         raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
-    txn.searches.change(cmd.search, confirmation=Confirmation(count_confirmation_evaluations(search), cmd.values))
+    txn.searches.change(cmd.search, confirmation=Confirmation(count_best_candidate_reevaluations(search), cmd.values))
 
 
 def map_parameter_names_to_values(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:
@@ -260,11 +262,11 @@ def end_search(txn: Txn, cmd: EndSearch) -> str:
     status = SearchStatus(cmd.status)
     # Discard the optimizer state, which is no longer needed and is by far the largest part of the row.
     txn.searches.change(cmd.search, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason, optimizer="")
-    txn.emit("SearchEnded", cmd.search, status=status, reason=cmd.reason, best=_get_best_value(search))
+    txn.emit("SearchEnded", cmd.search, status=status, reason=cmd.reason, best=_get_best_objective_value(search))
     return status
 
 
-def _get_best_value(search: Search) -> str:
+def _get_best_objective_value(search: Search) -> str:
     return search.best.value if search.best else ""
 
 
@@ -273,7 +275,7 @@ def _cancel_evaluations(txn: Txn, search: Search, reason: str) -> None:
         build_evaluation_item_name(search.spec.search, search.generation, number)
         for number in range(len(search.values))
     ]
-    for name in (*names, *list_confirmation_item_names(search)):
+    for name in (*names, *list_reevaluation_work_item_ids(search)):
         item = txn.work.get(name)
         if item is not None and item.status in OPEN_WORK:
             work_queue.cancel_work_item(txn, CancelWork(work=item.work, reason=reason))

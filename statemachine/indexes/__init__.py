@@ -13,18 +13,18 @@ from functools import partial
 from typing import Any
 
 from statemachine.indexes.artifacts import ArtifactIndexes
-from statemachine.indexes.groups import update_config_group
+from statemachine.indexes.groups import update_row_in_index_by_config
 from statemachine.indexes.matches import MatchIndexes
 from statemachine.indexes.models import ModelIndexes
 from statemachine.indexes.peers import PeerIndexes
-from statemachine.indexes.rented_jobs import RentedJobIndexes
+from statemachine.indexes.rented_jobs import RentedMachineJobIndexes
 from statemachine.indexes.work import WorkIndexes
 from statemachine.schema.figures import Speed, Usage
 from statemachine.schema.jobs import Job
 from statemachine.schema.tokens import Token
 
 
-class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes, RentedJobIndexes):
+class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes, RentedMachineJobIndexes):
     """All indexes. The functions in `updaters` update them for every committed row."""
 
     def __init__(self) -> None:
@@ -46,8 +46,8 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
             "matches": self._index_match,
             "standings": self._index_standing,
             "gauntlets": self._index_gauntlet,
-            "usage": partial(update_config_group, self.usage),
-            "speeds": partial(update_config_group, self.speeds),
+            "usage": partial(update_row_in_index_by_config, self.usage),
+            "speeds": partial(update_row_in_index_by_config, self.speeds),
             "branches": self._index_branch,
             "tokens": self._index_token,
         }
@@ -55,7 +55,7 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
     def _update_job_indexes(self, key: str, old: Job | None, new: Job | None) -> bool:
         # Most writes are progress reports, which leave the job's state as it is.
         if old is None or new is None or old.actual is not new.actual:
-            self._index_rented_job(key, old, new)
+            self._index_finished_job(key, old, new)
         return self._index_job(key, old, new)
 
     def _index_token(self, key: str, old: Token | None, new: Token | None) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.indexes.groups import update_sorted_group
+from statemachine.indexes.groups import add_or_remove_sorted_entry
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.artifacts import Artifact
 
@@ -47,13 +47,13 @@ class ArtifactIndexes:
         artifact = new or old
         assert artifact is not None
         if old is None or new is None:
-            update_sorted_group(
+            add_or_remove_sorted_entry(
                 self.artifacts, (artifact.kind, artifact.config), (artifact.seq, key), 1 if old is None else -1
             )
         if artifact.kind == "games":
             for version, delta in ((old, -1), (new, 1)):
                 if version is not None:
-                    update_sorted_group(self.games, version.config, _game_file_index_entry(version), delta)
+                    add_or_remove_sorted_entry(self.games, version.config, _game_file_index_entry(version), delta)
         old_holders = old.holders if old is not None else ()
         new_holders = new.holders if new is not None else ()
         if old_holders != new_holders:

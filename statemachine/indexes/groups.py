@@ -30,7 +30,7 @@ def add_or_remove_group_member(lists: dict[str, dict[str, None]], name: str, key
         del lists[name]
 
 
-def update_config_group(groups: dict[str, dict[str, Any]], key: str, old: Any, new: Any) -> bool:
+def update_row_in_index_by_config(groups: dict[str, dict[str, Any]], key: str, old: Any, new: Any) -> bool:
     """Store a row in its config's group, or remove the row if `new` is None. An empty group is removed."""
     if new is not None:
         groups.setdefault(new.config, {})[key] = new
@@ -42,7 +42,7 @@ def update_config_group(groups: dict[str, dict[str, Any]], key: str, old: Any, n
     return False
 
 
-def update_sorted_group(groups: dict[K, SortedTuples[P]], name: K, entry: P, by: int) -> None:
+def add_or_remove_sorted_entry(groups: dict[K, SortedTuples[P]], name: K, entry: P, by: int) -> None:
     """Add an entry to the named sorted group (1) or remove it (-1). An empty group is removed."""
     group = groups.get(name)
     if group is None:

@@ -29,7 +29,7 @@ class MatchIndexes:
 
     def _index_match(self, key: str, old: Match | None, new: Match) -> bool:
         """Index a new or voided match. Matches are never deleted or otherwise changed."""
-        self._update_node_results(key, old, new)
+        self._index_match_results_by_node(key, old, new)
         in_plan = new.counted
         test_id = in_plan.plan if in_plan else new.gauntlet
         if test_id:
@@ -49,7 +49,7 @@ class MatchIndexes:
                 del self.meetings[in_plan.plan]
         return False
 
-    def _update_node_results(self, key: str, old: Match | None, new: Match) -> None:
+    def _index_match_results_by_node(self, key: str, old: Match | None, new: Match) -> None:
         if old is None and key.startswith(AUDIT) and new.voided.startswith(AUDIT_OF):
             self.audits[new.voided.removeprefix(AUDIT_OF)] = key
             return

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from statemachine.indexes.groups import add_or_remove_group_member, update_config_group, update_sorted_group
+from statemachine.indexes.groups import (
+    add_or_remove_group_member,
+    add_or_remove_sorted_entry,
+    update_row_in_index_by_config,
+)
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.branches import Branch
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -50,16 +54,16 @@ class ModelIndexes:
         self.rated.pop(self.root_config(new.config), None)
         if old is not None and old.config != new.config:
             # The model moved between a branch and its parent, because of a take-over or its reversal.
-            update_sorted_group(self.models, old.config, (old.seq, key), -1)
+            add_or_remove_sorted_entry(self.models, old.config, (old.seq, key), -1)
             if old.status is _CHAMPION:
                 del self.champions[old.config]
             old = None
         was_candidate = old is not None and old.status is _CANDIDATE
         is_candidate = new.status is _CANDIDATE
         if was_candidate != is_candidate:
-            update_sorted_group(self.candidates, new.config, (new.seq, key), 1 if is_candidate else -1)
+            add_or_remove_sorted_entry(self.candidates, new.config, (new.seq, key), 1 if is_candidate else -1)
         if old is None:
-            update_sorted_group(self.models, new.config, (new.seq, key), 1)
+            add_or_remove_sorted_entry(self.models, new.config, (new.seq, key), 1)
         elif old.status is _CHAMPION:
             del self.champions[old.config]
         if new.status is _CHAMPION:
@@ -84,7 +88,7 @@ class ModelIndexes:
         standing = new or old
         assert standing is not None
         self.rated.pop(standing.config, None)
-        return update_config_group(self.standings, key, old, new)
+        return update_row_in_index_by_config(self.standings, key, old, new)
 
     def _index_gauntlet(self, key: str, old: Gauntlet | None, new: Gauntlet) -> bool:
         """Index a new or changed gauntlet. Gauntlets are never deleted."""

@@ -50,9 +50,11 @@ class PeerIndexes:
             else:
                 members.discard(key)
         if (old and old.programs) is not (new and new.programs):
-            _move_node_between_groups(self.lacking, key, old.lacking if old else (), new.lacking if new else ())
+            _move_node_between_index_keys(self.lacking, key, old.lacking if old else (), new.lacking if new else ())
         if (old and old.start_failures) is not (new and new.start_failures):
-            _move_node_between_groups(self.start_failures, key, _failed_work_types(old), _failed_work_types(new))
+            _move_node_between_index_keys(
+                self.start_failures, key, _work_types_with_start_failures(old), _work_types_with_start_failures(new)
+            )
         if old is not None and new is not None and old.status is new.status:
             old_deadlines = (old.drain_deadline_ms, old.held_until_ms, old.gpu_drains)
             new_deadlines = (new.drain_deadline_ms, new.held_until_ms, new.gpu_drains)
@@ -77,13 +79,13 @@ class PeerIndexes:
                     del index[label]
 
 
-def _failed_work_types(node: Peer | None) -> list[str]:
+def _work_types_with_start_failures(node: Peer | None) -> list[str]:
     if node is None:
         return []
     return [failures.work_type for failures in node.start_failures or ()]
 
 
-def _move_node_between_groups(
+def _move_node_between_index_keys(
     index: dict[str, set[str]], node: str, old_groups: Iterable[str], new_groups: Iterable[str]
 ) -> None:
     """Remove a node from some groups of an index and add it to others."""

@@ -8,7 +8,7 @@ from msgspec import UNSET
 
 from statemachine.commands.work import AddWork
 from statemachine.indexes.deadline_queue import DeadlineQueue
-from statemachine.indexes.groups import add_or_remove_group_member, adjust_count, update_sorted_group
+from statemachine.indexes.groups import add_or_remove_group_member, add_or_remove_sorted_entry, adjust_count
 from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -108,7 +108,7 @@ class WorkIndexes(DeadlineQueue):
         assert item is not None
         spec = item.spec
         if item.kept is not UNSET:
-            self._update_retained_references(old, new)
+            self._update_refcounts_of_kept_artifacts(old, new)
         old_status = old.status if old is not None else None
         new_status = new.status if new is not None else None
         if old_status is new_status:
@@ -120,7 +120,9 @@ class WorkIndexes(DeadlineQueue):
         if spec.gauntlet and (old is None or new is None):
             stem, _, number = key.rpartition("-")
             if number.isdecimal():
-                update_sorted_group(self.numbered_evaluations, stem, (int(number), key), 1 if old is None else -1)
+                add_or_remove_sorted_entry(
+                    self.numbered_evaluations, stem, (int(number), key), 1 if old is None else -1
+                )
         if old_status is not None:
             self.work_by_status[old_status] -= 1
         if new_status is not None:
@@ -129,7 +131,9 @@ class WorkIndexes(DeadlineQueue):
             failed_item = new if new is not None and new_status is _FAILED else old
             assert failed_item is not None
             entry = (failed_item.finished_at_ms, key)
-            update_sorted_group(self.failed, (spec.work_type, spec.config), entry, 1 if new_status is _FAILED else -1)
+            add_or_remove_sorted_entry(
+                self.failed, (spec.work_type, spec.config), entry, 1 if new_status is _FAILED else -1
+            )
         if spec.depends_on:
             self._update_dependents(key, spec, may_run=new_status is not None and new_status is not _COMPLETED)
         was_open, is_open = old_status in OPEN_WORK, new_status in OPEN_WORK
@@ -156,7 +160,7 @@ class WorkIndexes(DeadlineQueue):
                 self._remove_group_if_empty(spec.work_type, spec.config, group)
         return True
 
-    def _update_retained_references(self, old: Work | None, new: Work | None) -> None:
+    def _update_refcounts_of_kept_artifacts(self, old: Work | None, new: Work | None) -> None:
         """Update the reference counts of the artifacts that a retained work item needs."""
         for item, delta in ((new, 1), (old, -1)):
             if item is not None and item.kept:
@@ -206,7 +210,7 @@ class WorkIndexes(DeadlineQueue):
     def _index_job(self, key: str, old: Job | None, new: Job | None) -> bool:
         if old is not None and new is not None and old.actual is new.actual:
             if old.desired is not new.desired:
-                self._update_stopping_count(old, new)
+                self._update_stopping_job_count(old, new)
             return False
         job = new or old
         assert job is not None
@@ -215,7 +219,7 @@ class WorkIndexes(DeadlineQueue):
         if was_live != is_live:
             live = new if is_live else old
             if live is not None and live.desired is _STOP:
-                self._update_stopping_count(old, new)
+                self._update_stopping_job_count(old, new)
             group = self._get_or_create_group(job.work_type, job.config)
             if is_live:
                 group.live += 1
@@ -228,7 +232,7 @@ class WorkIndexes(DeadlineQueue):
             add_or_remove_group_member(self.claims, job.claim, key, 1 if old is None else -1)
         return is_live
 
-    def _update_stopping_count(self, old: Job | None, new: Job | None) -> None:
+    def _update_stopping_job_count(self, old: Job | None, new: Job | None) -> None:
         """Update the count of stopping jobs after a job is asked to stop or a stopping job finishes."""
         for job, delta in ((old, -1), (new, 1)):
             if job is not None and job.desired is _STOP and job.actual in LIVE_JOB:

@@ -56,14 +56,14 @@ def mark_member_ready(txn: Txn, job: Job, cmd: ReportMemberReady) -> None:
     first = memberships[0]
     for member, membership in zip(all_members, memberships, strict=True):
         if membership.checkpoint != first.checkpoint:
-            _record_missing_checkpoints(txn, all_members)
+            _penalize_nodes_missing_checkpoint(txn, all_members)
             _stop_for_checkpoint_mismatch(txn, member)
             return
     for member, membership in zip(all_members, memberships, strict=True):
         txn.jobs.change(member.job, gang=replace(membership, may_start=True, address=first.address, port=first.port))
 
 
-def _record_missing_checkpoints(txn: Txn, all_members: list[Job]) -> None:
+def _penalize_nodes_missing_checkpoint(txn: Txn, all_members: list[Job]) -> None:
     """Count a start failure for each member that restored no checkpoint, although another member restored one."""
     for member in all_members:
         if not _require_gang_membership(member).checkpoint:
@@ -81,7 +81,7 @@ def require_all_members_ready(job: Job) -> None:
         raise Refused(Code.INVALID, f"job {job.job!r} cannot run before all members of its gang are ready")
 
 
-def check_completion(job: Job, cmd: CompleteJob) -> None:
+def validate_member_success_report(job: Job, cmd: CompleteJob) -> None:
     """Refuse a member's success if it cannot be the result of a complete run."""
     require_all_members_ready(job)
     if cmd.stopped:
@@ -93,8 +93,8 @@ def complete_nonzero_rank_job(txn: Txn, job: Job, cmd: CompleteJob) -> None:
     txn.jobs.change(
         job.job, actual=Actual.SUCCEEDED, desired=Desired.STOP, finished_at_ms=txn.now_ms, exit_code=cmd.exit_code
     )
-    quarantine.count_success(txn, job.peer)
-    finish_member(txn, job, "")
+    quarantine.halve_node_failure_count(txn, job.peer)
+    handle_ended_gang_member(txn, job, "")
 
 
 def record_failure(txn: Txn, job: Job, error_class: str, reason: str, exit_code: int = 0) -> None:
@@ -137,7 +137,7 @@ def find_unready_members(txn: Txn, job: Job) -> list[Job]:
     return unready_members or [job]
 
 
-def finish_member(txn: Txn, job: Job, error_class: str) -> str:
+def handle_ended_gang_member(txn: Txn, job: Job, error_class: str) -> str:
     """Charge a member that has just ended. If it was the last, requeue or fail the item. Return the item's status."""
     if error_class != "lost":
         usage.record_job_usage(txn, job)
@@ -150,10 +150,10 @@ def finish_member(txn: Txn, job: Job, error_class: str) -> str:
     failure = _require_gang_membership(culprit).failure
     assert failure is not None  # Rank 0 ended without a result, which records a failure unless one exists.
     is_node_suspected = failure.error_class not in ("lost", "stopped", "released", "preempted")
-    if is_node_suspected and not quarantine.is_widespread_failure(txn, culprit, failure.error_class):
-        quarantine.count_failure(txn, culprit.peer)
+    if is_node_suspected and not quarantine.is_program_probably_at_fault(txn, culprit, failure.error_class):
+        quarantine.record_job_failure_against_node(txn, culprit.peer)
     reason = _describe_member_failure(culprit, failure.reason)
-    return retries.decide_retry(txn, culprit, failure.error_class, reason, was_stop_requested=False)
+    return retries.apply_retry_policy(txn, culprit, failure.error_class, reason, was_stop_requested=False)
 
 
 def _record_as_gang_failure_cause(txn: Txn, job: Job, error_class: str, reason: str, precedence: int) -> bool:

@@ -19,16 +19,16 @@ MIN_GAP_SAMPLES = 3
 HANG_FACTOR = 3
 
 
-def progress_interval_key(work_type: str, config: str) -> str:
+def build_progress_history_key(work_type: str, config: str) -> str:
     return f"{work_type} {config}"
 
 
-def record_progress_gap(txn: Txn, job: Job) -> None:
+def record_longest_time_without_progress(txn: Txn, job: Job) -> None:
     """Record the longest interval without progress of a job that has just succeeded."""
     if not job.progress_at_ms:
         return  # The job finished before it was reported as running.
     longest_gap_ms = max(job.silence_ms, txn.now_ms - job.progress_at_ms)
-    key = progress_interval_key(job.work_type, job.config)
+    key = build_progress_history_key(job.work_type, job.config)
     pace = txn.paces.get(key)
     if pace is None:
         txn.paces.put(key, ProgressGapHistory(job.work_type, job.config, (longest_gap_ms,)))
@@ -53,7 +53,7 @@ def explain_if_hung(state: State, job: Job) -> str:
         return ""
     # Give a node that has just reconnected time to report the progress of its jobs.
     stalled_ms = state.now_ms - max(job.progress_at_ms, peer.flaps_at_ms if peer else 0)
-    pace = state.paces.get(progress_interval_key(job.work_type, job.config))
+    pace = state.paces.get(build_progress_history_key(job.work_type, job.config))
     limit = hang_timeout_ms(pace, state.timing.hung_floor_ms)
     if pace is None or not limit or stalled_ms < limit:
         return ""

@@ -36,7 +36,7 @@ from statemachine.transitions import handles
 from statemachine.types import JobProgress, Output
 from statemachine.work import checkpoints
 from statemachine.work.obsolete_items import missing_input_error
-from statemachine.work.project_versions import describe_build
+from statemachine.work.project_versions import describe_build_job_waits_for
 from statemachine.work.queue import pass_outputs_to_dependents
 
 #: Aliases for speed: each lookup of an enum member on its class costs a Python call.
@@ -97,7 +97,7 @@ def _mark_running(txn: Txn, row: Job) -> Job:
     """Mark a job as running, which counts as one attempt of its work item."""
     if row.gang:
         gangs.require_all_members_ready(row)
-    _grant_full_lease(txn, row)
+    _extend_start_lease_to_full_duration(txn, row)
     now = txn.now_ms
     job = txn.jobs.change(row.job, actual=_RUNNING, started_at_ms=now, progress_at_ms=now)
     start_failures.record_successful_start(txn, job)
@@ -108,7 +108,7 @@ def _mark_running(txn: Txn, row: Job) -> Job:
     return job
 
 
-def _grant_full_lease(txn: Txn, job: Job) -> None:
+def _extend_start_lease_to_full_duration(txn: Txn, job: Job) -> None:
     """Replace a job's start lease with its full lease. This also extends the time within which the job must start."""
     if job.full_lease_ms:
         txn.jobs.change(job.job, lease_ms=job.full_lease_ms, full_lease_ms=0)
@@ -152,7 +152,7 @@ def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
         if job.desired is _STOP:
             stopping_jobs.append(job.job)
         else:
-            _grant_full_lease(txn, job)
+            _extend_start_lease_to_full_duration(txn, job)
     return {"over": stale_jobs, "stop": stopping_jobs}
 
 
@@ -247,7 +247,7 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         return {"published": published, "repeat": True}
     check_transition(job, new_state)
     if job.gang:
-        gangs.check_completion(job, cmd)
+        gangs.validate_member_success_report(job, cmd)
         if job.rank:
             gangs.complete_nonzero_rank_job(txn, job, cmd)
             return {"published": False}
@@ -269,15 +269,15 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     usage.record_job_usage(txn, job, game_count)
     spending.record_job_spending(txn, job)
     if job.stop_class:
-        quarantine.count_failure(txn, job.peer)
+        quarantine.record_job_failure_against_node(txn, job.peer)
     elif not cmd.stopped:
-        hung_jobs.record_progress_gap(txn, job)
-        quarantine.count_success(txn, job.peer)
+        hung_jobs.record_longest_time_without_progress(txn, job)
+        quarantine.halve_node_failure_count(txn, job.peer)
     if work.status not in LIVE_WORK:
         # The work item was cancelled, so finish the job and discard its result.
         txn.jobs.change(job.job, actual=_STOPPED, reason=stored_texts.RESULT_DISCARDED.render(txn))
         return {"published": False}
-    results.check_result(txn, work, cmd)
+    results.refuse_completion_without_result(txn, work, cmd)
     txn.work.change(
         job.work,
         status=_COMPLETED,
@@ -290,9 +290,9 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     )
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, finished_job)
-    results.record_result_totals(txn, work, cmd)
+    results.add_job_result_to_totals(txn, work, cmd)
     pass_outputs_to_dependents(txn, job.work)
-    games = txn.optional_event_details(games=str(cmd.counts.get("games", "")))
+    games = txn.event_details_if_supported(games=str(cmd.counts.get("games", "")))
     txn.emit("WorkCompleted", job.work, job=job.job, peer=job.peer, type=job.work_type, config=job.config, **games)
     return {"published": True}
 
@@ -322,8 +322,12 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
     )
     if new_state is _FAILED:
         # A gang counts a failure against only one node, when its last member has ended.
-        if error_class != "lost" and not job.gang and not quarantine.is_widespread_failure(txn, job, error_class):
-            quarantine.count_failure(txn, job.peer)
+        if (
+            error_class != "lost"
+            and not job.gang
+            and not quarantine.is_program_probably_at_fault(txn, job, error_class)
+        ):
+            quarantine.record_job_failure_against_node(txn, job.peer)
         txn.emit(
             "JobFailed",
             job.job,
@@ -332,13 +336,13 @@ def fail_job(txn: Txn, cmd: FailJob) -> str:
             error=error[:200],
             **txn.work_event_details(job),
         )
-    return _finish_without_result(txn, job, error_class, error)
+    return _requeue_or_fail_item_of_ended_job(txn, job, error_class, error)
 
 
-def _finish_without_result(txn: Txn, job: Job, error_class: str, reason: str) -> str:
+def _requeue_or_fail_item_of_ended_job(txn: Txn, job: Job, error_class: str, reason: str) -> str:
     """Requeue or fail the item of a job that has just ended, unless members of its gang remain. Return its status."""
     if job.gang:
-        return gangs.finish_member(txn, job, error_class)
+        return gangs.handle_ended_gang_member(txn, job, error_class)
     return retries.requeue_or_fail_item(txn, job, error_class, reason)
 
 
@@ -373,7 +377,7 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
         gangs.record_failure(txn, job, "released", cmd.reason)
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))
-    return _finish_without_result(txn, job, "released", cmd.reason)
+    return _requeue_or_fail_item_of_ended_job(txn, job, "released", cmd.reason)
 
 
 @handles(StopJob)
@@ -399,7 +403,7 @@ def mark_lost(txn: Txn, job: Job, reason: str) -> None:
         gangs.record_failure(txn, job, "lost", reason)
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
     txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.work_event_details(job))
-    _finish_without_result(txn, job, "lost", reason)
+    _requeue_or_fail_item_of_ended_job(txn, job, "lost", reason)
 
 
 def handle_job_deadline(txn: Txn, job: Job) -> None:
@@ -415,11 +419,11 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
     elif job.gang and job.desired is not _STOP:
         late_members = gangs.find_unready_members(txn, job)
         for member in late_members:
-            start_failures.record_failed_start(txn, member, _describe_late_start(txn, member))
+            start_failures.record_failed_start(txn, member, _describe_job_start_timeout(txn, member))
         first_late = late_members[0]
-        gangs.stop_gang(txn, first_late, "released", _describe_late_start(txn, first_late), gangs.PROGRAM_ERROR)
+        gangs.stop_gang(txn, first_late, "released", _describe_job_start_timeout(txn, first_late), gangs.PROGRAM_ERROR)
     else:
-        reason = _describe_late_start(txn, job)
+        reason = _describe_job_start_timeout(txn, job)
         if job.desired is not _STOP:
             start_failures.record_failed_start(txn, job, reason)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
@@ -429,8 +433,8 @@ def handle_job_deadline(txn: Txn, job: Job) -> None:
             mark_lost(txn, job, reason)
 
 
-def _describe_late_start(txn: Txn, job: Job) -> str:
+def _describe_job_start_timeout(txn: Txn, job: Job) -> str:
     reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=txn.now_ms - job.granted_at_ms)
-    if txn.cluster.supports(REWORDED_TEXTS) and (build := describe_build(txn.state, job)):
+    if txn.cluster.supports(REWORDED_TEXTS) and (build := describe_build_job_waits_for(txn.state, job)):
         reason += f": {build}; the build continues, and the item is queued again"
     return reason

@@ -1,6 +1,6 @@
 """Tracks decaying failure counts for each node, and quarantines nodes that fail too often.
 
-- A failed job adds one to its node's count, unless the program is probably at fault (see `is_widespread_failure`).
+- A failed job adds one to its node's count, unless the program caused it (see `is_program_probably_at_fault`).
 - A successful job halves its node's failure count.
 - All counts are halved after each half-life.
 - A node with too many failures or reconnections is quarantined: it gets no new jobs for twice `dead_after_ms`.
@@ -39,7 +39,7 @@ def node_failure_count(peer: Peer, now_ms: int, timing: Timing) -> int:
     return decayed_count(peer.failures, peer.failures_at_ms, now_ms, timing)
 
 
-def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
+def is_program_probably_at_fault(txn: Txn, job: Job, error_class: str) -> bool:
     """Return whether a failure is probably caused by the program rather than by the node.
 
     This is the case if unfinished items of the same work type and config have failed on `poisoned_after_peers` nodes,
@@ -55,7 +55,7 @@ def is_widespread_failure(txn: Txn, job: Job, error_class: str) -> bool:
             return False
         if len(failed_on) >= node_threshold:
             return True
-        class_size, _ = _count_hardware_class_nodes(txn, job.peer)
+        class_size, _ = _count_similar_and_quarantined_nodes(txn, job.peer)
         return len(failed_on) >= class_size
     if error_class not in AMBIGUOUS:
         return False
@@ -92,7 +92,7 @@ def hardware_class(peer: Peer) -> str:
     return "cpu" if peer.facts.cpu_slots else ""
 
 
-def _count_hardware_class_nodes(txn: Txn, name: str) -> tuple[int, int]:
+def _count_similar_and_quarantined_nodes(txn: Txn, name: str) -> tuple[int, int]:
     """Return the size of a node's hardware class, including the node, and how many other members are quarantined."""
     node = txn.peers.get(name)
     node_class = "gpu" if node is not None and node.facts.gpus else "cpu"
@@ -100,7 +100,7 @@ def _count_hardware_class_nodes(txn: Txn, name: str) -> tuple[int, int]:
     return 1 + len(other_nodes), sum(1 for peer in other_nodes if peer.held_until_ms)
 
 
-def count_failure(txn: Txn, peer: str) -> None:
+def record_job_failure_against_node(txn: Txn, peer: str) -> None:
     """Count a failed job against its node, and quarantine the node if it reaches the limit."""
     node = txn.peers.get(peer)
     if node is None:
@@ -114,7 +114,7 @@ def count_failure(txn: Txn, peer: str) -> None:
         quarantine_node(txn, node, stored_texts.NODE_FAILING.render(txn, count=count))
 
 
-def count_success(txn: Txn, peer: str) -> None:
+def halve_node_failure_count(txn: Txn, peer: str) -> None:
     """Halve the failure count of a node on which a job succeeded."""
     node = txn.peers.get(peer)
     if node is not None and node.failures:
@@ -122,7 +122,7 @@ def count_success(txn: Txn, peer: str) -> None:
         txn.peers.change(peer, failures=remaining, failures_at_ms=txn.now_ms)
 
 
-def count_reconnection(txn: Txn, node: Peer) -> None:
+def record_node_reconnection(txn: Txn, node: Peer) -> None:
     """Count the reconnection of a suspect or dead node, and quarantine the node if it reconnects too often."""
     now, limits = txn.now_ms, txn.state.limits
     count = decayed_count(node.flaps, node.flaps_at_ms, now, txn.state.timing) + 1
@@ -134,7 +134,7 @@ def count_reconnection(txn: Txn, node: Peer) -> None:
 def quarantine_node(txn: Txn, node: Peer, reason: str) -> None:
     """Quarantine a node, so that it temporarily gets no new jobs. Its running jobs continue."""
     if txn.cluster.supports(FAIR_QUARANTINE):
-        class_size, quarantined_count = _count_hardware_class_nodes(txn, node.peer)
+        class_size, quarantined_count = _count_similar_and_quarantined_nodes(txn, node.peer)
         if 2 * (quarantined_count + 1) > class_size:
             return
     until = txn.now_ms + 2 * txn.state.timing.dead_after_ms

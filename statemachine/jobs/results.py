@@ -33,7 +33,7 @@ from statemachine.work import chains
 AUDITED = "audited"
 
 
-def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
+def refuse_completion_without_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     """Refuse a successful completion that lacks its required result, such as self-play without games."""
     spec = work.spec
     if spec.work_type == "selfplay" and not cmd.counts.get("games"):
@@ -50,7 +50,7 @@ def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
             raise Refused(Code.INVALID, f"evaluation work item {work.work!r} reported no match result")
 
 
-def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
+def add_job_result_to_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     """Add a job's counts to its config's totals, and its match result to the standings and the gauntlet."""
     spec = work.spec
     if cmd.match is None and spec.work_type not in ("selfplay", "training"):
@@ -68,7 +68,7 @@ def record_result_totals(txn: Txn, work: Work, cmd: CompleteJob) -> None:
             txn.matches.put(name, Match(name, spec.config, cmd.match, txn.now_ms, job.peer, voided=reason))
             return
         gauntlet = spec.gauntlet if in_gauntlet else ""
-        in_plan = plans.find_plan_match(txn, spec, cmd.match)
+        in_plan = plans.find_plan_match_for_result(txn, spec, cmd.match)
         matches.add_match(txn, name, spec.config, cmd.match, peer=job.peer, gauntlet=gauntlet, counted=in_plan)
     totals = config_totals(txn, spec.config)
     if spec.work_type == "selfplay":
@@ -118,7 +118,7 @@ def void_match(txn: Txn, cmd: VoidMatch) -> bool:
         return False
     if match.gauntlet:
         gauntlets.update_gauntlet_totals(txn, match.gauntlet, match.result, -1)
-    matches.subtract_match(txn, match, cmd.reason)
+    matches.void_and_subtract_match_from_totals(txn, match, cmd.reason)
     return True
 
 

@@ -38,14 +38,14 @@ def requeue_or_fail_item(txn: Txn, job: Job, error_class: str, reason: str) -> s
     work = txn.work.require(job.work)
     if work.status not in LIVE_WORK:
         return work.status
-    return decide_retry(txn, job, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
+    return apply_retry_policy(txn, job, error_class, reason, was_stop_requested=job.desired is Desired.STOP)
 
 
-def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_requested: bool) -> str:
+def apply_retry_policy(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_requested: bool) -> str:
     """Requeue a live item whose attempt failed because of `job`, or fail it permanently. Return its new status."""
     work = txn.work.require(job.work)
     blameless = error_class in BLAMELESS or error_class == "released"
-    is_free_kill = not blameless and _is_uncounted_external_kill(txn, work)
+    is_free_kill = not blameless and _is_external_kill_within_allowance(txn, work)
     # A running job has already been counted as an attempt, but a job may also fail before it is reported as running.
     attempts_used = work.attempts - 1 if work.status is WorkStatus.RUNNING else work.attempts
     if not blameless and not is_free_kill:
@@ -88,7 +88,7 @@ def decide_retry(txn: Txn, job: Job, error_class: str, reason: str, *, was_stop_
     return WorkStatus.PENDING
 
 
-def _is_uncounted_external_kill(txn: Txn, work: Work) -> bool:
+def _is_external_kill_within_allowance(txn: Txn, work: Work) -> bool:
     """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
     if not txn.cluster.supports(FREE_EXTERNAL_KILLS):
         return False

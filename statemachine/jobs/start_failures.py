@@ -24,14 +24,14 @@ MAX_RECORDS = 16
 MAX_REASON_CHARS = 256
 
 
-def suspended_until_ms(failures: StartFailures) -> int:
+def node_backoff_end_ms(failures: StartFailures) -> int:
     """Return the time until which the node should get no jobs that other nodes can run."""
     if failures.count < 2:
         return failures.at_ms
     return failures.at_ms + min(MIN_SUSPENSION_MS << (failures.count - 2), MAX_SUSPENSION_MS)
 
 
-def relevant_failures(node: Peer, now_ms: int) -> list[StartFailures]:
+def list_active_start_failures(node: Peer, now_ms: int) -> list[StartFailures]:
     """Return the records that indicate that jobs would fail to start on a node now."""
     relevant = []
     for failures in _unresolved_failures(node):
@@ -62,7 +62,7 @@ def record_failed_start(txn: Txn, job: Job, reason: str) -> None:
     for work_type in (job.work_type, ANY_WORK_TYPE):
         previous = records.get(work_type)
         # Jobs that fail together count once, and so do quick retries: the count reflects how long the fault has lasted.
-        if previous is None or job.granted_at_ms >= suspended_until_ms(previous):
+        if previous is None or job.granted_at_ms >= node_backoff_end_ms(previous):
             count = previous.count + 1 if previous else 1
             records[work_type] = StartFailures(work_type, count, txn.now_ms, description, awaited_version)
     oldest_first = sorted(records.values(), key=attrgetter("at_ms", "work_type"))

@@ -67,9 +67,9 @@ def find_jobs_that_produced_model(state: State, model: Model) -> list[tuple[Work
 def build_lineage_record(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
     """Build a lineage record of the code, parameters, games and machine that a job uses."""
     template = state.template(work.spec.template)
-    params = {**(template.defaults if template is not None else {}), **speeds.resolve_job_params(work, job)}
+    params = {**(template.defaults if template is not None else {}), **speeds.get_params_with_job_game_count(work, job)}
     version = project_versions.job_code_version(state, job)
-    steps, games = _trace_inputs_to_games(state, work)
+    steps, games = _find_upstream_items_and_game_files(state, work)
     steps += chains.list_item_and_later_stages(state, work)[1:]
     input_states = []
     for source in work.spec.inputs:
@@ -103,7 +103,7 @@ def _is_training_state(state: State, file: Artifact) -> bool:
     return file.kind == TRAINING_STATE and state.cluster.supports(TRAINING_STATES)
 
 
-def _trace_inputs_to_games(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
+def _find_upstream_items_and_game_files(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
     """Return a work item with the upstream items that produced its inputs, and the games files that they read."""
     steps, games = [work], {}
     for step in steps:

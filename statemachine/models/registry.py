@@ -50,7 +50,7 @@ def register_candidate(
     """
     existing = txn.models.get(digest)
     if existing is not None:
-        if existing.config != config and not (work and _accept_model_from_related_config(txn, existing, config)):
+        if existing.config != config and not (work and _accept_duplicate_model_from_branch(txn, existing, config)):
             origin = f" from work item {work!r}" if work else ""
             raise Refused(
                 Code.CONFLICT,
@@ -78,7 +78,7 @@ def register_candidate(
     txn.emit("ModelTrained", digest, config=config, generation=str(generation))
 
 
-def _accept_model_from_related_config(txn: Txn, model: Model, config: str) -> bool:
+def _accept_duplicate_model_from_branch(txn: Txn, model: Model, config: str) -> bool:
     """Accept a job's model if another branch of the same game config has already produced it.
 
     A deterministic trainer produces identical weights from the same games. The model stays in its original config, and
@@ -250,11 +250,11 @@ def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
     if model.status is ModelStatus.CANDIDATE:
         evidence_fields = {"evidence": evidence} if txn.cluster.supports(EVENT_DETAILS) else {}
         txn.models.change(digest, status=ModelStatus.REJECTED, **evidence_fields)
-        event_fields = txn.optional_event_details(reason=evidence.note, games=str(evidence.games))
+        event_fields = txn.event_details_if_supported(reason=evidence.note, games=str(evidence.games))
         txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)
 
 
-def record_abandoned_gauntlet(txn: Txn, digest: str, reason: str) -> None:
+def record_gauntlet_that_failed_to_run(txn: Txn, digest: str, reason: str) -> None:
     """Record that a candidate model's gauntlet failed to run. This is not a verdict, so the model stays a candidate."""
     model = txn.models.require(digest)
     if model.status is ModelStatus.CANDIDATE:

@@ -93,15 +93,15 @@ def queue_reproduction(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
         if number == 0:
             response = work_queue.add_work_item(txn, spec, window=item.window)
         else:
-            response = work_queue.add_chained_item(
-                txn, _build_later_stage_item(spec, item, names[0], names[number - 1])
+            response = work_queue.add_item_with_dependency_inputs(
+                txn, _build_post_training_work_item(spec, item, names[0], names[number - 1])
             )
         if "repeat" not in response:
             txn.work.change(spec.work, reproduces=Reproduces(cmd.model, job.version or "", cmd.candidate))
     return response
 
 
-def _build_later_stage_item(spec: AddWork, original: Work, training: str, previous: str) -> AddWork2:
+def _build_post_training_work_item(spec: AddWork, original: Work, training: str, previous: str) -> AddWork2:
     """Return the item of a stage after training, which reads the outputs of the reproduction's previous stage."""
     takes = tuple(replace(take, work=previous) for take in original.takes or ())
     params = {**spec.params, chains.TRAINING_ITEM: training}

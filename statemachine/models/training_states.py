@@ -60,12 +60,12 @@ def list_stored_training_states(state: State, key: str) -> list[StoredTrainingSt
     # A state has no model of its own while a stage after training is running, and after that stage has failed.
     states = {
         row.digest: StoredTrainingState(row.seq, row.digest, row.parent)
-        for row in _iter_pipeline_state_files(state, key, since)
+        for row in _iter_state_files_from_training_jobs(state, key, since)
     }
     for seq, digest in state.index.models.get(key, ()):
         model = state.models[digest]
         row = state.artifacts.get(get_training_state_digest(state, model))
-        if row is None or seq <= since or _is_reproduction(state, model):
+        if row is None or seq <= since or _is_reproduced_model(state, model):
             continue
         # A model can be much newer than its state, because a failed stage after training can be retried at any time.
         is_from_this_config = row.config == key and row.seq > since
@@ -73,20 +73,20 @@ def list_stored_training_states(state: State, key: str) -> list[StoredTrainingSt
     return sorted(states.values(), reverse=True)
 
 
-def _iter_pipeline_state_files(state: State, key: str, since: int) -> Iterator[Artifact]:
+def _iter_state_files_from_training_jobs(state: State, key: str, since: int) -> Iterator[Artifact]:
     match_job = re.compile(_TRAINING_JOB_PATTERN.format(key=re.escape(key))).fullmatch
     for seq, digest in state.index.artifacts.get((TRAINING_STATE, key), ()):
         if seq > since and match_job(state.artifacts[digest].job.removeprefix(RECOVERED)):
             yield state.artifacts[digest]
 
 
-def _is_reproduction(state: State, model: Model) -> bool:
+def _is_reproduced_model(state: State, model: Model) -> bool:
     """Return whether a model repeats an earlier training job, so that its state is not a newer one."""
     work = state.work.get(model.work)
     return work is not None and bool(work.reproduces)
 
 
-def _list_continuable_states(state: State, key: str) -> list[StoredTrainingState]:
+def _list_states_to_resume_training_from(state: State, key: str) -> list[StoredTrainingState]:
     """Return the states from which a config's training may continue, best first.
 
     A champion without state, such as an imported model, starts a new line of training, which excludes earlier states.
@@ -95,10 +95,10 @@ def _list_continuable_states(state: State, key: str) -> list[StoredTrainingState
     champion = state.models.get(state.index.champions.get(key, ""))
     if champion is not None and champion.config == key and not get_training_state_digest(state, champion):
         return [stored for stored in states if stored.seq > champion.seq]
-    return states + _list_forked_states(state, key)
+    return states + _list_states_inherited_by_branch(state, key)
 
 
-def _list_forked_states(state: State, key: str) -> list[StoredTrainingState]:
+def _list_states_inherited_by_branch(state: State, key: str) -> list[StoredTrainingState]:
     """Return the state of the model from which a branch started, then the states of that model's config.
 
     The latter are needed if the model's state has expired, for example because the parent rolled back a long way.
@@ -117,13 +117,13 @@ def _list_forked_states(state: State, key: str) -> list[StoredTrainingState]:
 
 def find_training_state_to_continue(state: State, key: str) -> StoredTrainingState | None:
     """Return the newest state of a config that has a copy, even on an unreachable node, or None if there is none."""
-    for stored in _list_continuable_states(state, key):
+    for stored in _list_states_to_resume_training_from(state, key):
         if state.artifacts[stored.digest].holders:
             return stored
     return None
 
 
-def trains_with_state(state: State, key: str) -> bool:
+def uses_training_state(state: State, key: str) -> bool:
     """Return whether a config is enabled and its training program keeps state."""
     config = state.config(key)
     if config is None or not config.enabled:
@@ -134,9 +134,9 @@ def trains_with_state(state: State, key: str) -> bool:
 
 def find_reason_to_wait(state: State, key: str) -> TrainingWaitReason | None:
     """Return why a config's next training job must wait for its state, or None if the job can start."""
-    if not trains_with_state(state, key):
+    if not uses_training_state(state, key):
         return None
-    if (wait := find_reason_to_wait_for_orphans(state, key)) is not None:
+    if (wait := explain_if_newer_states_may_exist(state, key)) is not None:
         return wait
     continued = find_training_state_to_continue(state, key)
     if continued is None:
@@ -152,7 +152,7 @@ def find_reason_to_wait(state: State, key: str) -> TrainingWaitReason | None:
     return None
 
 
-def find_reason_to_wait_for_orphans(state: State, key: str) -> TrainingWaitReason | None:
+def explain_if_newer_states_may_exist(state: State, key: str) -> TrainingWaitReason | None:
     """Return why a config may have newer states than the cluster lists, such as after a restore, or None.
 
     A config and its branches wait together, because a branch forks a state and a promotion brings one back.
@@ -192,7 +192,7 @@ def _describe_lost_states(state: State, key: str) -> TrainingWaitReason | None:
 
     A lost state stays registered and a removed state does not, so only a removal starts a new line of training.
     """
-    lost = " ".join(stored.digest[:12] for stored in _list_continuable_states(state, key))
+    lost = " ".join(stored.digest[:12] for stored in _list_states_to_resume_training_from(state, key))
     if not lost:
         return None
     return TrainingWaitReason(

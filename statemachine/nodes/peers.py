@@ -68,7 +68,7 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
                 Code.LIMIT, f"the cluster has reached its node limit (nodes: {len(txn.peers)}); remove dead nodes first"
             )
     else:
-        _refuse_other_machine(txn, existing, cmd)
+        _refuse_duplicate_node_id(txn, existing, cmd)
         if cmd.incarnation < existing.incarnation:
             raise Refused(
                 Code.STALE_INCARNATION,
@@ -93,18 +93,22 @@ def register_node(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     if existing is None:
         txn.peers.put(cmd.peer, Peer(peer=cmd.peer, **fields))
     txn.peers.change(cmd.peer, **fields, wall_joined_at_ms=cmd.at_ms, left="")
-    prices.record_node_change(txn, cmd.peer)
+    prices.update_node_price_history(txn, cmd.peer)
     if existing is not None and existing.programs:
         txn.peers.change(cmd.peer, programs={})  # The node reports its programs again after joining.
     if existing is not None and existing.idle_gpus:
         txn.peers.change(cmd.peer, idle_gpus=())
     if existing is not None and existing.ephemeral:
         txn.peers.change(cmd.peer, ephemeral=False)
-        tokens.set_node_reclaimable(txn, cmd.peer, reclaimable=False)
+        tokens.set_whether_node_id_is_reusable(txn, cmd.peer, reclaimable=False)
     if existing is None or existing.incarnation != cmd.incarnation:
         gpus = ", ".join(f"{count}x {name}" for name, count in Counter(gpu.name for gpu in cmd.facts.gpus).items())
         txn.emit(
-            "PeerJoined", cmd.peer, role=cmd.role, address=cmd.address, **txn.optional_event_details(gpus=gpus[:200])
+            "PeerJoined",
+            cmd.peer,
+            role=cmd.role,
+            address=cmd.address,
+            **txn.event_details_if_supported(gpus=gpus[:200]),
         )
     return {"incarnation": cmd.incarnation, "clock_ms": now}
 
@@ -116,11 +120,11 @@ def register_ephemeral_node(txn: Txn, cmd: JoinEphemeralPeer) -> dict[str, int]:
         raise Refused(Code.INVALID, f"{cmd.peer!r} is a voter and cannot be ephemeral; use a different --node-id")
     result = register_node(txn, cmd)
     txn.peers.change(cmd.peer, ephemeral=True)
-    tokens.set_node_reclaimable(txn, cmd.peer, reclaimable=True)
+    tokens.set_whether_node_id_is_reusable(txn, cmd.peer, reclaimable=True)
     return result
 
 
-def _refuse_other_machine(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
+def _refuse_duplicate_node_id(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
     """Refuse a different machine that joins with the ID of a live node.
 
     A rebooted machine can join once its previous process is marked as suspect.
@@ -154,12 +158,12 @@ def record_heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             continue
         if node.status is not PeerStatus.ALIVE:
             txn.emit("PeerRecovered", beat.peer, was=node.status)
-            quarantine.count_reconnection(txn, node)
+            quarantine.record_node_reconnection(txn, node)
         txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
         if beat.facts is not None and beat.facts.not_ready.startswith(PREEMPTED):
             gangs.stop_gangs_on_node(txn, beat.peer, "preempted", beat.facts.not_ready)
         if beat.facts is not None or node.status is PeerStatus.DEAD:
-            prices.record_node_change(txn, beat.peer)
+            prices.update_node_price_history(txn, beat.peer)
         if beat.load is not None:
             txn.peers.change(beat.peer, load=beat.load)
         if beat.programs is not None:
@@ -183,7 +187,7 @@ def _require_incarnation(txn: Txn, peer: str, incarnation: int, request_name: st
 
 
 @handles(VouchForPeer)
-def record_indirect_contact(txn: Txn, cmd: VouchForPeer) -> bool:
+def record_suspect_reached_by_other_node(txn: Txn, cmd: VouchForPeer) -> bool:
     node = _require_incarnation(txn, cmd.peer, cmd.incarnation, "the liveness confirmation")
     if node.status is not PeerStatus.SUSPECT:
         return False
@@ -201,16 +205,16 @@ def record_node_departure(txn: Txn, cmd: LeavePeer) -> bool:
     for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.mark_lost(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
     txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
-    prices.record_node_change(txn, node.peer)
+    prices.update_node_price_history(txn, node.peer)
     txn.emit("PeerLeft", node.peer, reason=reason)
     if node.ephemeral:
         if node.status is not PeerStatus.DEAD:
-            _schedule_removal(txn, node)
-        tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_LEFT)
+            _schedule_ephemeral_node_removal(txn, node)
+        tokens.invalidate_ephemeral_node_token(txn, node.peer, tokens.NODE_LEFT)
     return True
 
 
-def _schedule_removal(txn: Txn, node: Peer) -> None:
+def _schedule_ephemeral_node_removal(txn: Txn, node: Peer) -> None:
     """Set an ephemeral node's removal time. Its leases must expire first, because it may only be partitioned."""
     jobs = (txn.jobs.require(job) for job in txn.state.index.live_jobs_of(node.peer))
     lease_ends = [lease_end_ms(job, txn.state.peers) for job in jobs]
@@ -281,7 +285,7 @@ def remove_node(txn: Txn, cmd: RemovePeer) -> bool:
             Code.ILLEGAL_TRANSITION, f"node {cmd.peer!r} is a voter; run `ringrift-node voters remove {cmd.peer}` first"
         )
     tokens.revoke_node_tokens(txn, node.peer, f"node {node.peer} was removed")
-    tokens.set_node_reclaimable(txn, node.peer, reclaimable=False)
+    tokens.set_whether_node_id_is_reusable(txn, node.peer, reclaimable=False)
     _delete_node(txn, node, cmd.reason or "removed by an operator")
     return True
 
@@ -311,12 +315,12 @@ def handle_node_deadline(txn: Txn, node: Peer) -> None:
         gangs.stop_gangs_on_node(txn, node.peer, "lost", "the node stopped sending heartbeats")
     elif node.status is PeerStatus.SUSPECT:
         txn.peers.change(node.peer, status=PeerStatus.DEAD)
-        prices.record_node_change(txn, node.peer)
+        prices.update_node_price_history(txn, node.peer)
         txn.emit("PeerDied", node.peer, silent_ms=str(now - node.heard_at_ms), limit=str(timing.dead_after_ms))
         if node.ephemeral:
-            _schedule_removal(txn, node)
+            _schedule_ephemeral_node_removal(txn, node)
     elif node.ephemeral:
-        tokens.end_ephemeral_token(txn, node.peer, tokens.NODE_EXPIRED)
+        tokens.invalidate_ephemeral_node_token(txn, node.peer, tokens.NODE_EXPIRED)
         _delete_node(txn, node, "the ephemeral node is gone")
     elif txn.cluster.supports(DEAD_NODE_RETENTION) and _may_hold_last_copy_of_model_or_state(txn, node):
         txn.peers.change(node.peer, retained_until_ms=now + RETAINED_NODE_CHECK_MS)
@@ -330,13 +334,13 @@ def _may_hold_last_copy_of_model_or_state(txn: Txn, node: Peer) -> bool:
     is_awaited = node.peer in (txn.cluster.orphaned_states or {})
     if is_awaited and any(template.state for template in state.templates().values()):
         return True
-    remaining = last_copies.remaining_holders(state)
+    remaining = last_copies.nodes_and_stores_not_leaving(state)
     for kind, config in state.index.held.get(node.peer, ()):
         if kind not in ("model", TRAINING_STATE):
             continue
         for _, digest in state.index.artifacts[kind, config]:
             artifact = state.artifacts[digest]
-            if node.peer in artifact.holders and not last_copies.has_remaining_copy(artifact, remaining):
+            if node.peer in artifact.holders and not last_copies.has_good_copy_on_remaining_holder(artifact, remaining):
                 return True
     return False
 
@@ -347,7 +351,7 @@ def _delete_node(txn: Txn, node: Peer, reason: str) -> None:
     for artifact in _list_held_artifacts(txn, node.peer):
         artifact_registry.remove_holder(txn, artifact, node.peer)
     txn.peers.delete(node.peer)
-    prices.record_node_change(txn, node.peer)
+    prices.update_node_price_history(txn, node.peer)
     txn.emit("PeerRemoved", node.peer, reason=reason)
 
 

@@ -16,7 +16,7 @@ def list_live_jobs(state: State, node: str) -> list[Job]:
     return [state.jobs[name] for name in state.index.live_jobs_of(node)]
 
 
-def useful_jobs(state: State, node: str) -> Iterator[Job]:
+def iter_jobs_proving_node_works(state: State, node: str) -> Iterator[Job]:
     """Yield the jobs that show that a node works: those that have been running for long, then the latest to finish."""
     for job in list_live_jobs(state, node):
         if job.actual is Actual.RUNNING and state.now_ms - job.started_at_ms >= MIN_USEFUL_RUN_MS:
@@ -25,7 +25,7 @@ def useful_jobs(state: State, node: str) -> Iterator[Job]:
         yield state.jobs[name]
 
 
-def wasted_jobs(state: State, node: str) -> Iterator[Job]:
+def iter_jobs_that_failed_early(state: State, node: str) -> Iterator[Job]:
     """Yield the jobs that failed early or never started on a node, the latest to finish first."""
     for _, name in reversed(state.index.wasted_jobs.get(node, ())):
         yield state.jobs[name]
@@ -33,7 +33,7 @@ def wasted_jobs(state: State, node: str) -> Iterator[Job]:
 
 def time_since_useful_job_ms(state: State, name: str, rented: Rented, rental: Rental) -> int:
     """Return the time for which a machine has been billed since its last useful job."""
-    job = next(useful_jobs(state, name), None)
+    job = next(iter_jobs_proving_node_works(state, name), None)
     if rental.is_queued or (job is not None and job.actual is Actual.RUNNING):
         return 0
     since_ms = max(rented.since_ms, rental.started_ms, job.finished_at_ms if job is not None else 0)

@@ -24,7 +24,7 @@ def machine_name_prefix(cluster_id: str) -> str:
     return f"{STEM}{cluster_id[:8].strip('-')}-"
 
 
-def earlier_name_prefixes(state: State, cluster_id: str) -> tuple[str, ...]:
+def machine_name_prefixes_before_restore(state: State, cluster_id: str) -> tuple[str, ...]:
     """Return the name prefixes that this cluster gave its machines before it was restored or recovered.
 
     Below feature level 5 the earlier IDs are not recorded, and only the names of known machines reveal them. Price
@@ -37,7 +37,7 @@ def earlier_name_prefixes(state: State, cluster_id: str) -> tuple[str, ...]:
     return tuple(sorted(prefixes - {machine_name_prefix(cluster_id)}))
 
 
-def may_be_rented_by_cluster(name: str, cluster_id: str, earlier_prefixes: tuple[str, ...] = ()) -> bool:
+def matches_cluster_machine_name_format(name: str, cluster_id: str, earlier_prefixes: tuple[str, ...] = ()) -> bool:
     """Return whether this cluster could have assigned a machine name, in the current or the 0.2.0 format."""
     prefixes = (machine_name_prefix(cluster_id), *earlier_prefixes)
     has_prefix = name.startswith(prefixes) or (name.startswith(STEM) and name.count("-") == 1)
@@ -49,7 +49,7 @@ def suspended_machine_types(rentals: Rentals) -> list[str]:
     return sorted(kind for kind, failures in rentals.failures.items() if failures >= MAX_TRIAL_MACHINES)
 
 
-def suspended_programs(record: MachineTypeRecord) -> list[str]:
+def programs_failing_on_machine_type(record: MachineTypeRecord) -> list[str]:
     """Return the programs for which a machine type is not launched, because its latest machines did not run them."""
     counts = Counter(failure.program for failure in record.failures)
     return sorted(program for program, count in counts.items() if count >= MAX_TRIAL_MACHINES)

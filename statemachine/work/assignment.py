@@ -87,7 +87,7 @@ def claim_work_items(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
     return response
 
 
-def has_active_worker(state: State, work_type: str, config: str) -> bool:
+def has_active_external_worker(state: State, work_type: str, config: str) -> bool:
     """Return whether an external worker that claims this work type and config is recently active or running a job."""
     since = state.now_ms - WORKER_ACTIVE_MS
     for worker, (claimed_at_ms, claim) in state.latest_claims.items():
@@ -126,7 +126,7 @@ def build_claim_response(state: State, job: Job, item: Work) -> dict[str, object
         "work": spec.work,
         "work_type": spec.work_type,
         "config": spec.config,
-        "params": speeds.resolve_job_params(item, job),
+        "params": speeds.get_params_with_job_game_count(item, job),
         "inputs": inputs,
         "attempt": item.attempts + 1,
         "lease_ms": job.lease_ms,

@@ -134,7 +134,7 @@ def find_placement_obstacle(
     jobs = list(held)
     obstacle = find_node_obstacle(peer, work_type, needs, jobs, limits, lacked)
     if obstacle is None and needs.gpus > 1:
-        whole_gpus = len(placeable_gpus(peer, work_type, needs, jobs, limits))
+        whole_gpus = len(list_schedulable_free_gpus(peer, work_type, needs, jobs, limits))
         if whole_gpus < needs.gpus:
             text = f"{peer.peer} has too few suitable whole GPUs ({whole_gpus} free, {needs.gpus} needed)"
             return Obstacle("gpu", f"{text}; a program can use only one MIG instance")
@@ -185,7 +185,9 @@ def free_gpus(peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], lim
     return [uuid for _, uuid in sorted(candidates)]
 
 
-def placeable_gpus(peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits) -> list[str]:
+def list_schedulable_free_gpus(
+    peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits
+) -> list[str]:
     """Return the free GPUs that the scheduler may choose from.
 
     MIG instances are excluded for multi-GPU jobs, because CUDA exposes only one MIG instance to a process.

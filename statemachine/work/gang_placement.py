@@ -28,7 +28,7 @@ def place_gang(txn: Txn, cmd: PlaceGang) -> dict[str, object]:
         )
     for member in cmd.members:
         assignment.check_placement(txn, item, PlaceWork(cmd.work, member.peer, member.incarnation, member.gpus))
-    _check_members_match(txn, cmd)
+    _require_same_network_and_gpu_model(txn, cmd)
     first, *others = cmd.members
     job = assignment.create_fenced_job(
         txn, item, peer=first.peer, incarnation=first.incarnation, claim="", gpus=first.gpus, placed=cmd.reason
@@ -51,7 +51,7 @@ def place_gang(txn: Txn, cmd: PlaceGang) -> dict[str, object]:
     return {"job": job.job, "fence": job.fence}
 
 
-def _check_members_match(txn: Txn, cmd: PlaceGang) -> None:
+def _require_same_network_and_gpu_model(txn: Txn, cmd: PlaceGang) -> None:
     """Refuse members that are not all on one gang network, or whose GPUs are of different models."""
     networks: dict[str, str] = {}
     gpu_models: set[str] = set()

@@ -23,13 +23,13 @@ def missing_input_error(state: State, item: Work) -> str:
     return ""
 
 
-def refuse_obsolete_retry(state: State, item: Work) -> None:
+def refuse_retry_of_obsolete_item(state: State, item: Work) -> None:
     """Refuse to retry an item that could not run, whose result would be ignored, or that would undo later training."""
-    if state.cluster.supports(OBSOLETE_ITEM_CHECKS) and (problem := _describe_retry_problem(state, item)):
+    if state.cluster.supports(OBSOLETE_ITEM_CHECKS) and (problem := _explain_why_item_cannot_be_retried(state, item)):
         raise Refused(Code.CONFLICT, f"cannot retry work item {item.work!r}: {problem}")
 
 
-def _describe_retry_problem(state: State, item: Work) -> str:
+def _explain_why_item_cannot_be_retried(state: State, item: Work) -> str:
     spec = item.spec
     if error := missing_input_error(state, item):
         return f"{error}; upload the file, or add a new item"
@@ -42,7 +42,7 @@ def _describe_retry_problem(state: State, item: Work) -> str:
             return f"its branch {spec.config} is {branch.status}; start a new branch"
         if item.seq < branch.since:
             return f"its branch {spec.config} has been restarted with other settings; the branch queues its own items"
-    if _would_replace_newer_state(state, item):
+    if _would_replace_newer_training_state(state, item):
         return (
             f"{spec.config} has a newer model or training state, and training would continue from this item's older "
             "state instead; the pipeline queues the next training item itself"
@@ -50,7 +50,7 @@ def _describe_retry_problem(state: State, item: Work) -> str:
     return ""
 
 
-def _would_replace_newer_state(state: State, item: Work) -> bool:
+def _would_replace_newer_training_state(state: State, item: Work) -> bool:
     """Return whether an item trains with state, and its config has gained a state or a model since it was added."""
     spec, template = item.spec, state.template(item.spec.template)
     if spec.work_type != "training" or item.reproduces or template is None or not template.state:

@@ -42,7 +42,9 @@ def add_and_select_version(project: ProjectVersions, version: ProjectVersion, us
     return replace(project.with_selected_version(version.digest), versions=retained)
 
 
-def add_unselected_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
+def add_version_without_selecting(
+    project: ProjectVersions, version: ProjectVersion, used: Collection[str]
+) -> ProjectVersions:
     """Return the project with `version` added for a test. The selected, previous and newest versions do not change."""
     newest = project.versions[-1]
     versions = add_and_select_version(project, version, {*used, project.before, newest.digest}).versions
@@ -62,7 +64,7 @@ def versions_in_use(state: State) -> set[str]:
     return versions | state.index.kept.keys()
 
 
-def is_version_listed(state: State, digest: str) -> bool:
+def is_version_in_any_project(state: State, digest: str) -> bool:
     """Return whether any project lists this code version."""
     return any(project.find(digest) is not None for project in state.projects().values())
 
@@ -86,7 +88,7 @@ def programs_missing_on_nodes(state: State, template: str, config: str = "") -> 
     return tuple(name for name in (template, version) if name in lacking)
 
 
-def describe_build(state: State, job: Job) -> str:
+def describe_build_job_waits_for(state: State, job: Job) -> str:
     """Describe the build that a starting job waits for, or return an empty string if its code version is ready."""
     if job.actual is not Actual.STARTING or not job.version:
         return ""

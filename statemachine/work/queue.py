@@ -96,7 +96,7 @@ def add_work_item(
     return {"work": cmd.work, "status": "pending"}
 
 
-def _to_stored_spec(cmd: AddWork) -> AddWork:
+def _convert_to_plain_add_work_command(cmd: AddWork) -> AddWork:
     """Convert a newer version of the command to the plain `AddWork` that is stored in the row."""
     return AddWork(*(getattr(cmd, name) for name in AddWork.__struct_fields__))
 
@@ -108,11 +108,11 @@ def add_item_with_training_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     window = tuple(file.digest for file in files)
     if not window:
         raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
-    return add_work_item(txn, _to_stored_spec(cmd), window=window)
+    return add_work_item(txn, _convert_to_plain_add_work_command(cmd), window=window)
 
 
 @handles(AddWork2)
-def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
+def add_item_with_dependency_inputs(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     """Queue a work item that uses the outputs of its dependencies as inputs."""
     level = txn.cluster.feature_level
 
@@ -128,7 +128,7 @@ def add_chained_item(txn: Txn, cmd: AddWork2) -> dict[str, object]:
             Code.INVALID,
             f"work item {cmd.work!r} uses an output of {min(undeclared)!r} but does not list it in depends_on",
         )
-    spec = _to_stored_spec(cmd)
+    spec = _convert_to_plain_add_work_command(cmd)
     existing = txn.work.get(cmd.work)
     if existing is not None:
         explicit_inputs = tuple(file for file in existing.spec.inputs if not is_from_dependency(file))
@@ -270,7 +270,7 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
     if error := add_dependency_outputs(txn, item):
         raise Refused(Code.INVALID, error)
     # Read the row again, because it may have just received inputs from its dependencies.
-    obsolete_items.refuse_obsolete_retry(txn.state, txn.work.require(item.work))
+    obsolete_items.refuse_retry_of_obsolete_item(txn.state, txn.work.require(item.work))
     now = txn.now_ms
     txn.work.change(
         item.work,

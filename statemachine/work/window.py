@@ -19,7 +19,7 @@ from statemachine.types import Input
 from statemachine.work.availability import is_artifact_unavailable
 
 
-def name_window_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> tuple[Input, ...]:
+def build_numbered_game_file_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> tuple[Input, ...]:
     """Name the files of a window `games-0000.EXT` and so on, so that their names sort in the given order."""
     width = max(4, len(str(len(digests) - 1)))
     inputs = []
@@ -40,7 +40,7 @@ def all_item_inputs(artifacts: Mapping[str, Artifact], work: Work) -> tuple[Inpu
     """Return all inputs of a work item: the files of its training window, followed by its explicit inputs."""
     if not work.window:
         return work.spec.inputs
-    return (*name_window_inputs(artifacts, work.window), *work.spec.inputs)
+    return (*build_numbered_game_file_inputs(artifacts, work.window), *work.spec.inputs)
 
 
 def select_training_window(state: State, config: str, games: int, *, only_available: bool = False) -> list[Artifact]:
@@ -74,7 +74,7 @@ def trainable_game_files(state: State, config: str) -> Iterator[GamesEntry]:
     if branch is None:
         source_branches = [row.branch for row in family.get(config, {}).values() if row.taken_over is not None]
     else:
-        source_branches = [row.branch for row in _game_sharing_branches(state, branch)]
+        source_branches = [row.branch for row in _list_branches_sharing_games(state, branch)]
     files = (reversed(state.index.games.get(key, ())) for key in (config, *source_branches))
     if branch is None:
         return merge(*files, reverse=True)
@@ -82,7 +82,7 @@ def trainable_game_files(state: State, config: str) -> Iterator[GamesEntry]:
     return merge(*files, inherited, reverse=True)
 
 
-def _game_sharing_branches(state: State, branch: Branch) -> list[Branch]:
+def _list_branches_sharing_games(state: State, branch: Branch) -> list[Branch]:
     """Return the other branches whose games this branch trains on."""
     if not branch.spec.shares_games:
         return []
@@ -100,7 +100,7 @@ def totals_with_shared_games(state: State, config: str) -> Totals | None:
     totals, branch = state.totals.get(config), state.branches.get(config)
     if totals is None or branch is None:
         return totals
-    sharing_branches = _game_sharing_branches(state, branch)
+    sharing_branches = _list_branches_sharing_games(state, branch)
     games = totals.games + sum(state.totals[row.branch].games for row in sharing_branches)
     new_games = games - totals.games_at_training
     if usage.is_training_usage_above_selfplay(state, (config, *(row.branch for row in sharing_branches))):

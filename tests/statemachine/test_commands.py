@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from statemachine.commands import (
-    CheckedCommand,
     Effect,
     IdempotentCommand,
     SignedCommand,
+    ValidatedCommandBytes,
     decode_command,
     encode_command,
     explain_invalid_command,
@@ -202,9 +202,9 @@ def test_a_command_that_the_log_would_not_take_is_found_before_it_is_sent():
 
 def test_a_checked_command_is_its_bytes_and_what_the_log_decodes_from_them():
     command = AddWork("w1", "task", params={"a": "b"})
-    checked = CheckedCommand(encode_command(command))
+    checked = ValidatedCommandBytes(encode_command(command))
     assert checked == encode_command(command)
     assert checked.command == command
     assert encode_entry(1, 0, [checked]) == encode_entry(1, 0, [bytes(checked)])
     with pytest.raises(msgspec.ValidationError, match="work"):
-        CheckedCommand(encode_command(AddWork("", "task")))
+        ValidatedCommandBytes(encode_command(AddWork("", "task")))

@@ -25,7 +25,7 @@ from statemachine.types import Natural, Short, Value
 from statemachine.versioned_structs import (
     SinceLevel,
     convert_to_feature_level,
-    first_unsupported_field,
+    find_field_above_feature_level,
     minimum_feature_level,
     struct_type_at_level,
 )
@@ -225,6 +225,6 @@ def test_a_shape_without_later_fields_is_the_same_at_every_level():
 
 
 def test_the_first_field_that_an_older_release_would_lose_is_named():
-    assert first_unsupported_field(Now(Part()), 1) == ""
-    assert first_unsupported_field(Now(Part(), limit=7), 1) == "limit"
-    assert first_unsupported_field(Now(Part(colour="blue")), 1) == "part.colour"
+    assert find_field_above_feature_level(Now(Part()), 1) == ""
+    assert find_field_above_feature_level(Now(Part(), limit=7), 1) == "limit"
+    assert find_field_above_feature_level(Now(Part(colour="blue")), 1) == "part.colour"

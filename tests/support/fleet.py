@@ -19,7 +19,7 @@ from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import validate_models
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
-from statemachine.accounting.speeds import resolve_job_params
+from statemachine.accounting.speeds import get_params_with_job_game_count
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
@@ -134,7 +134,7 @@ class Fleet:
         return CompleteJob(job.job, job.fence, counts={"steps": 10, "samples": 100}, outputs=(output,))
 
     def _games(self, job: Job) -> CompleteJob:
-        games = int(resolve_job_params(self.state.work[job.work], job)["games"])
+        games = int(get_params_with_job_game_count(self.state.work[job.work], job)["games"])
         counts = {"games": games, "positions": 20 * games}
         output = Output("games.npz", digest_of(job.job), 100 * games, "games", counts)
         return CompleteJob(job.job, job.fence, counts=counts, outputs=(output,))

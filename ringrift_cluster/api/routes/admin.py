@@ -32,7 +32,7 @@ from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import NotReady
 from ringrift_cluster.protocol.voters import FeatureLevel, Raise, Transfer, Transferred
 from statemachine.artifacts import last_copies
-from statemachine.cluster.control import nodes_below_level
+from statemachine.cluster.control import nodes_below_feature_level
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.errors import Code
@@ -178,7 +178,7 @@ def get_feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
     level = state.cluster.feature_level
     outdated_nodes = [
         NotReady(peer.peer, peer.status, peer.facts.release, peer.facts.feature_level)
-        for peer in nodes_below_level(state, level + 1)
+        for peer in nodes_below_feature_level(state, level + 1)
     ]
     return FeatureLevel(level, SUPPORTED_FEATURE_LEVEL, outdated_nodes)
 

@@ -41,7 +41,7 @@ from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJo
 from statemachine.errors import Code
 from statemachine.schema.jobs import LIVE_JOB, Job
 from statemachine.state import State
-from statemachine.work.project_versions import describe_build
+from statemachine.work.project_versions import describe_build_job_waits_for
 
 router = APIRouter(tags=["jobs"], route_class=ApiRoute)
 reports = APIRouter(tags=["work"], route_class=ApiRoute)
@@ -76,7 +76,7 @@ def list_jobs(state: CurrentState, query: Query[JobFilter]) -> JobList:
 
 def _add_pending_build_as_reason(state: State, job: Job) -> Job:
     """Return the job, with the build that it waits for as its `reason` unless it has another."""
-    build = "" if job.reason else describe_build(state, job)
+    build = "" if job.reason else describe_build_job_waits_for(state, job)
     return replace(job, reason=build) if build else job
 
 

@@ -61,10 +61,13 @@ async def compare_node_results(call: CurrentCall, query: Query[View]) -> NodeRes
     """
     pairs, audits = await read_state(
         call,
-        lambda state: (deviations.recent_pair_results(state), list(deviations.compare_repeated_evaluations(state))),
+        lambda state: (
+            deviations.list_recent_match_results_by_node(state),
+            list(deviations.compare_repeated_evaluations(state)),
+        ),
         query,
     )
-    return NodeResults(await asyncio.to_thread(deviations.node_score_deviations, pairs), audits)
+    return NodeResults(await asyncio.to_thread(deviations.rank_nodes_by_score_deviation, pairs), audits)
 
 
 @router.post("/matches/void", dependencies=[ADMIN])

@@ -23,7 +23,7 @@ from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.state import State
-from statemachine.work.project_versions import add_and_select_version, add_unselected_version
+from statemachine.work.project_versions import add_and_select_version, add_version_without_selecting
 
 router = APIRouter(tags=["projects"], route_class=ApiRoute)
 
@@ -82,7 +82,7 @@ async def add_code_version(call: CurrentCall, body: Body[NewVersion]) -> Selecte
         old = state.project(body.project) or ProjectVersions((body.version,), body.version.digest, body.checkout)
         if not body.select and body.version.digest not in state.artifacts:
             raise Problem(Code.INVALID, f"version {body.version.digest[:12]} has not been uploaded; upload it first")
-        add_version = add_and_select_version if body.select else add_unselected_version
+        add_version = add_and_select_version if body.select else add_version_without_selecting
         return body.project, add_version(old, body.version, versions.find_versions_to_keep(state))
 
     return await _commit_versions(call, build_list_with_new_version, body.request_id)

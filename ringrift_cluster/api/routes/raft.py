@@ -19,7 +19,7 @@ from ringrift_cluster.protocol.voters import Leader, RaftStatus
 from ringrift_cluster.raft.options import RaftLimits
 from ringrift_cluster.relay.asgi_request import AsgiApp
 from ringrift_cluster.replication.broadcast import TOKEN_VALID
-from statemachine.commands import CheckedCommand, encode_command
+from statemachine.commands import ValidatedCommandBytes, encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.replica import CommittedProposal, ReplicaStatus
@@ -122,7 +122,7 @@ async def propose_encoded_commands(call: CurrentCall, query: Query[ProposalQuery
         if len(data) > MAX_COMMAND_BYTES:
             raise Problem("too_large", f"command {number} is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
         try:
-            checked = commands[number] = CheckedCommand(data)
+            checked = commands[number] = ValidatedCommandBytes(data)
         except msgspec.MsgspecError as error:
             raise Problem(Code.INVALID, f"command {number}: {decoder_errors.explain(error)}") from None
         if authorizer is not None:

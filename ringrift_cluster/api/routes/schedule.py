@@ -37,7 +37,7 @@ from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_functi
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from statemachine.accounting import speeds
 from statemachine.alarms.failing import find_selfplay_failures
-from statemachine.evaluation.elo import describe_reached_target_elo
+from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 
@@ -132,7 +132,9 @@ def _build_config_shares(
         progress = progress_by_config[key]
         failures = find_selfplay_failures(state, key)
         held_back = (
-            failures.describe_with_last_error(state.now_ms) if failures else describe_reached_target_elo(state, key)
+            failures.describe_throttling_and_last_error(state.now_ms)
+            if failures
+            else describe_if_target_elo_reached(state, key)
         )
         share = ConfigShare(
             config=key,

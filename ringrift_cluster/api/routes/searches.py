@@ -50,7 +50,7 @@ from statemachine.experiments import heuristics
 from statemachine.experiments.searches import (
     FAILED,
     build_evaluation_item_name,
-    count_confirmation_evaluations,
+    count_best_candidate_reevaluations,
     map_parameter_names_to_values,
 )
 from statemachine.feature_levels import HEURISTIC_PLAYERS, SEARCH_CONFIRMATIONS
@@ -165,7 +165,7 @@ def _find_abtest_of_best_weights(state: State, search: Search) -> str:
     """Return the ID of the A/B test of a search's best heuristic weights, or an empty string if there is none."""
     item = state.work.get(build_weights_export_item_name(search.spec.search))
     job = state.jobs.get(item.job) if item is not None else None
-    return heuristics.weights_test_name(job.outputs[0].digest) if job is not None and job.outputs else ""
+    return heuristics.ab_test_name_for_weights(job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
 def _estimate_confirmed_fitness(search: Search) -> Estimate | None:
@@ -203,7 +203,7 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
         candidates=candidates,
         test_id=test_id,
         estimate=_estimate_confirmed_fitness(row),
-        confirmations=count_confirmation_evaluations(row),
+        confirmations=count_best_candidate_reevaluations(row),
     )
 
 

@@ -35,7 +35,7 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.state import State
-from statemachine.versioned_structs import convert_to_feature_level, first_unsupported_field
+from statemachine.versioned_structs import convert_to_feature_level, find_field_above_feature_level
 
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
 
@@ -190,6 +190,6 @@ async def check_feature_level(call: RequestContext, name: str, value: msgspec.St
     """Raise Problem if the setting's value requires a higher feature level than the cluster's."""
     level = await read_state(call, lambda state: state.cluster.feature_level)
     if (required_level := settings_codec.required_feature_level(name, value)) > level:
-        field = first_unsupported_field(value, level)
+        field = find_field_above_feature_level(value, level)
         subject = f"{field} of the setting {name}" if field else f"the setting {name}"
         raise Problem(Code.INVALID, f"{subject} {level_required_message(required_level, level)}")

@@ -118,7 +118,7 @@ def snapshot_family(state: State, parent: str) -> ConfigFamily:
     config = state.config(parent)
     assert config is not None  # Every branch has a parent, and configs are never removed.
     branches = state.index.branches.get(parent, {})
-    spent = spending.current_spending(state, {parent, *branches})
+    spent = spending.compute_spending_by_config(state, {parent, *branches})
     standings = {}
     for key, usage in spent.items():
         totals = state.totals.get(key)
@@ -148,7 +148,7 @@ def snapshot_family(state: State, parent: str) -> ConfigFamily:
 def _are_all_alive_nodes_priced(state: State) -> bool:
     """Return whether at least one node is alive, and the price of each such node is known."""
     alive_nodes = [name for name, peer in state.peers.items() if peer.status is PeerStatus.ALIVE]
-    return bool(alive_nodes) and all(costs.hourly_price(state, name) is not None for name in alive_nodes)
+    return bool(alive_nodes) and all(costs.hourly_price_cents(state, name) is not None for name in alive_nodes)
 
 
 class RatingPool:

@@ -25,7 +25,7 @@ def end_branches(state: State) -> list[Command]:
     running = [branch for branch in state.branches.values() if branch.status is BranchStatus.RUNNING]
     if not running:
         return []
-    spent = spending.current_spending(state, [branch.branch for branch in running])
+    spent = spending.compute_spending_by_config(state, [branch.branch for branch in running])
     for branch in running:
         failure = _describe_fatal_failure(state, branch)
         if failure:

@@ -35,7 +35,7 @@ def start_weight_tests(state: State) -> list[Command]:
 
 def build_candidate_evaluation(state: State, key: str, games: int) -> AddWork:
     """Build the work item in which a search candidate plays `games` games against the config's current weights."""
-    current_player = heuristics.weights_player_name(heuristics.selfplay_weights_digest(state, key))
+    current_player = heuristics.player_name_for_weights(heuristics.selfplay_weights_digest(state, key))
     (item,) = build_next_evaluation_items(
         state, Pairing(key, CANDIDATE, current_player, games, groups=games), ["candidate"]
     )
@@ -49,18 +49,18 @@ def _start_weights_match(state: State, key: str, config: GameConfig) -> list[Com
     if not files:
         return []
     newest = files[0]
-    if heuristics.weights_test_name(newest) in state.plans or not is_available(state, newest):
+    if heuristics.ab_test_name_for_weights(newest) in state.plans or not is_available(state, newest):
         return []
     for digest in files:
-        test = state.plans.get(heuristics.weights_test_name(digest))
+        test = state.plans.get(heuristics.ab_test_name_for_weights(digest))
         if test is not None and test.status is PlanStatus.RUNNING:
             return []
     current = heuristics.selfplay_weights_digest(state, key)
-    players = heuristics.weights_player_name(newest), heuristics.weights_player_name(current)
+    players = heuristics.player_name_for_weights(newest), heuristics.player_name_for_weights(current)
     gate = config.gate
     return [
         StartPlan(
-            plan=heuristics.weights_test_name(newest),
+            plan=heuristics.ab_test_name_for_weights(newest),
             config=key,
             format=Format.SEQUENTIAL,
             players=players,

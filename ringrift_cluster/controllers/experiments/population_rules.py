@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from executors.text import numbers
 from ringrift_cluster.protocol.ranges import parse_range, range_to_dimension
-from statemachine.experiments.searches import validate_dimension
+from statemachine.experiments.searches import describe_invalid_search_parameter
 from statemachine.types import Dimension
 
 #: The significance level: the maximum fraction of rounds in which equally strong branches appear to differ.
@@ -113,7 +113,7 @@ def parse_setting_range(name: str, text: str) -> Dimension:
                 raise ValueError(f"ambiguous range; use {low}.0..{high}.0 for fractions or {low}|{high} for a choice")
             parsed_range = replace(parsed_range, integer=True)
         setting = range_to_dimension(name, parsed_range)
-        if problem := validate_dimension(setting):
+        if problem := describe_invalid_search_parameter(setting):
             raise ValueError(f"the setting {problem}")
         magnitude = max(abs(low), abs(high))
         if magnitude > MAX_MAGNITUDE or high - low < magnitude / 1e9:

@@ -95,7 +95,7 @@ def _list_failed_members(state: State, population: Population) -> list[Branch]:
 
 def sum_member_machine_time_ms(state: State, members: list[Branch]) -> int:
     """Return the total machine time that the members have used."""
-    spent = spending.current_spending(state, [member.branch for member in members])
+    spent = spending.compute_spending_by_config(state, [member.branch for member in members])
     return sum(spent[member.branch].machine_ms - member.start.machine_ms for member in members)
 
 

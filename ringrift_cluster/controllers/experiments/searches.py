@@ -29,9 +29,9 @@ from statemachine.experiments.searches import (
     FAILED,
     build_evaluation_item_name,
     is_better_objective_value,
-    is_confirmation_due,
-    list_confirmation_item_names,
+    list_reevaluation_work_item_ids,
     map_parameter_names_to_values,
+    must_reevaluate_best_candidate,
 )
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -73,7 +73,7 @@ def run_searches(state: State) -> list[Command]:
 
 def _finish_search(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
     """End a search after its confirmations. A heuristic search first writes its best candidate to a file."""
-    if status is SearchStatus.COMPLETED and is_confirmation_due(search):
+    if status is SearchStatus.COMPLETED and must_reevaluate_best_candidate(search):
         return _confirm_best_candidate(state, search)
     evaluation = search.spec.evaluation
     tunes_weights = evaluation is not None and _evaluates_heuristic_weights(evaluation)
@@ -95,7 +95,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
 def _confirm_best_candidate(state: State, search: Search) -> list[Command]:
     """Queue new evaluations of the best candidate, and record their values when all have finished."""
     assert search.best is not None
-    names = list_confirmation_item_names(search)
+    names = list_reevaluation_work_item_ids(search)
     missing_names = [name for name in names if name not in state.work]
     if missing_names:
         return [_build_evaluation(state, search, name, search.best.candidate) for name in missing_names]

@@ -29,7 +29,7 @@ from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
-from statemachine.evaluation.gauntlets import identify_regression_check
+from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.feature_levels import REPEATABLE_GATING
 from statemachine.models.registry import UNGATED, get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
@@ -85,7 +85,7 @@ def _get_regression_check_name(state: State, key: str) -> str:
     champion = state.models.get(queries.champion_digest(state, key))
     if champion is None:
         return ""
-    regression_check = identify_regression_check(state, champion)
+    regression_check = get_regression_check_name_and_opponent(state, champion)
     if regression_check is None:
         return ""
     name, _ = regression_check

@@ -24,7 +24,7 @@ from ringrift_cluster.controllers.work_items import choose_next_item_name, is_av
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
-from statemachine.evaluation.gauntlets import identify_regression_check
+from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.feature_levels import REGRESSION_CHECKS
 from statemachine.models.registry import participant_model_digest
 from statemachine.models.regressions import check_ungated_champions_for_regression
@@ -52,7 +52,7 @@ def _check_champion_for_regression(state: State, key: str, config: GameConfig) -
     champion = state.models.get(queries.champion_digest(state, key))
     if champion is None or champion.config != key:
         return []
-    regression_check = identify_regression_check(state, champion)
+    regression_check = get_regression_check_name_and_opponent(state, champion)
     if regression_check is None:
         return []
     name, predecessor = regression_check

@@ -44,10 +44,10 @@ from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.evaluation.validations import find_failed_validation_item
 from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS
 from statemachine.models.training_states import (
+    explain_if_newer_states_may_exist,
     find_reason_to_wait,
-    find_reason_to_wait_for_orphans,
     find_training_state_to_continue,
-    trains_with_state,
+    uses_training_state,
 )
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
@@ -56,7 +56,7 @@ from statemachine.settings.game_configs import GameConfig, Stage, Training
 from statemachine.state import State
 from statemachine.types import Input, Take
 from statemachine.work import availability, chains
-from statemachine.work.window import name_window_inputs, select_training_window, totals_with_shared_games
+from statemachine.work.window import build_numbered_game_file_inputs, select_training_window, totals_with_shared_games
 
 #: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
 MAX_FILES = 1_000
@@ -154,7 +154,7 @@ def _build_training_items(state: State, key: str, config: GameConfig, totals: To
 
 
 def _choose_model_and_state_inputs(state: State, key: str, parent: str) -> tuple[Input, ...]:
-    continued = find_training_state_to_continue(state, key) if trains_with_state(state, key) else None
+    continued = find_training_state_to_continue(state, key) if uses_training_state(state, key) else None
     if continued is None:
         return (Input(name="init", digest=parent),)
     # The state, such as an optimizer's, belongs to the weights of the same training job.
@@ -205,7 +205,7 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
         return None
     if len(files) > MAX_FILES and state.cluster.supports(LARGE_TRAINING_WINDOWS):
         return AddWork3(**structs.asdict(item), window_games=games)
-    inputs = name_window_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
+    inputs = build_numbered_game_file_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 
@@ -251,9 +251,9 @@ def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
 
 def _has_outdated_state(state: State, training: Work) -> bool:
     key = training.spec.config
-    if not trains_with_state(state, key):
+    if not uses_training_state(state, key):
         return False
-    if find_reason_to_wait_for_orphans(state, key) is not None:
+    if explain_if_newer_states_may_exist(state, key) is not None:
         return True
     continued = find_training_state_to_continue(state, key)
     if continued is None or continued.is_forked:

@@ -67,7 +67,7 @@ REVERTS = {
     "outage-restarts-training": Revert(
         Rule.TRAINING,
         {
-            f"{_CONTROLLERS}.training.train.find_reason_to_wait": training_states.find_reason_to_wait_for_orphans,
+            f"{_CONTROLLERS}.training.train.find_reason_to_wait": training_states.explain_if_newer_states_may_exist,
             f"{_CONTROLLERS}.training.train.find_training_state_to_continue": _continue_from_reachable_state,
         },
     ),
@@ -78,8 +78,8 @@ REVERTS = {
     "restore-restarts-training": Revert(
         Rule.TRAINING,
         {
-            "statemachine.models.training_states.find_reason_to_wait_for_orphans": lambda state, key: None,
-            f"{_CONTROLLERS}.training.train.find_reason_to_wait_for_orphans": lambda state, key: None,
+            "statemachine.models.training_states.explain_if_newer_states_may_exist": lambda state, key: None,
+            f"{_CONTROLLERS}.training.train.explain_if_newer_states_may_exist": lambda state, key: None,
             "ringrift_cluster.cli.commands.orphan_survey._build_origin": lambda *arguments: Origin(),
         },
     ),
@@ -93,7 +93,7 @@ REVERTS = {
     "refusal-reorders-rows": Revert(
         Rule.REPLICAS,
         {
-            "statemachine.state.Txn._repeat_rollback_in_copies": lambda txn: None,
+            "statemachine.state.Txn._mirror_rollback_in_snapshot_tables": lambda txn: None,
             "statemachine.nodes.peers.SORTED_HOLDER_REMOVAL": NEVER,
         },
     ),
@@ -103,8 +103,8 @@ REVERTS = {
     "restore-forgets-machines": Revert(
         Rule.SPENDING,
         {
-            "ringrift_cluster.autoscaler.reconcile.earlier_name_prefixes": lambda state, cluster_id: (),
-            "ringrift_cluster.autoscaler.costs.earlier_name_prefixes": lambda state, cluster_id: (),
+            "ringrift_cluster.autoscaler.reconcile.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
+            "ringrift_cluster.autoscaler.costs.machine_name_prefixes_before_restore": lambda state, cluster_id: (),
         },
     ),
     "stuck-node-is-chosen": Revert(Rule.PROGRESS, {"statemachine.jobs.start_failures.START_FAILURE_RECORDS": NEVER}),

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.scheduler.gpu_performance import estimate_relative_gpu_power
-from statemachine.accounting.speeds import resolve_job_params
+from statemachine.accounting.speeds import get_params_with_job_game_count
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
@@ -159,7 +159,7 @@ class Simulation:
         self.fleet.apply(ReportJob(job.job, job.fence, "starting"), step_ms=0)
 
     def _duration_s(self, job: Job) -> float:
-        params = resolve_job_params(self.fleet.state.work[job.work], job)
+        params = get_params_with_job_game_count(self.fleet.state.work[job.work], job)
         board = self.description["boards"][job.config.rpartition("_")[0]]
         if job.work_type == "selfplay":
             return int(params["games"]) * float(board["selfplay_game_s"])

@@ -59,7 +59,7 @@ def test_a_job_costs_its_part_of_the_machine(facts, needs, gpus, cents):
 )
 def test_the_provider_price_takes_precedence_over_the_setting(steps, cents):
     cluster = an_hour_on({"gpus": 1}, Needs(gpus=1), ("gpu0",), *steps)
-    assert costs.hourly_price(cluster.state, "a") == cents
+    assert costs.hourly_price_cents(cluster.state, "a") == cents
     known = Cost(HOUR, 0, HOUR) if cents is None else Cost(HOUR, cents * HOUR)
     assert costs.job_cost(cluster.state, cluster.job("w")) == known
 

@@ -137,7 +137,7 @@ def test_a_retry_on_another_machine_gets_another_number_and_the_agent_is_told_it
     cluster.apply_steps(fail_job("w", "infrastructure"))
     cluster.advance_time(MINUTE)
     cluster.apply_steps(claim_work("c", "theirs"))
-    assert speeds.resolve_job_params(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
+    assert speeds.get_params_with_job_game_count(cluster.state.work["w"], cluster.job("w")) == {"games": "10"}
 
 
 def test_an_item_that_names_its_games_plays_them():

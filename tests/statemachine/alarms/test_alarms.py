@@ -9,7 +9,7 @@ from statemachine.alarms.current import active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
-from statemachine.evaluation.gauntlets import identify_regression_check
+from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.query_results import Alarm
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
@@ -143,7 +143,7 @@ def test_a_config_that_went_back_to_the_champion_before_is_an_alarm_until_the_ne
         return evidence
 
     cluster.apply_steps(PromoteModel(CONFIG, new, old, tested("g", "accepted", wins=9)))
-    watch = identify_regression_check(cluster.state, cluster.state.models[new])
+    watch = get_regression_check_name_and_opponent(cluster.state, cluster.state.models[new])
     assert watch is not None
     tested(watch[0], "rejected", losses=9)
     assert found() == []

@@ -9,7 +9,7 @@ import pytest
 
 from statemachine.alarms import deviations
 from statemachine.alarms.current import active_alarms
-from statemachine.alarms.deviations import chi_square_tail, homogeneity_p_value, recent_pair_results
+from statemachine.alarms.deviations import chi_square_tail, homogeneity_p_value, list_recent_match_results_by_node
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
@@ -72,7 +72,9 @@ def test_honest_nodes_fit_whatever_their_luck():
     for seed in range(60):
         state = fleet(0.6, seed=seed).state
         assert not [
-            row for row in deviations.node_score_deviations(recent_pair_results(state)) if row.verdict == "deviating"
+            row
+            for row in deviations.rank_nodes_by_score_deviation(list_recent_match_results_by_node(state))
+            if row.verdict == "deviating"
         ]
         assert not [alarm for alarm in active_alarms(state) if alarm.kind == "deviating_nodes"]
 
@@ -80,7 +82,7 @@ def test_honest_nodes_fit_whatever_their_luck():
 def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_taken_out():
     cluster = fleet(0.45)
     cluster.apply_steps(match(999, "idle", 1, 0))
-    rows = deviations.node_score_deviations(recent_pair_results(cluster.state))
+    rows = deviations.rank_nodes_by_score_deviation(list_recent_match_results_by_node(cluster.state))
     assert "idle" not in {row.node_id for row in rows}
     assert [(row.node_id, row.verdict) for row in rows if row.verdict != "fits"] == [("node4", "deviating")]
     assert (rows[0].groups, round(rows[0].others_score, 1)) == (1000, 0.6)
@@ -91,7 +93,10 @@ def test_a_node_that_scores_otherwise_is_named_alone_and_its_matches_can_be_take
     assert cluster.apply_steps(VoidNodeMatches("node4", "its memory is broken")) == 40
     assert cluster.apply_steps(VoidNodeMatches("node4", "again")) == 0
     assert cluster.events("NodeMatchesVoided") == ["node4"]
-    assert {row.verdict for row in deviations.node_score_deviations(recent_pair_results(cluster.state))} == {"fits"}
+    assert {
+        row.verdict
+        for row in deviations.rank_nodes_by_score_deviation(list_recent_match_results_by_node(cluster.state))
+    } == {"fits"}
     (standing,) = cluster.state.standings.values()
     assert standing.matches == 161
 
@@ -134,7 +139,7 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
     )
     assert [
         (row.node_id, row.chance, row.score)
-        for row in deviations.node_score_deviations(recent_pair_results(cluster.state))
+        for row in deviations.rank_nodes_by_score_deviation(list_recent_match_results_by_node(cluster.state))
     ] == [
         ("a", 1, 0.9),
         ("b", 1, 0.9),
@@ -183,5 +188,5 @@ def test_a_large_fleet_is_compared_over_several_iterations(monkeypatch):
         others = tuple((f"n{n:02}", (10 + number, 20, 10)) for n in range(60))
         odd = (("odd", (900, 5, number)),) if number == 0 else ()
         state.index.results_by_node[CONFIG, "a", f"b{number}", 3] = (*others, *odd)
-    looks = [[alarm.kind for alarm in deviations.deviating_node_alarms(state)] for _ in range(3)]
+    looks = [[alarm.kind for alarm in deviations.anomalous_match_result_alarms(state)] for _ in range(3)]
     assert looks == [[], ["deviating_nodes"], ["deviating_nodes"]]

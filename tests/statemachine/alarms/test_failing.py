@@ -71,7 +71,7 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     found = find_selfplay_failures(cluster.state, CONFIG)
     assert found is not None
     assert found.retry_at_ms <= cluster.now_ms
-    assert mentions(found.describe_with_last_error(cluster.now_ms), found.work, found.reason)
+    assert mentions(found.describe_throttling_and_last_error(cluster.now_ms), found.work, found.reason)
     assert integers_in(found.describe_throttling(cluster.now_ms)) == [3], "no waiting time is given"
 
 

@@ -12,7 +12,7 @@ from statemachine.alarms.learning import (
     REJECTED_IN_A_ROW,
     WORSE_IN_A_ROW,
     latest_training_metrics,
-    learning_alarms,
+    poor_training_progress_alarms,
 )
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
@@ -75,7 +75,7 @@ def reject(cluster: StateMachineCluster, name: str) -> None:
 
 
 def found(cluster: StateMachineCluster) -> dict[str, Alarm]:
-    return {alarm.kind: alarm for alarm in learning_alarms(cluster.state)}
+    return {alarm.kind: alarm for alarm in poor_training_progress_alarms(cluster.state)}
 
 
 def test_models_that_know_less_than_a_constant_guess_are_an_alarm_with_their_loss() -> None:

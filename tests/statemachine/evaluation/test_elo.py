@@ -30,7 +30,7 @@ from statemachine.evaluation.elo import (
     best_ranking_per_model,
     choose_most_informative_pair,
     compute_rankings,
-    describe_reached_target_elo,
+    describe_if_target_elo_reached,
     exclude_promotion_match_games,
     expected_score,
     find_champion_ranking,
@@ -439,20 +439,20 @@ def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
     cluster = given(
         RaiseFeatureLevel(3), define_template(), define_game_config(), *train_candidate("m"), *train_candidate("n")
     )
-    assert describe_reached_target_elo(cluster.state, "hex8_4p") == ""
+    assert describe_if_target_elo_reached(cluster.state, "hex8_4p") == ""
     config = replace(cluster.state.configs()[CONFIG], target_elo=600)
     cluster.apply_steps(change_setting(f"config/{CONFIG}", config))
-    assert describe_reached_target_elo(cluster.state, CONFIG) == "", "it has no champion"
+    assert describe_if_target_elo_reached(cluster.state, CONFIG) == "", "it has no champion"
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     cluster.apply_steps(
         RecordMatch("m1", CONFIG, build_pair_result(participant("m"), participant("n"), wins=90, losses=10))
     )
-    assert describe_reached_target_elo(cluster.state, CONFIG) == "", "no games tie it to a baseline"
+    assert describe_if_target_elo_reached(cluster.state, CONFIG) == "", "no games tie it to a baseline"
     cluster.apply_steps(RecordMatch("m2", CONFIG, build_pair_result(participant("m"), "random", wins=90, losses=10)))
-    rating, target = integers_in(describe_reached_target_elo(cluster.state, CONFIG))
+    rating, target = integers_in(describe_if_target_elo_reached(cluster.state, CONFIG))
     assert (rating // 100, target) == (7, 600)
     cluster.apply_steps(RecordMatch("m3", CONFIG, build_pair_result(participant("m"), "random", wins=10, losses=90)))
-    assert describe_reached_target_elo(cluster.state, CONFIG) == ""
+    assert describe_if_target_elo_reached(cluster.state, CONFIG) == ""
 
 
 def test_a_model_is_ranked_by_its_most_played_mode():
@@ -483,8 +483,8 @@ def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
     cluster.apply_steps(change_setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     cluster.apply_steps(RecordMatch("m1", CONFIG, build_pair_result(participant("m"), "random", wins=90, losses=10)))
-    assert not describe_reached_target_elo(cluster.state, CONFIG)
+    assert not describe_if_target_elo_reached(cluster.state, CONFIG)
     for rating, reached in ((599, False), (600, True), (None, False)):
         cluster.apply_steps(RecordRating(CONFIG, digest_of("m"), rating))
-        assert bool(describe_reached_target_elo(cluster.copy_via_snapshot().state, CONFIG)) is reached
+        assert bool(describe_if_target_elo_reached(cluster.copy_via_snapshot().state, CONFIG)) is reached
     cluster.assert_refused(RecordRating(CONFIG, digest_of("n"), 900), Code.CONFLICT)

@@ -11,7 +11,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, St
 from statemachine.commands.matches import VoidMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.errors import Code
-from statemachine.evaluation.gauntlets import identify_regression_check
+from statemachine.evaluation.gauntlets import get_regression_check_name_and_opponent
 from statemachine.models.registry import find_gauntlet_that_promoted_model
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import FailedTests, Model, ModelStatus
@@ -309,10 +309,10 @@ def test_a_champion_that_a_test_promoted_is_watched_under_a_name_of_its_own():
     cluster.apply_steps(verdict("accepted", 20, 10))
     evidence = Evidence("gauntlet", "g", 20)
     cluster.apply_steps(PromoteModel(CONFIG, digest_of("new"), digest_of("old"), evidence))
-    assert identify_regression_check(cluster.state, new(cluster)) == (
+    assert get_regression_check_name_and_opponent(cluster.state, new(cluster)) == (
         f"watch-{CONFIG}-g2-{digest_of('new')[:8]}-{digest_of('old')[:8]}",
         OLD,
     )
-    assert identify_regression_check(cluster.state, cluster.state.models[digest_of("old")]) is None
+    assert get_regression_check_name_and_opponent(cluster.state, cluster.state.models[digest_of("old")]) is None
     cluster.apply_steps(*train_candidate("fresh"))
-    assert identify_regression_check(cluster.state, cluster.state.models[digest_of("fresh")]) is None
+    assert get_regression_check_name_and_opponent(cluster.state, cluster.state.models[digest_of("fresh")]) is None

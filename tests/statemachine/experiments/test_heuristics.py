@@ -8,7 +8,11 @@ from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtif
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.errors import Code
-from statemachine.experiments.heuristics import selfplay_weights_digest, weights_player_name, weights_test_name
+from statemachine.experiments.heuristics import (
+    ab_test_name_for_weights,
+    player_name_for_weights,
+    selfplay_weights_digest,
+)
 from statemachine.types import Format
 from tests.support.state_machine import CONFIG, StateMachineCluster, digest_of, given, join_node
 
@@ -21,11 +25,15 @@ def file(digest: str, kind: str = "heuristic", config: str = CONFIG) -> Register
 
 
 def meeting(digest: str, opponent: str = "heuristic") -> StartPlan:
-    return StartPlan(weights_test_name(digest), CONFIG, Format.SEQUENTIAL, (weights_player_name(digest), opponent), 100)
+    return StartPlan(
+        ab_test_name_for_weights(digest), CONFIG, Format.SEQUENTIAL, (player_name_for_weights(digest), opponent), 100
+    )
 
 
 def settle(cluster: StateMachineCluster, digest: str, winner: str) -> None:
-    cluster.apply_steps(file(digest), meeting(digest), EndPlan(weights_test_name(digest), "completed", winner=winner))
+    cluster.apply_steps(
+        file(digest), meeting(digest), EndPlan(ab_test_name_for_weights(digest), "completed", winner=winner)
+    )
 
 
 @pytest.mark.parametrize(
@@ -43,13 +51,13 @@ def test_weights_are_players_once_every_node_knows_that():
 def test_the_newest_weights_that_won_and_can_be_had_are_in_use():
     cluster = given(*UPGRADED)
     assert selfplay_weights_digest(cluster.state, CONFIG) == ""
-    settle(cluster, NEW, weights_player_name(NEW))
+    settle(cluster, NEW, player_name_for_weights(NEW))
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW
     cluster.apply_steps(file(NEWER))
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "nobody has tested the newer ones"
     cluster.apply_steps(
-        meeting(NEWER, weights_player_name(NEW)),
-        EndPlan(weights_test_name(NEWER), "completed", winner=weights_player_name(NEW)),
+        meeting(NEWER, player_name_for_weights(NEW)),
+        EndPlan(ab_test_name_for_weights(NEWER), "completed", winner=player_name_for_weights(NEW)),
     )
     assert selfplay_weights_digest(cluster.state, CONFIG) == NEW, "the newer ones lost"
     cluster.apply_steps(DropHolder(NEW, "worker"))

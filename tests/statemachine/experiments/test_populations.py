@@ -104,7 +104,7 @@ def test_jobs_that_run_count_as_machine_time_of_their_member():
         start_job("o"),
     )
     cluster.advance_time(8_000, beating=("a",))
-    spent = spending.current_spending(cluster.state, [WEAK, STRONG, "chess"])
+    spent = spending.compute_spending_by_config(cluster.state, [WEAK, STRONG, "chess"])
     begun = cluster.state.branches[WEAK].start.machine_ms
     assert [spent[key].machine_ms - begun for key in (WEAK, STRONG)] == [8_000, 0]
     assert spent["chess"].machine_ms == 0

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration, ConfirmSearch, EndSearch, StartSearch2, TellCandidate
 from statemachine.errors import Code
-from statemachine.experiments.searches import list_confirmation_item_names, map_parameter_names_to_values
+from statemachine.experiments.searches import list_reevaluation_work_item_ids, map_parameter_names_to_values
 from statemachine.types import Dimension
 from tests.support.state_machine import add_work, define_template, given
 
@@ -41,6 +41,6 @@ def test_confirmations_are_recorded_once_and_leave_the_best_candidate_unchanged(
 
 def test_cancelling_a_search_cancels_its_confirmations():
     cluster = given(RaiseFeatureLevel(4), define_template(), START, *RESULT)
-    names = list_confirmation_item_names(cluster.state.searches["s"])
+    names = list_reevaluation_work_item_ids(cluster.state.searches["s"])
     cluster.apply_steps(*(add_work(name, "search") for name in names), EndSearch("s", "cancelled", "test"))
     assert [cluster.status(name) for name in names] == ["cancelled", "cancelled"]

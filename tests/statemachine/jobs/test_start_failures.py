@@ -45,7 +45,7 @@ def cluster_with(*steps: Step, level: int = 5) -> StateMachineCluster:
 
 
 def counts(cluster: StateMachineCluster, name: str = "a") -> dict[str, int]:
-    records = start_failures.relevant_failures(cluster.state.peers[name], cluster.now_ms)
+    records = start_failures.list_active_start_failures(cluster.state.peers[name], cluster.now_ms)
     return {failures.work_type: failures.count for failures in records}
 
 
@@ -158,7 +158,7 @@ def test_a_slow_build_counts_only_until_it_has_ended() -> None:
 def test_old_failures_lose_their_relevance_later_the_more_there_were() -> None:
     cluster = cluster_with(*not_started("w1", "export"), *not_started("w2"))
     later_ms = cluster.now_ms + start_failures.MIN_RELEVANCE_MS
-    (failures,) = start_failures.relevant_failures(cluster.state.peers["a"], later_ms)
+    (failures,) = start_failures.list_active_start_failures(cluster.state.peers["a"], later_ms)
     assert (failures.work_type, failures.count) == (ANY_WORK_TYPE, 2)
 
 

@@ -17,7 +17,11 @@ from statemachine.commands.orphans import Origin, RegisterOrphan2, ReportOrphane
 from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.errors import Code
-from statemachine.models.training_states import find_reason_to_wait, find_training_state_to_continue, trains_with_state
+from statemachine.models.training_states import (
+    find_reason_to_wait,
+    find_training_state_to_continue,
+    uses_training_state,
+)
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH
@@ -224,6 +228,6 @@ def test_a_branch_of_a_champion_without_state_does_not_continue_an_earlier_state
 
 def test_a_finished_branch_does_not_train_with_state() -> None:
     cluster = new_cluster(*training(1), promotion(1), START_BRANCH)
-    assert trains_with_state(cluster.state, BRANCH)
+    assert uses_training_state(cluster.state, BRANCH)
     cluster.apply_steps(EndBranch(BRANCH, "cancelled", "no longer needed"))
-    assert not trains_with_state(cluster.state, BRANCH)
+    assert not uses_training_state(cluster.state, BRANCH)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from statemachine.alarms.current import active_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.nodes.rental_use import HOUR_MS, time_since_useful_job_ms
-from statemachine.nodes.rentals import earlier_name_prefixes, reset_machine_type_record
+from statemachine.nodes.rentals import machine_name_prefixes_before_restore, reset_machine_type_record
 from statemachine.query_results import Alarm
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented, Retention
 from statemachine.settings.cluster import MachineFailure, MachineReport, MachineSize, MachineTypeRecord
@@ -150,6 +150,6 @@ def test_two_failures_of_one_program_raise_an_alert_until_the_type_is_retried() 
 
 def test_earlier_name_prefixes_come_from_the_recorded_ids_and_the_known_machines() -> None:
     cluster = rented_cluster()
-    assert earlier_name_prefixes(cluster.state, "5c0e1f7a99") == ()
+    assert machine_name_prefixes_before_restore(cluster.state, "5c0e1f7a99") == ()
     cluster.machine.begin_new_cluster("0123456789", VoterInfo("a", "127.0.0.1:1"), "restore", "abcdef0123")
-    assert earlier_name_prefixes(cluster.state, "0123456789") == ("rented-5c0e1f7a-", "rented-abcdef01-")
+    assert machine_name_prefixes_before_restore(cluster.state, "0123456789") == ("rented-5c0e1f7a-", "rented-abcdef01-")

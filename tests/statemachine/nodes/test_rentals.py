@@ -5,7 +5,7 @@ import pytest
 from statemachine.alarms.current import active_alarms
 from statemachine.alarms.rented_machines import TERMINATION_TIMEOUT_MS
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.nodes.rentals import machine_name_prefix, may_be_rented_by_cluster
+from statemachine.nodes.rentals import machine_name_prefix, matches_cluster_machine_name_format
 from statemachine.settings import Machine, Rental, Rentals, Rented
 from tests.support.messages import mentions
 from tests.support.state_machine import change_setting, given
@@ -25,7 +25,7 @@ CLUSTER = "5c0e1f7a99"
     ],
 )
 def test_a_name_tells_whose_machine_it_may_be(name: str, ours: bool) -> None:
-    assert may_be_rented_by_cluster(name, CLUSTER) is ours
+    assert matches_cluster_machine_name_format(name, CLUSTER) is ours
 
 
 def test_unknown_or_unterminated_machines_and_failing_types_raise_alerts() -> None:

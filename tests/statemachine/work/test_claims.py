@@ -8,7 +8,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.errors import Code
 from statemachine.schema.jobs import Actual
 from statemachine.types import Input, JobProgress, Needs
-from statemachine.work.assignment import MAX_TRACKED_WORKERS, WORKER_ACTIVE_MS, has_active_worker
+from statemachine.work.assignment import MAX_TRACKED_WORKERS, WORKER_ACTIVE_MS, has_active_external_worker
 from tests.support.state_machine import (
     add_claimable_work,
     add_work,
@@ -158,14 +158,14 @@ def test_a_worker_that_only_renews_keeps_its_job_and_has_started_it():
 def test_items_are_taken_by_workers_while_one_has_asked_for_them_lately():
     cluster = given(add_claimable_work("w1"))
     cluster.apply_steps(claim_work("c1", "asks-for-all"), claim_work("c2", "asks-for-games", work_types=("games",)))
-    assert has_active_worker(cluster.state, "games", "hex8_2p")
-    assert has_active_worker(cluster.state, "export", "hex8_2p")
+    assert has_active_external_worker(cluster.state, "games", "hex8_2p")
+    assert has_active_external_worker(cluster.state, "export", "hex8_2p")
     for _ in range(4):
         job = cluster.job("w1")
         cluster.advance_time(WORKER_ACTIVE_MS // 3).apply_steps(RenewJobs((JobProgress(job.job, job.fence),)))
-    assert has_active_worker(cluster.state, "export", "hex8_2p"), "one works on what it got"
+    assert has_active_external_worker(cluster.state, "export", "hex8_2p"), "one works on what it got"
     cluster.apply_steps(complete_job("w1"))
-    assert not has_active_worker(cluster.state, "export", "hex8_2p")
+    assert not has_active_external_worker(cluster.state, "export", "hex8_2p")
 
 
 def test_the_workers_that_asked_last_are_remembered():

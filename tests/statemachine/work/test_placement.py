@@ -13,7 +13,7 @@ from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Limits
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, GpuDrain, Needs
-from statemachine.work.eligibility import find_placement_obstacle, placeable_gpus
+from statemachine.work.eligibility import find_placement_obstacle, list_schedulable_free_gpus
 from tests.support.messages import mentions
 from tests.support.state_machine import (
     add_claimable_work,
@@ -286,7 +286,7 @@ def test_a_job_for_two_gpus_is_placed_on_two_whole_ones_and_on_no_parts_of_one()
         found = find_placement_obstacle(peer, "selfplay", Needs(gpus=needed), (), Limits())
         assert (found.code if found else "") == why, gpus
         assert found is None or mentions(found.detail, 1, 2)
-        assert len(placeable_gpus(peer, "selfplay", Needs(gpus=1), (), Limits())) == len(gpus)
+        assert len(list_schedulable_free_gpus(peer, "selfplay", Needs(gpus=1), (), Limits())) == len(gpus)
 
 
 def test_a_host_for_tournaments_is_left_to_them_unless_an_item_asks_for_it():

@@ -19,7 +19,7 @@ from statemachine.work.project_versions import (
     MAX_LISTED_VERSIONS,
     PROJECT,
     add_and_select_version,
-    add_unselected_version,
+    add_version_without_selecting,
     versions_in_use,
 )
 from tests.support.messages import words_in
@@ -142,6 +142,6 @@ def test_versions_for_tests_never_displace_the_selected_previous_or_newest_versi
     previous, selected, newest, *patches = (ProjectVersion(f"{n:064x}") for n in range(2 * MAX_LISTED_VERSIONS))
     project = ProjectVersions((previous, selected, newest), selected.digest, before=previous.digest)
     for patch in patches:
-        project = add_unselected_version(project, patch, ())
+        project = add_version_without_selecting(project, patch, ())
     assert (project.selected, project.before) == (selected.digest, previous.digest)
     assert project.versions == (previous, selected, *patches[3 - MAX_LISTED_VERSIONS :], newest)

@@ -8,7 +8,7 @@ from statemachine.commands.peers import RecordHeartbeats
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
-from statemachine.work.project_versions import describe_build
+from statemachine.work.project_versions import describe_build_job_waits_for
 from tests.support.state_machine import (
     TEMPLATE,
     StateMachineCluster,
@@ -37,9 +37,9 @@ def building(level: int = 3) -> StateMachineCluster:
 
 def test_a_starting_job_waits_for_a_build_until_its_node_reports_the_version():
     cluster = building()
-    assert VERSION.title in describe_build(cluster.state, cluster.job("w1"))
+    assert VERSION.title in describe_build_job_waits_for(cluster.state, cluster.job("w1"))
     cluster.apply_steps(RecordHeartbeats((Beat("a", 1, programs={VERSION.digest: ""}),)))
-    assert describe_build(cluster.state, cluster.job("w1")) == ""
+    assert describe_build_job_waits_for(cluster.state, cluster.job("w1")) == ""
 
 
 @pytest.mark.parametrize("level", [3, 4])

@@ -11,7 +11,7 @@ from statemachine.errors import Code
 from statemachine.types import Input
 from statemachine.work import availability
 from statemachine.work.eligibility import find_unavailable_input_obstacle
-from statemachine.work.window import name_window_inputs
+from statemachine.work.window import build_numbered_game_file_inputs
 from tests.support.state_machine import (
     CONFIG,
     StateMachineCluster,
@@ -92,5 +92,5 @@ def test_a_model_of_a_window_records_it_keeps_it_and_is_reproduced_from_it() -> 
 
 
 def test_the_names_of_more_than_ten_thousand_files_sort_in_their_order() -> None:
-    names = [file.name for file in name_window_inputs({}, [str(n) for n in range(10_001)])]
+    names = [file.name for file in build_numbered_game_file_inputs({}, [str(n) for n in range(10_001)])]
     assert names == sorted(set(names))

@@ -38,11 +38,11 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
-from statemachine.alarms.rented_machines import describe_unsuitable_types
+from statemachine.alarms.rented_machines import describe_unsuitable_machine_types
 from statemachine.feature_levels import MACHINE_DETAILS, MACHINE_INVENTORY
 from statemachine.nodes.rentals import (
     STEM,
-    may_be_rented_by_cluster,
+    matches_cluster_machine_name_format,
     reset_machine_type_record,
     suspended_machine_types,
 )
@@ -295,7 +295,7 @@ def _clear_machine_type_failures(client: Client, machine_type: str) -> None:
     setting = client.setting("rentals")
     rentals = msgspec.json.decode(bytes(setting.value), type=Rentals)
     judged_types = {name for name, record in rentals.types.items() if record.reports or record.failures}
-    suspended_types = {*suspended_machine_types(rentals), *describe_unsuitable_types(rentals)}
+    suspended_types = {*suspended_machine_types(rentals), *describe_unsuitable_machine_types(rentals)}
     if machine_type not in suspended_types | judged_types:
         suspended = ", ".join(sorted(suspended_types)) or "none"
         raise fail(f"machine type {machine_type!r} is not suspended; suspended types: {suspended}", EXIT_NOT_FOUND)
@@ -357,7 +357,9 @@ def _require_inventory_machine(client: Client, machine: str, *, unless_rented: b
         if view.name == machine:
             return view
     if unless_rented and machine.startswith(STEM):
-        if machine in fleet.unknown_machines or may_be_rented_by_cluster(machine, client.status().cluster_id):
+        if machine in fleet.unknown_machines or matches_cluster_machine_name_format(
+            machine, client.status().cluster_id
+        ):
             return MachineView(machine, Machine(), 0, "", "", "", False)
         raise fail(
             f"the name {machine} belongs to another cluster; terminate the machine there or at the provider",

@@ -87,6 +87,6 @@ async def test_the_leader_fits_in_a_worker_thread_and_only_when_results_change(m
         while controllers.reports["target_elo"].rounds < 6:
             await asyncio.sleep(0)
         task.cancel()
-    assert elo.describe_reached_target_elo(replica.machine.state, CONFIG)
+    assert elo.describe_if_target_elo_reached(replica.machine.state, CONFIG)
     assert 1 <= len(threads) <= 2
     assert threading.main_thread() not in threads

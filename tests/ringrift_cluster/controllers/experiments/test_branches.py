@@ -83,7 +83,11 @@ def test_a_branch_ends_when_its_machine_time_is_used():
         if (row := fleet.state.branches[SLOW]).finished_at_ms:
             break
     assert row.status is BranchStatus.COMPLETED
-    assert 20_000 <= spending.current_spending(fleet.state, [SLOW])[SLOW].machine_ms - row.start.machine_ms < 30_000
+    assert (
+        20_000
+        <= spending.compute_spending_by_config(fleet.state, [SLOW])[SLOW].machine_ms - row.start.machine_ms
+        < 30_000
+    )
     assert not [job for job in fleet.list_live_jobs() if job.config == SLOW]
     fleet.run_round()
     assert not any(SLOW in configs for configs in fleet.state.index.classes.values())

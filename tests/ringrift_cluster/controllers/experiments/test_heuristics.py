@@ -14,7 +14,7 @@ from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import StartSearch
 from statemachine.errors import Done
-from statemachine.experiments.heuristics import weights_player_name, weights_test_name
+from statemachine.experiments.heuristics import ab_test_name_for_weights, player_name_for_weights
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
 from tests.support import fleet
@@ -72,13 +72,16 @@ class Tuning(fleet.Fleet):
 def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
     tuning = Tuning(better=True)
     first = tuning.search("one")
-    while (test := tuning.state.plans.get(weights_test_name(first))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(ab_test_name_for_weights(first))) is None or test.status == "running":
         tuning.run_round()
-    assert (test.spec.players, test.winner) == ((weights_player_name(first), "heuristic"), weights_player_name(first))
+    assert (test.spec.players, test.winner) == (
+        (player_name_for_weights(first), "heuristic"),
+        player_name_for_weights(first),
+    )
     assert tuning.weights_of_selfplay() == {first}
     evaluation = build_candidate_evaluation(tuning.state, KEY, 40)
     assert [(one.name, one.digest) for one in evaluation.inputs] == [("b", first)]
-    assert evaluation.params["participant_b"] == weights_player_name(first)
+    assert evaluation.params["participant_b"] == player_name_for_weights(first)
     assert "engine" not in evaluation.params or "heuristic" not in evaluation.params["engine"]
     waiting = [row for row in tuning.state.work.values() if first in [one.digest for one in row.spec.inputs]]
     tuning.apply(*(DropHolder(first, holder) for holder in tuning.state.artifacts[first].holders))
@@ -97,9 +100,9 @@ def test_winning_weights_are_used_in_selfplay_and_as_the_next_opponent():
 def test_weights_that_lose_their_test_change_nothing():
     tuning = Tuning(better=False)
     found = tuning.search("one")
-    while (test := tuning.state.plans.get(weights_test_name(found))) is None or test.status == "running":
+    while (test := tuning.state.plans.get(ab_test_name_for_weights(found))) is None or test.status == "running":
         tuning.run_round()
-    assert test.winner != weights_player_name(found)
+    assert test.winner != player_name_for_weights(found)
     assert tuning.weights_of_selfplay() == set()
     assert start_weight_tests(tuning.state) == [], "each file has one test"
 

@@ -16,7 +16,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
-from statemachine.evaluation.elo import describe_reached_target_elo
+from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
@@ -69,7 +69,7 @@ def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(targ
     games = build_pair_result(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
     cluster.apply_steps(RecordMatch("m", CONFIG, games))
     assert bool(queue_selfplay(cluster.state)) is queued
-    assert (600 in numbers_in(describe_reached_target_elo(cluster.state, CONFIG))) is not queued
+    assert (600 in numbers_in(describe_if_target_elo_reached(cluster.state, CONFIG))) is not queued
     assert [*queue_selfplay(cluster.copy_via_snapshot().state)] == [*queue_selfplay(cluster.state)]
 
 
