@@ -19,10 +19,10 @@ from ringrift_cluster.connections.cross_site import (
     Headers,
     NodeHostNames,
     accepted_host_names,
-    request_rejection_reason,
+    find_request_rejection_reason,
 )
 from ringrift_cluster.connections.limits import ConnectionTracker
-from ringrift_cluster.connections.listener import HasTransport, HttpListener
+from ringrift_cluster.connections.listener import HttpListener, ProtocolWithTransport
 
 log = logging.getLogger("ringrift.api")
 
@@ -46,7 +46,7 @@ class NodeHttpServer(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         protocol_class, connections = self.config.http_protocol_class, self._connections
 
-        def create_http_protocol() -> HasTransport:
+        def create_http_protocol() -> ProtocolWithTransport:
             return protocol_class(config=self.config, server_state=self.server_state, app_state={})  # type: ignore[call-arg, return-value]
 
         for listening_socket in sockets or ():
@@ -68,7 +68,7 @@ class NodeHttpServer(uvicorn.Server):
 
 
 def _create_cross_site_guard(services: Services) -> Callable[[bytes, Headers], str]:
-    """Return a check that rejects cross-site requests, using `request_rejection_reason` with this node's host names.
+    """Return a check that rejects cross-site requests, given this node's host names.
 
     The reason is also logged, because monitoring tools usually show only the status code.
     """
@@ -77,12 +77,12 @@ def _create_cross_site_guard(services: Services) -> Callable[[bytes, Headers], s
     def explain_request_rejection(method: bytes, headers: Headers) -> str:
         nonlocal quiet_until_s
         local_names = services.names
-        reason = request_rejection_reason(method, headers, local_names)
+        reason = find_request_rejection_reason(method, headers, local_names)
         if reason:
             # Other nodes use the address with which a voter was added, even if its flags have changed since.
             urls = voter_urls_from_state(services.replica.live_state()).values()
             voter_names = accepted_host_names(urlsplit(url).hostname or "" for url in urls)
-            reason = request_rejection_reason(
+            reason = find_request_rejection_reason(
                 method, headers, NodeHostNames(local_names.hosts | voter_names.hosts, local_names.pages)
             )
         if reason and (now_s := services.monotonic_s()) >= quiet_until_s:

@@ -35,17 +35,17 @@ def accepted_host_names(hosts: Iterable[str], pages: Iterable[str] = ()) -> Node
     """Return the accepted names of a node that is reached directly at `hosts` and through proxies at `pages`."""
     proxy_addresses = [_encode_host(page) for page in pages]
     return NodeHostNames(
-        frozenset([*map(_encode_host, hosts), *map(_without_port, proxy_addresses)]), frozenset(proxy_addresses)
+        frozenset([*map(_encode_host, hosts), *map(_strip_port, proxy_addresses)]), frozenset(proxy_addresses)
     )
 
 
-def request_rejection_reason(method: bytes, headers: Headers, names: NodeHostNames) -> str:
+def find_request_rejection_reason(method: bytes, headers: Headers, names: NodeHostNames) -> str:
     """Return the reason to reject a request, or an empty string if it is allowed. Header names must be lower case."""
     checked_headers = [(name, value.lower()) for name, value in headers if name in _CHECKED_HEADERS]
     hosts = [value for name, value in checked_headers if name == b"host"]
     for host in hosts:
         if not _is_accepted_host(host, names):
-            host_name = _without_port(host).decode("latin-1")
+            host_name = _strip_port(host).decode("latin-1")
             return (
                 f"the host name {host_name} is not accepted, because another site could have pointed it at this node;"
                 f" if the name is correct, add it to the node's server_names: serve --server-names {host_name}"
@@ -66,7 +66,7 @@ def request_rejection_reason(method: bytes, headers: Headers, names: NodeHostNam
 
 
 def _is_accepted_host(host: bytes, names: NodeHostNames) -> bool:
-    name = _without_port(host)
+    name = _strip_port(host)
     last_label = name.rpartition(b".")[2]
     # Browsers always treat a host that ends in a number, or is in brackets, as an IP address.
     return (
@@ -81,7 +81,7 @@ def _is_top_level_navigation(method: bytes, headers: Headers) -> bool:
     return method == b"GET" and by_name.get(b"sec-fetch-mode") == b"navigate" and destination == b"document"
 
 
-def _without_port(host: bytes) -> bytes:
+def _strip_port(host: bytes) -> bytes:
     return host.partition(b":")[0].removesuffix(b".")
 
 

@@ -114,7 +114,7 @@ class ConnectionLimits:
     pipelined: int = 32
 
 
-def fit_to_open_file_limit(limits: ConnectionLimits) -> ConnectionLimits:
+def fit_connections_to_open_file_limit(limits: ConnectionLimits) -> ConnectionLimits:
     """Raise the process's open-file limit, and return `limits` reduced to fit the resulting number of descriptors."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for target in OPEN_FILES:
@@ -184,14 +184,16 @@ class ConnectionTracker:
         self.open[connection] = None
         self.unused[connection] = None
         if self._sweep is None:
-            self._sweep = connection.loop.call_later(SWEEP_INTERVAL_S, self._run_periodic_sweep, connection.loop)
+            self._sweep = connection.loop.call_later(
+                SWEEP_INTERVAL_S, self._enforce_limits_periodically, connection.loop
+            )
 
     def remove_connection(self, connection: LimitedHttpConnection) -> None:
         for group in (self.open, self.unused, self.idle):
             group.pop(connection, None)
 
-    def _run_periodic_sweep(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._sweep = loop.call_later(SWEEP_INTERVAL_S, self._run_periodic_sweep, loop) if self.open else None
+    def _enforce_limits_periodically(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._sweep = loop.call_later(SWEEP_INTERVAL_S, self._enforce_limits_periodically, loop) if self.open else None
         self.close_connections_over_limits()
 
     def close_connections_over_limits(self) -> None:
@@ -276,7 +278,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
             self.reject_request(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {error}"))
         else:
             if self._unparsed_bytes > self.tracker.limits.header_bytes:
-                self.reject_request(self._headers_too_large_error())
+                self.reject_request(self._build_headers_too_large_error())
 
     def timeout_keep_alive_handler(self) -> None:
         """Disable uvicorn's keep-alive timeout, because `enforce_timeouts` enforces the idle timeout."""
@@ -302,7 +304,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self._unparsed_bytes = 0
         self._head_bytes += len(name) + len(value)
         if self._head_bytes > self.tracker.limits.header_bytes or len(self.headers) > self.tracker.limits.headers:
-            self._problem = self._headers_too_large_error()
+            self._problem = self._build_headers_too_large_error()
             raise ValueError(self._problem.detail)
 
     def on_headers_complete(self) -> None:
@@ -376,7 +378,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         else:
             super().shutdown()
 
-    def _headers_too_large_error(self) -> Problem:
+    def _build_headers_too_large_error(self) -> Problem:
         limits = self.tracker.limits
         return Problem(
             "headers_too_large",
@@ -433,7 +435,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         """Close the connection if it has timed out. Return the number of unread response bytes."""
         if self.transport.is_closing():
             # A closing transport keeps its socket until the buffer drains. asyncio limits that time only for TLS.
-            return self._check_unread_response(now, limits) if self.scheme == "http" else 0
+            return self._abort_if_client_stopped_reading(now, limits) if self.scheme == "http" else 0
         if self._linger_until is not None:
             if now > self._linger_until:
                 self.transport.abort()
@@ -458,9 +460,9 @@ class LimitedHttpConnection(HttpToolsProtocol):
                         "request_timeout", f"the request body arrived at less than {limits.body_bytes_per_s} bytes/s"
                     )
                 )
-        return self._check_unread_response(now, limits)
+        return self._abort_if_client_stopped_reading(now, limits)
 
-    def _check_unread_response(self, now: float, limits: ConnectionLimits) -> int:
+    def _abort_if_client_stopped_reading(self, now: float, limits: ConnectionLimits) -> int:
         size = self.transport.get_write_buffer_size()
         previous_size, since = self._unread
         if not size or size < previous_size or not previous_size:

@@ -36,18 +36,18 @@ ACCEPT_BATCH_SIZE = 16
 ACCEPT_RETRY_S = 0.1
 
 
-class HasTransport(Protocol):
+class ProtocolWithTransport(Protocol):
     """An asyncio protocol that exposes its transport, which is None until the TLS handshake completes."""
 
     @property
     def transport(self) -> asyncio.Transport | None: ...
 
 
-P = TypeVar("P", bound=HasTransport)
+P = TypeVar("P", bound=ProtocolWithTransport)
 
 
 @dataclass(eq=False, slots=True)
-class PendingConnection:
+class UnauthenticatedConnection:
     """An unauthenticated connection. Calling `close` aborts it immediately."""
 
     origin: str
@@ -56,19 +56,19 @@ class PendingConnection:
     claims_to_be_voter: bool = False
 
 
-class PendingConnections:
+class UnauthenticatedConnections:
     """The unauthenticated connections of one port."""
 
     def __init__(self, limit: int = MAX_PENDING) -> None:
         self._limit = limit
-        self._pending: list[PendingConnection] = []
+        self._pending: list[UnauthenticatedConnection] = []
         #: The address from which each voter last authenticated.
         self._origins: dict[str, str] = {}
 
     def __len__(self) -> int:
         return len(self._pending)
 
-    def add(self, connection: PendingConnection) -> PendingConnection | None:
+    def add(self, connection: UnauthenticatedConnection) -> UnauthenticatedConnection | None:
         """Add a connection. If that exceeds the limit, return the connection that the caller must close."""
         self._pending.append(connection)
         if len(self._pending) <= self._limit:
@@ -83,18 +83,18 @@ class PendingConnections:
         self._pending.remove(evicted)
         return evicted
 
-    def remove(self, connection: PendingConnection) -> None:
+    def remove(self, connection: UnauthenticatedConnection) -> None:
         """Stop tracking a connection that has closed or authenticated."""
         if connection in self._pending:
             self._pending.remove(connection)
 
-    def mark_authenticated(self, connection: PendingConnection, voter: str) -> None:
+    def mark_authenticated(self, connection: UnauthenticatedConnection, voter: str) -> None:
         """Stop tracking a connection that has authenticated as `voter`, and remember its address as trusted."""
         self._origins[voter] = connection.origin
         self.remove(connection)
 
 
-def connection_limit_key(address: str) -> str:
+def get_per_host_limit_key(address: str) -> str:
     """Return the key for counting connections per host. IPv6 addresses are grouped by /64, which one host can own."""
     try:
         ip = ip_address(address.partition("%")[0])
@@ -126,7 +126,7 @@ async def accept_connections(
             free_descriptor()
             await asyncio.sleep(ACCEPT_RETRY_S)
             continue
-        admit(client_socket, connection_limit_key(str(address[0])))
+        admit(client_socket, get_per_host_limit_key(str(address[0])))
         batch_count = (batch_count + 1) % ACCEPT_BATCH_SIZE
         if not batch_count:
             await asyncio.sleep(0)
@@ -155,7 +155,7 @@ async def create_server_transport(
 
 
 @contextlib.contextmanager
-def abort_connection_on_cancel(protocol: HasTransport) -> Iterator[None]:
+def abort_connection_on_cancel(protocol: ProtocolWithTransport) -> Iterator[None]:
     """Abort the connection immediately if the task that is establishing it is cancelled.
 
     Otherwise, if the handshake has just completed, asyncio waits 30 s for the remote end to close the TLS session.
@@ -204,7 +204,7 @@ class HttpListener:
         self,
         listener: socket.socket,
         tls: ssl.SSLContext | None,
-        protocol: Callable[[], HasTransport],
+        protocol: Callable[[], ProtocolWithTransport],
         refusals: Counter[str],
         *,
         handshakes: int,
@@ -221,7 +221,7 @@ class HttpListener:
         self._protocol = protocol
         self._refusals = refusals
         self._allow_plaintext = allow_plaintext
-        self._pending = PendingConnections(handshakes)
+        self._pending = UnauthenticatedConnections(handshakes)
         self._handshake_tasks: set[asyncio.Task[None]] = set()
         self._accept_task = asyncio.get_running_loop().create_task(
             accept_connections(listener, refusals, self._admit_connection, free_descriptor)
@@ -241,7 +241,7 @@ class HttpListener:
 
     def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
         task = asyncio.get_running_loop().create_task(self._establish_connection(client_socket))
-        connection = PendingConnection(origin, task.cancel)
+        connection = UnauthenticatedConnection(origin, task.cancel)
         self._handshake_tasks.add(task)
 
         def done(_: asyncio.Task[None]) -> None:

@@ -127,7 +127,7 @@ class VoterConnection:
         # Keep the old URLs, because a request in progress may still fail over to a voter that was just removed.
         self._urls |= merged_urls
 
-    def _voters_leader_first(self) -> list[str]:
+    def _list_voters_leader_first(self) -> list[str]:
         """Return the voters with the leader first, but with recently unreachable voters last.
 
         This node may be unable to reach the leader's address. The other voters forward requests to the leader.
@@ -154,7 +154,7 @@ class VoterConnection:
         # An empty proposal (a barrier) changes nothing, so it is safe to retry.
         retryable = (rp.NoLeader,) if commands else (rp.NoLeader, rp.OutcomeUnknown)
         return await self._request_with_failover(
-            self._voters_leader_first, send_request, timeout_s, retryable, _BACKOFF.retry_delays(self._rng)
+            self._list_voters_leader_first, send_request, timeout_s, retryable, _BACKOFF.retry_delays(self._rng)
         )
 
     async def send_heartbeat(self, beat: Beat, timeout_s: float) -> int:
@@ -180,7 +180,7 @@ class VoterConnection:
             )
 
         return (
-            await self._request_with_failover(self._voters_leader_first, send_request, TOTAL_TRANSFER_TIMEOUT_S)
+            await self._request_with_failover(self._list_voters_leader_first, send_request, TOTAL_TRANSFER_TIMEOUT_S)
         ).leader_id
 
     async def _request_with_failover(

@@ -17,7 +17,7 @@ MAX_LISTED_FILES = 3
 _FILE = re.compile(r"games-[0-9]{4,}|[0-9a-f]{64}")
 
 
-def latest_failed_training(state: State, key: str) -> Work | None:
+def find_latest_failed_training_item(state: State, key: str) -> Work | None:
     """Return the latest failed training or preprocessing item since the config's last model.
 
     Return None if there is no such item, or if one of its input files has since been removed.
@@ -49,7 +49,7 @@ def suggest_game_files_to_remove(state: State, failed: Work) -> str:
     suspects = [artifact for name, artifact in games.items() if name in mentioned or artifact.digest in mentioned]
     evidence = "the error mentions"
     if not 0 < len(suspects) <= MAX_LISTED_FILES:
-        since = _last_training_seq(state, key)
+        since = _get_last_training_sequence_number(state, key)
         suspects = [artifact for artifact in games.values() if not artifact.job and artifact.seq > since]
         evidence = "no training job has succeeded since the import of"
     if not suspects:
@@ -66,7 +66,7 @@ def _describe_file(artifact: Artifact) -> str:
     return f"{artifact.digest[:12]} ({artifact.name!r})" if artifact.name else artifact.digest[:12]
 
 
-def _last_training_seq(state: State, key: str) -> int:
+def _get_last_training_sequence_number(state: State, key: str) -> int:
     """Return the sequence number at which the config's last successful training job selected its files, or 0."""
     for _, digest in reversed(state.index.models.get(key, ())):
         model = state.models[digest]

@@ -60,7 +60,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
         if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:
             if state_message := _explain_wait_for_training_state(state, key):
                 return f"self-play is paused until the next training job, which is {state_message}"
-            if failed := bad_games.latest_failed_training(state, key):
+            if failed := bad_games.find_latest_failed_training_item(state, key):
                 hint = (
                     bad_games.suggest_game_files_to_remove(state, failed)
                     or f"see `ringrift-node work show {failed.work}`"
@@ -111,7 +111,7 @@ def _explain_idle_evaluation(state: State, key: str) -> str:
     )
 
 
-def describe_too_small_gate_cap(state: State, key: str, config: GameConfig) -> str:
+def build_low_gating_game_limit_warning(state: State, key: str, config: GameConfig) -> str:
     """Return a warning if `gate.cap_games` games cannot accept even a candidate that wins them all, or ""."""
     gate, group_games = config.gate, games_per_group(config)
     is_gated = config.enabled and not config.evaluation_only and gate.promote == "test"
@@ -144,7 +144,7 @@ def _describe_pending_retry(state: State, key: str, name: str) -> str:
     last = items[-1] if items else None
     if last is None or last.status is WorkStatus.COMPLETED or not compute_retry_time_ms(state, last):
         return ""
-    failed = bad_games.latest_failed_training(state, key) if last.status is WorkStatus.FAILED else None
+    failed = bad_games.find_latest_failed_training_item(state, key) if last.status is WorkStatus.FAILED else None
     hint = bad_games.suggest_game_files_to_remove(state, last) if failed is last else ""
     prefix = f"{hint}: " if hint else ""
     return f"{last.work} ({last.status}) will be retried after a delay: {prefix}{last.reason[:300]}"

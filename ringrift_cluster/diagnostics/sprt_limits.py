@@ -16,7 +16,7 @@ from statemachine.state import State
 from statemachine.work.eligibility import Obstacle
 
 
-def explain_tests_at_game_limit(state: State) -> Iterator[Obstacle]:
+def explain_sprt_tests_at_game_limit(state: State) -> Iterator[Obstacle]:
     """Yield an obstacle for each running A/B test or gating match whose running jobs exhaust its limit."""
     for name in state.index.gauntlet_work:
         plan, gauntlet = state.plans.get(name), state.gauntlets.get(name)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
-from ringrift_cluster.diagnostics.sprt_limits import explain_tests_at_game_limit
+from ringrift_cluster.diagnostics.sprt_limits import explain_sprt_tests_at_game_limit
 from ringrift_cluster.scheduler.critical_path import BlockedResult, is_gating_work_expected
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import get_node_cache
@@ -81,13 +81,13 @@ class SchedulingExplainer:
     def explain_item(self, item: Work) -> Why:
         """Explain a work item's current status."""
         if item.status is WorkStatus.PENDING:
-            return self._explain_pending(item)
+            return self._explain_pending_item(item)
         if item.status not in LIVE_WORK:
             return Why(item.status, item.reason or f"it is {item.status}")
         job = self._state.jobs[item.job]
         if job.gang:
             message = f"{item.status} {gangs.describe_live_gang(self._state, job)}"
-            return Why(item.status, message + self._describe_unreachable_nodes(job))
+            return Why(item.status, message + self._describe_wait_for_unreachable_node(job))
         message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
         if build := describe_build_job_waits_for(self._state, job):
             message += f" ({build})"
@@ -98,9 +98,9 @@ class SchedulingExplainer:
                 f"; its process failed and was restarted {restarts.count} time{'s' * (restarts.count != 1)} on that"
                 f" node, last error ({restarts.error_class}): {restarts.error}"
             )
-        return Why(item.status, message + self._describe_unreachable_nodes(job))
+        return Why(item.status, message + self._describe_wait_for_unreachable_node(job))
 
-    def _describe_unreachable_nodes(self, first_job: Job) -> str:
+    def _describe_wait_for_unreachable_node(self, first_job: Job) -> str:
         """Return a message suffix that says when an item leaves a node without heartbeats, or "" if there is none."""
         state = self._state
         jobs = (
@@ -158,14 +158,16 @@ class SchedulingExplainer:
             if allocator.compute_offer(state, demand, peer, ()) and not self._find_start_failure_obstacle(peer, item)
         ]
         urgent_jobs = {
-            peer.peer: [job for job in allocator.get_node_jobs(peer.peer) if self._urgency_at_placement(job) < urgency]
+            peer.peer: [
+                job for job in allocator.get_node_jobs(peer.peer) if self._get_job_urgency_when_placed(job) < urgency
+            ]
             for peer in capable_nodes
         }
         return bool(capable_nodes) and not any(
             allocator.compute_offer(state, demand, peer, urgent_jobs[peer.peer]) for peer in capable_nodes
         )
 
-    def _urgency_at_placement(self, job: Job) -> UrgencyKey:
+    def _get_job_urgency_when_placed(self, job: Job) -> UrgencyKey:
         """Return the urgency that a job's work item had when it was placed."""
         item = self._state.work[job.work]
         urgency = self._next_scheduling_pass.balance.get_urgency_ignoring_shares(item)
@@ -177,13 +179,13 @@ class SchedulingExplainer:
             else urgency
         )
 
-    def _explain_pending(self, item: Work) -> Why:
+    def _explain_pending_item(self, item: Work) -> Why:
         obstacle = self._find_cluster_wide_obstacle() or self._find_item_obstacle(item)
         if obstacle is not None:
             return _build_explanation(item.status, obstacle.detail, [obstacle])
         allocation = self._next_scheduling_pass.allocations.get(item.work)
         if allocation is None:
-            return self._explain_unplaced(item)
+            return self._explain_why_no_node_accepts_item(item)
         node = gangs.describe_gang_allocation(allocation) if allocation.gang else allocation.peer.peer
         if not allocation.jobs:
             return Why(item.status, f"the item is about to start on {node}")
@@ -229,7 +231,7 @@ class SchedulingExplainer:
         scope = f"for {spec.config}" if spec.config else "without a config"
         return Obstacle("exclusive", f"another {spec.work_type} item {scope} starts first")
 
-    def _explain_unplaced(self, item: Work) -> Why:
+    def _explain_why_no_node_accepts_item(self, item: Work) -> Why:
         """Explain why no node can accept an item that is otherwise ready to run."""
         state, needs = self._state, self._state.resource_needs(item.spec)
         lacked = programs_missing_on_nodes(state, item.spec.template, item.spec.config)
@@ -254,7 +256,7 @@ class SchedulingExplainer:
                 temporary.append(self._explain_not_placed_on_node(peer, item))
             else:
                 permanent.append(permanent_obstacle)
-        absent = [Obstacle("host_absent", text) for text in _describe_unreached_hosts(state, needs)]
+        absent = [Obstacle("host_absent", text) for text in _describe_never_reached_ssh_hosts(state, needs)]
         if absent or temporary:
             return _build_explanation(item.status, "no node has free capacity for the item", [*absent, *temporary])
         text = "no node could run the item, even if idle; add a suitable node or change the item's needs"
@@ -286,7 +288,7 @@ class SchedulingExplainer:
         """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
         name, limits = peer.peer, self._state.limits
         text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
-        obstacle = find_placement_obstacle(peer, work_type, needs, self._live_node_jobs(name), limits, lacked)
+        obstacle = find_placement_obstacle(peer, work_type, needs, self._list_active_jobs_on_node(name), limits, lacked)
         if obstacle is None:
             obstacle = Obstacle("sharing", text)
         if find_placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
@@ -304,11 +306,11 @@ class SchedulingExplainer:
         needs = state.resource_needs(spec)
         allocator = get_node_cache(state).for_work
         demand = build_node_requirements(state, spec.work_type, spec.config, needs, spec.template)
-        if allocator.compute_offer(state, demand, peer, self._live_node_jobs(name)) is None:
+        if allocator.compute_offer(state, demand, peer, self._list_active_jobs_on_node(name)) is None:
             return self.explain_lack_of_capacity(peer, spec.work_type, needs, demand.missing_programs)
         if suspension := self._find_start_failure_obstacle(peer, item):
             return suspension
-        assignment = self._next_assignments.get(name)
+        assignment = self._next_assignment_by_node.get(name)
         if (
             assignment is None
             or allocator.compute_offer(state, demand, peer, allocator.get_node_jobs(name)) is not None
@@ -325,7 +327,7 @@ class SchedulingExplainer:
         return Obstacle("turn", f"{other_item} is scheduled first and takes the free capacity on {name}")
 
     @cached_property
-    def _next_assignments(self) -> dict[str, tuple[str, bool]]:
+    def _next_assignment_by_node(self) -> dict[str, tuple[str, bool]]:
         """The first item that the next pass assigns to each node, and whether that item must wait for running jobs."""
         assignments: dict[str, tuple[str, bool]] = {}
         for work, allocation in self._next_scheduling_pass.allocations.items():
@@ -353,16 +355,16 @@ class SchedulingExplainer:
         for work, allocation in self._next_scheduling_pass.allocations.items():
             if not allocation.jobs and any(part.peer.peer == name for part in allocation.parts):
                 return Why(peer.status, f"{work} is about to start on {name}")
-        count = len(self._live_node_jobs(name))
+        count = len(self._list_active_jobs_on_node(name))
         activity = f"{name} is running {count} job{'s' * (count > 1)}" if count else f"{name} is idle"
-        if name in self._next_assignments:
+        if name in self._next_assignment_by_node:
             text = (
-                f"{activity} and is reserved for {self._next_assignments[name][0]}, "
+                f"{activity} and is reserved for {self._next_assignment_by_node[name][0]}, "
                 "which starts when the running jobs finish"
             )
             return _build_explanation(peer.status, text, [Obstacle("room_kept", text)])
         waiting = list(self._pick_pending_item_per_queue())
-        test_limits = list(explain_tests_at_game_limit(state))
+        test_limits = list(explain_sprt_tests_at_game_limit(state))
         if not waiting:
             text = f"{activity}, and no items are pending"
             configs = [(key, config) for key, config in _sample_evenly([*state.configs().items()]) if config.enabled]
@@ -377,7 +379,7 @@ class SchedulingExplainer:
         for item in waiting:
             obstacle = self._find_item_obstacle(item)
             if obstacle is None and state.resource_needs(item.spec).nodes > 1:
-                obstacle = Obstacle("gang", self._explain_pending(item).sentence)
+                obstacle = Obstacle("gang", self._explain_pending_item(item).sentence)
             obstacle = obstacle or self._explain_not_placed_on_node(peer, item)
             obstacles.append(Obstacle(obstacle.code, f"{item.work}: {obstacle.detail}"))
         return _build_explanation(peer.status, f"{activity}, and no pending item can start on it now", obstacles)
@@ -390,7 +392,7 @@ class SchedulingExplainer:
             items = [work[name] for _, _, name in islice(group.queue, MAX_ITEMS)]
             yield next((item for item in items if self._find_item_obstacle(item) is None), items[0])
 
-    def _live_node_jobs(self, node: str) -> list[Job]:
+    def _list_active_jobs_on_node(self, node: str) -> list[Job]:
         return [self._state.jobs[job] for job in self._state.index.live_jobs_of(node)]
 
 
@@ -430,7 +432,7 @@ def copy_node_as_healthy(peer: Peer) -> Peer:
     return replace(healthy, facts=facts)
 
 
-def _describe_unreached_hosts(state: State, needs: Needs) -> list[str]:
+def _describe_never_reached_ssh_hosts(state: State, needs: Needs) -> list[str]:
     """Describe each SSH host that could run an item but that its gateway has never reached."""
     messages = []
     for name, setting in state.hosts().items():

@@ -24,11 +24,11 @@ from ringrift_cluster.security.certs import (
     CertificateError,
     CertificateInfo,
     KeyPair,
+    create_browser_ca_certificate,
+    create_ca_key_pair,
     issue,
-    make_authority,
-    make_browser_authority,
+    parse_revoked_serial_numbers,
     read_certificate,
-    revoked_serial_numbers,
 )
 
 #: Base name of the CA's certificate, key and revocation list.
@@ -100,7 +100,7 @@ def reject_existing_key_pair(directory: Path, name: str, advice: str) -> None:
             raise InvalidFleetInputError(f"{path} already exists; {advice}.")
 
 
-def make_authority_files(
+def create_ca_files(
     directory: Path, name: str = DEFAULT_AUTHORITY_NAME, days: int = DEFAULT_AUTHORITY_DAYS
 ) -> CertificateFile:
     """Create the CA's key and certificate, which must not exist yet."""
@@ -110,7 +110,7 @@ def make_authority_files(
         raise InvalidFleetInputError(f"{directory} cannot be created ({diagnose_error(directory, error)}).") from error
     advice = "to create a CA for another cluster, use a different --dir"
     reject_existing_key_pair(directory, AUTHORITY_FILE_STEM, advice)
-    pair = make_authority(name, utc_now(), days)
+    pair = create_ca_key_pair(name, utc_now(), days)
     cert, key = get_certificate_and_key_paths(directory, AUTHORITY_FILE_STEM)
     write_files((key, pair.key, 0o600), (cert, pair.cert, 0o644))
     return CertificateFile(str(cert), read_certificate(pair.cert, utc_now()))
@@ -132,7 +132,7 @@ def issue_node_certificate(
     return CertificateFile(str(cert), info)
 
 
-def write_browser_certificate(directory: Path, authority: KeyPair) -> BrowserCertificateFile:
+def write_browser_ca_certificate(directory: Path, authority: KeyPair) -> BrowserCertificateFile:
     """Write the CA certificate for browsers, for the hosts of all valid certificates in a directory."""
     # A node may still present a certificate that was replaced here.
     paths = [*directory.glob("*.crt"), *directory.glob(f"{ISSUED_DIRECTORY}/*.crt")]
@@ -143,7 +143,7 @@ def write_browser_certificate(directory: Path, authority: KeyPair) -> BrowserCer
     hosts = sorted(valid_hosts)
     path = get_browser_certificate_path(directory)
     try:
-        write_files((path, make_browser_authority(authority, hosts, utc_now()), 0o644))
+        write_files((path, create_browser_ca_certificate(authority, hosts, utc_now()), 0o644))
     except CertificateError as error:
         raise InvalidFleetInputError(f"{directory}: {error}.") from error
     return BrowserCertificateFile(str(path), hosts)
@@ -173,7 +173,7 @@ def read_revoked_serials(directory: Path) -> frozenset[int]:
     if revocation_list is None:
         return frozenset()
     try:
-        return revoked_serial_numbers(revocation_list)
+        return parse_revoked_serial_numbers(revocation_list)
     except CertificateError as error:
         raise InvalidFleetInputError(f"{path}: {error}.") from error
 

@@ -149,7 +149,7 @@ class ParsedHostsFile:
     unreadable: dict[str, str] = field(default_factory=dict)
 
 
-class _MappingWithLines(dict[str, Any]):
+class _YamlMappingWithLineNumbers(dict[str, Any]):
     """A YAML mapping that records the line numbers (starting at 1) of its first line and of each key."""
 
     def __init__(self, line: int) -> None:
@@ -159,7 +159,7 @@ class _MappingWithLines(dict[str, Any]):
 
 
 @dataclass(frozen=True)
-class _TaggedValue:
+class _YamlValueWithCustomTag:
     """A YAML value with a custom tag, such as `!vault`, that only another tool can read."""
 
     tag: str
@@ -179,7 +179,7 @@ class _StrictYamlLoader(yaml.SafeLoader):  # type: ignore[misc]
         # Ignore type tags such as !!int, because each field's parser converts the text.
         return node.value
 
-    def construct_mapping(self, node: Any, deep: bool = False) -> _MappingWithLines:
+    def construct_mapping(self, node: Any, deep: bool = False) -> _YamlMappingWithLineNumbers:
         seen: dict[str, tuple[Any, int]] = {}
         for key, value in node.value:
             line = key.start_mark.line + 1
@@ -193,7 +193,7 @@ class _StrictYamlLoader(yaml.SafeLoader):  # type: ignore[misc]
                 raise InvalidHostsFile(
                     f"duplicate key {name!r} on lines {first[1]} and {line}; rename or remove one of them"
                 )
-        mapping = _MappingWithLines(node.start_mark.line + 1)
+        mapping = _YamlMappingWithLineNumbers(node.start_mark.line + 1)
         self.flatten_mapping(node)
         for key, value in node.value:
             name = str(self.construct_object(key, deep=True)).strip()
@@ -201,14 +201,14 @@ class _StrictYamlLoader(yaml.SafeLoader):  # type: ignore[misc]
         return mapping
 
 
-def _construct_text(loader: _StrictYamlLoader, node: Any) -> Any:
+def _load_yaml_scalar_as_string(loader: _StrictYamlLoader, node: Any) -> Any:
     return loader.construct_scalar(node)
 
 
 for _tag in ("str", "int", "float", "bool", "null", "timestamp"):
-    _StrictYamlLoader.add_constructor(f"tag:yaml.org,2002:{_tag}", _construct_text)
+    _StrictYamlLoader.add_constructor(f"tag:yaml.org,2002:{_tag}", _load_yaml_scalar_as_string)
 _StrictYamlLoader.add_constructor("tag:yaml.org,2002:map", lambda loader, node: loader.construct_mapping(node))
-_StrictYamlLoader.add_constructor(None, lambda loader, node: _TaggedValue(node.tag))
+_StrictYamlLoader.add_constructor(None, lambda loader, node: _YamlValueWithCustomTag(node.tag))
 
 
 def _are_equal_scalars(first: Any, second: Any) -> bool:
@@ -223,13 +223,13 @@ def parse_hosts_file(data: bytes, source: str) -> ParsedHostsFile:
     if text.startswith("$ANSIBLE_VAULT"):
         raise InvalidHostsFile("the file is encrypted; import the output of `ansible-vault view` instead")
     document = _parse_yaml(_BRACKETS.sub(r"'\1'", text))
-    document = _normalize_keys(document) if isinstance(document, _MappingWithLines) else {}
+    document = _normalize_keys(document) if isinstance(document, _YamlMappingWithLineNumbers) else {}
     hosts = document.get("hosts")
-    if not isinstance(hosts, _MappingWithLines) or not hosts:
+    if not isinstance(hosts, _YamlMappingWithLineNumbers) or not hosts:
         raise InvalidHostsFile(
             "no hosts found; list each host name under a top-level `hosts:` key, with its fields below it"
         )
-    reader = _HostReader(source)
+    reader = _HostEntryParser(source)
     for name, fields in hosts.items():
         reader.add_host(name, fields, hosts.lines[name])
     if reader.problems:
@@ -271,9 +271,9 @@ def _normalize_whitespace(text: str) -> str:
     return "\n".join(converted)
 
 
-def _normalize_keys(mapping: _MappingWithLines) -> _MappingWithLines:
+def _normalize_keys(mapping: _YamlMappingWithLineNumbers) -> _YamlMappingWithLineNumbers:
     """Return a mapping with normalized keys, so that `SSH-Host` becomes `ssh_host`. Raises InvalidHostsFile."""
-    normalized = _MappingWithLines(mapping.line)
+    normalized = _YamlMappingWithLineNumbers(mapping.line)
     for key, value in mapping.items():
         name, line = inventory.normalize_keyword(key), mapping.lines[key]
         if name in normalized and normalized[name] != value:
@@ -284,7 +284,7 @@ def _normalize_keys(mapping: _MappingWithLines) -> _MappingWithLines:
     return normalized
 
 
-class _HostReader:
+class _HostEntryParser:
     """Converts host entries to machines, and collects field counts, warnings and errors."""
 
     def __init__(self, source: str) -> None:
@@ -303,8 +303,8 @@ class _HostReader:
         raw_name = name.strip()
         node_id = re.sub(r"\s+", "-", raw_name)
         if isinstance(fields, str) and fields.strip().lower() in _EMPTY:
-            fields = _MappingWithLines(line)
-        if not isinstance(fields, _MappingWithLines | _TaggedValue):
+            fields = _YamlMappingWithLineNumbers(line)
+        if not isinstance(fields, _YamlMappingWithLineNumbers | _YamlValueWithCustomTag):
             self.problems.append(f"line {line}: host {raw_name!r} has no fields; add `ssh_host: ...` below it")
         elif not NODE_ID.match(node_id):
             self.problems.append(f"line {line}: invalid node name {raw_name!r}; use only letters, digits and ._:@/+-")
@@ -333,9 +333,9 @@ class _HostReader:
             warnings.append(f"{location}: unknown {key} {word!r}; {_UNKNOWN_VALUE_HINTS[key]}")
         return warnings
 
-    def _build_machine(self, name: str, fields: _MappingWithLines | _TaggedValue) -> Machine:
+    def _build_machine(self, name: str, fields: _YamlMappingWithLineNumbers | _YamlValueWithCustomTag) -> Machine:
         """Convert a host's fields to a machine. Raises ValueError, with `_line` set to the offending line."""
-        if isinstance(fields, _TaggedValue):
+        if isinstance(fields, _YamlValueWithCustomTag):
             raise _UnsupportedTagError(_describe_unsupported_tag("the entry", fields))
         fields = _normalize_keys(fields)
         attributes: dict[str, Any] = {"source": self.source}
@@ -346,11 +346,11 @@ class _HostReader:
             ):
                 self.ignored[key] += 1
                 continue
-            if isinstance(value, _TaggedValue):
+            if isinstance(value, _YamlValueWithCustomTag):
                 raise _UnsupportedTagError(_describe_unsupported_tag(key, value))
             if not isinstance(value, str):
                 raise ValueError(f"{key} must be a single value, not a list or a mapping; put the value in quotes")
-            text = _parse_text(value)
+            text = _strip_whitespace_and_quotes(value)
             if not text:
                 continue
             self.understood[key] += 1
@@ -378,8 +378,8 @@ class _HostReader:
 
     def _parse_ssh_login(self, name: str, fields: Mapping[str, Any], attributes: dict[str, Any]) -> dict[str, Any]:
         """Return the SSH login fields. `ssh_host` may also be user@address:port or a complete `ssh` command."""
-        ssh_host = _parse_text(fields.get("ssh_host", ""))
-        port = _parse_text(fields.get("ssh_port", ""))
+        ssh_host = _strip_whitespace_and_quotes(fields.get("ssh_host", ""))
+        port = _strip_whitespace_and_quotes(fields.get("ssh_port", ""))
         port_number = _parse_integer("ssh_port", port) if port else PORT
         other_address = attributes.pop("other_address", "")
         if not ssh_host and not other_address:
@@ -403,11 +403,11 @@ class _HostReader:
         return {"address": login.address, "port": login.port, **({"jump": login.jump} if login.jump else {})}
 
 
-def _describe_unsupported_tag(subject: str, value: _TaggedValue) -> str:
+def _describe_unsupported_tag(subject: str, value: _YamlValueWithCustomTag) -> str:
     return f"{subject} has the tag {value.tag}, which only another tool can read; write the plain value or remove it"
 
 
-def _parse_text(value: str) -> str:
+def _strip_whitespace_and_quotes(value: str) -> str:
     text = " ".join(value.split()).strip(_QUOTES)
     return "" if text.lower() in _EMPTY else text
 

@@ -53,7 +53,7 @@ def format_voter_entries(voters: Voters) -> tuple[str, ...]:
     return tuple(format_voter_entry(voter.node, voter.url, voter.raft) for voter in voters.voters)
 
 
-def restrict_to_feature_level(machine: Machine, level: int) -> Machine:
+def drop_fields_above_feature_level(machine: Machine, level: int) -> Machine:
     """Return a machine without the fields that the given feature level cannot store."""
     if machine.price_per_hour and level < PRICE_HISTORY:
         machine = replace(machine, cents=cents_rounded_up(machine.price_per_hour))

@@ -66,7 +66,7 @@ def _install_bundled_release(files: dict[str, bytes], root: str, extras: str) ->
 
         def add_release(self) -> str:
             with node_service.lock_installation(self.folder):
-                self._write_release(files[path], wheel, release, extras)
+                self._install_wheel_as_release(files[path], wheel, release, extras)
                 self._delete_old_releases(release)
             return str(self._resolve_releases_directory() / release / "bin" / "python")
 

@@ -12,7 +12,7 @@ import zipfile
 from collections.abc import Mapping, Sequence
 from functools import cache
 
-from ringrift_cluster.fleet.wheel import build_from_running_code, read_bundled_pip_wheel
+from ringrift_cluster.fleet.wheel import build_wheel_from_running_code, read_bundled_pip_wheel
 
 #: The modules that the installer imports before the release is installed.
 _MODULES = (
@@ -59,7 +59,7 @@ def format_join_line(variables: Mapping[str, str], arguments: Sequence[str]) -> 
 @cache
 def build_installer() -> bytes:
     """Build the installer for the release that this process runs. Blocking. Raises WheelUnavailable and OSError."""
-    wheel, buffer = build_from_running_code(), io.BytesIO()
+    wheel, buffer = build_wheel_from_running_code(), io.BytesIO()
     with zipfile.ZipFile(io.BytesIO(wheel.data)) as release, zipfile.ZipFile(buffer, "w") as installer:
         installer.writestr("__main__.py", release.read("ringrift_cluster/fleet/join_installer.py"))
         for package in _PACKAGES:

@@ -48,14 +48,14 @@ _CHECK_CUDA = (
 )
 
 
-def describe_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
+def read_wheel_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
     """Return the properties of a wheel that determine which dependencies are installed."""
     metadata = next(wheel.read(name) for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
     needs = [line for line in metadata.decode().splitlines() if line.startswith("Requires-Dist:")]
-    return {"needs": needs, "pins": hashlib.sha256(_read_pins(wheel).encode()).hexdigest()}
+    return {"needs": needs, "pins": hashlib.sha256(_read_pinned_versions(wheel).encode()).hexdigest()}
 
 
-def _read_pins(wheel: zipfile.ZipFile) -> str:
+def _read_pinned_versions(wheel: zipfile.ZipFile) -> str:
     return wheel.read(PINS_FILE).decode() if PINS_FILE in wheel.namelist() else ""
 
 
@@ -75,7 +75,7 @@ class VirtualEnvironment:
         record = json.loads(record_path.read_text()) if record_path.exists() else {}
         extras = extras or record.get("extras", "")
         with zipfile.ZipFile(wheel_path) as wheel:
-            requirements, pins = {**describe_requirements(wheel), "extras": extras}, _read_pins(wheel)
+            requirements, pins = {**read_wheel_requirements(wheel), "extras": extras}, _read_pinned_versions(wheel)
         pinned_torch = re.search(r"(?m)^torch==(\S+)", pins)
         version = pinned_torch[1] if pinned_torch else TORCH_VERSION
         needs_torch = bool(TORCH_EXTRAS & {extra.strip().lower() for extra in extras.split(",")})
@@ -94,7 +94,7 @@ class VirtualEnvironment:
             self._pip_install("-c", str(constraints), f"{wheel_path}[{extras}]" if extras else str(wheel_path))
             record_path.write_text(json.dumps(requirements))
         if build is not None:
-            self.check_torch(build)
+            self.verify_torch_can_use_gpus(build)
 
     def select_torch_build(self) -> TorchBuild | None:
         """Return the torch build for this machine, or None if the GPU driver does not respond."""
@@ -137,7 +137,7 @@ class VirtualEnvironment:
         if old_cuda_packages:
             run_command(self._python, "-m", "pip", "uninstall", "--yes", *old_cuda_packages)
 
-    def check_torch(self, build: TorchBuild) -> None:
+    def verify_torch_can_use_gpus(self, build: TorchBuild) -> None:
         """Verify that torch can use the GPUs, if the machine has any."""
         if build is CPU_BUILD:
             return
@@ -186,7 +186,7 @@ def _main(arguments: list[str]) -> None:
                 environment.install_torch(build)
         case ["check-torch"]:
             if build := environment.select_torch_build():
-                environment.check_torch(build)
+                environment.verify_torch_can_use_gpus(build)
         case _:
             sys.exit(__doc__)
 

@@ -58,7 +58,7 @@ def _make_unverified_tls_context() -> ssl.SSLContext:
     return context
 
 
-def may_be_voter(host: str, port: int) -> bool:
+def may_be_running_voter(host: str, port: int) -> bool:
     """Check whether an address accepts connections and does not identify itself as a follower.
 
     A hung process counts as a voter, because it may resume.
@@ -80,7 +80,7 @@ def may_be_voter(host: str, port: int) -> bool:
 def find_responding_voters(addresses: Sequence[Sequence[Any]]) -> list[tuple[str, int]]:
     """Return the (host, port) pairs at which a voter may be running."""
     with ThreadPoolExecutor(16) as pool:
-        results = pool.map(lambda address: may_be_voter(*address), addresses)
+        results = pool.map(lambda address: may_be_running_voter(*address), addresses)
         return [(host, port) for (host, port), responds in zip(addresses, results, strict=True) if responds]
 
 
@@ -110,7 +110,7 @@ class NodeMaintenanceHandler(NodeInstallation):
         value = self._read_settings_if_installed().get(name)
         return self.folder / Path(value).expanduser() if value else None
 
-    def describe_installation(self, files: Mapping[str, bytes]) -> dict[str, Any]:
+    def collect_installation_info(self, files: Mapping[str, bytes]) -> dict[str, Any]:
         """Describe the installation. The response contains no secret."""
         settings, raft = self._read_settings_if_installed(), self._get_data_dir() / "raft"
         cluster = settings.get("cluster", [])
@@ -234,7 +234,7 @@ class NodeMaintenanceHandler(NodeInstallation):
         if not (self._is_installed() or (self.folder / UNINSTALLED).exists()):
             self._require_installed()
         with lock_installation(self.folder):
-            self._require_no_processes()
+            self._require_node_and_jobs_stopped()
             outside = self._list_paths_outside_installation()
             (self.folder / UNINSTALLED).touch()
             self.service.uninstall()
@@ -254,7 +254,7 @@ class NodeMaintenanceHandler(NodeInstallation):
                 self.folder.rmdir()
         return {"kept": list(dict.fromkeys(map(str, (*kept, *outside))))}
 
-    def _require_no_processes(self) -> None:
+    def _require_node_and_jobs_stopped(self) -> None:
         """Raise ServiceFailed if the node or one of its jobs is running."""
         releases = os.fsencode(f"{self._resolve_releases_directory()}/")
         deadline = time.monotonic() + EXIT_TIMEOUT_S
@@ -275,12 +275,12 @@ class NodeMaintenanceHandler(NodeInstallation):
 
 #: The handler of each request. It receives the uploaded files and the fields of the request.
 REQUEST_HANDLERS: dict[str, Callable[..., dict[str, Any]]] = {
-    "look": NodeMaintenanceHandler.describe_machine,
+    "look": NodeMaintenanceHandler.collect_machine_info,
     "prepare": NodeMaintenanceHandler.install_release,
     "switch": NodeMaintenanceHandler.switch_release,
     "ready": NodeMaintenanceHandler.poll_readiness,
     "log": NodeMaintenanceHandler.read_recent_log,
-    "inspect": NodeMaintenanceHandler.describe_installation,
+    "inspect": NodeMaintenanceHandler.collect_installation_info,
     "probe": NodeMaintenanceHandler.probe_voter_addresses,
     "root_token": NodeMaintenanceHandler.read_root_token,
     "start": NodeMaintenanceHandler.start_node,

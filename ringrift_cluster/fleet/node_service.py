@@ -247,7 +247,7 @@ class NodeService:
         """Return the path of the start script, with the quotes, specifiers and variables of systemd escaped."""
         return re.sub(r'(["\\])', r"\\\1", str(self.folder / "start")).replace("%", "%%").replace("$", "$$")
 
-    def _has_own_unit(self) -> bool:
+    def _is_systemd_unit_for_this_install(self) -> bool:
         """Check whether the unit starts this installation, and not a node of the same name in another directory."""
         if self.kind == "process" or not self._get_systemd_unit_path().exists():
             return False
@@ -257,12 +257,12 @@ class NodeService:
     def stop(self) -> None:
         """Stop the node if it is running. Its jobs keep running."""
         self._stop_node_started_by_script()
-        if self._has_own_unit():
+        if self._is_systemd_unit_for_this_install():
             run_command(*self._systemctl, "stop", self.unit)
 
     def uninstall(self) -> None:
         """Disable and delete the systemd unit of a stopped node, if it has one."""
-        if self._has_own_unit():
+        if self._is_systemd_unit_for_this_install():
             run_command(*self._systemctl, "disable", self.unit)
             self._get_systemd_unit_path().unlink()
             run_command(*self._systemctl, "daemon-reload")
@@ -332,7 +332,7 @@ class NodeService:
             return []
         return text.decode("utf-8", "replace").splitlines()
 
-    def capture_start_output(self) -> list[str]:
+    def run_node_to_capture_startup_errors(self) -> list[str]:
         """Run the node directly for a short time to capture its error output, then start it through systemd again."""
         run_command(*self._systemctl, "stop", self.unit)
         command = ["timeout", "-k", "5", str(CAPTURE_OUTPUT_S), str(self.folder / "start")]

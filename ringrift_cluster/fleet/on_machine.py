@@ -136,7 +136,9 @@ class NodeInstallation:
 
     # --- Request handlers ---------------------------------------------------------------------------
 
-    def describe_machine(self, files: Mapping[str, bytes], host: str = "", ports: Sequence[int] = ()) -> dict[str, Any]:
+    def collect_machine_info(
+        self, files: Mapping[str, bytes], host: str = "", ports: Sequence[int] = ()
+    ) -> dict[str, Any]:
         """Describe the machine and any existing installation, and choose the bind address for a voter at `host`."""
         bind, ports_in_use = choose_bind_address(host, ports) if host else ("", [])
         settings = self._read_settings_if_installed()
@@ -181,8 +183,8 @@ class NodeInstallation:
                 self.unapplied.touch()
             if "join_token_file" in files:
                 (self._get_data_dir() / "node-token").unlink(missing_ok=True)
-            wheel, data = (wheel, files[wheel]) if wheel else self._repack_release(release)
-            self._write_release(data, wheel, release, extras)
+            wheel, data = (wheel, files[wheel]) if wheel else self._build_wheel_from_installed_release(release)
+            self._install_wheel_as_release(data, wheel, release, extras)
             self.service.install()
             self._delete_old_releases(release)
             if self.service.is_migrating_to_systemd():
@@ -305,7 +307,7 @@ class NodeInstallation:
         """Return the last lines of the node log."""
         lines = self.service.read_last_log_lines()
         if not lines and self.service.kind != "process" and self._query_local_node("ready") is None:
-            lines = self.service.capture_start_output()
+            lines = self.service.run_node_to_capture_startup_errors()
         return {"lines": lines[-8:]}
 
     # --- Steps of the `prepare` request -------------------------------------------------------------
@@ -332,9 +334,9 @@ class NodeInstallation:
         ]
         return write_private_file(path, "".join(lines).encode()) or changed
 
-    def _write_release(self, data: bytes, wheel: str, release: str, extras: str) -> None:
+    def _install_wheel_as_release(self, data: bytes, wheel: str, release: str, extras: str) -> None:
         release_dir = self.folder / "releases" / release
-        self._install_libraries(data, wheel, extras)
+        self._install_wheel_dependencies(data, wheel, extras)
         if (release_dir / "complete").exists():
             return
         shutil.rmtree(release_dir, ignore_errors=True)
@@ -351,7 +353,7 @@ class NodeInstallation:
         (release_dir / "bin" / "ringrift-node").chmod(0o755)
         (release_dir / "complete").touch()
 
-    def _repack_release(self, release: str) -> tuple[str, bytes]:
+    def _build_wheel_from_installed_release(self, release: str) -> tuple[str, bytes]:
         """Return the file name and content of a wheel of an installed release, from which pip installs its extras."""
         records = list((self.folder / "releases" / release).glob("lib/python3*/site-packages/*.dist-info/RECORD"))
         if len(records) != 1:
@@ -362,7 +364,7 @@ class NodeInstallation:
                 archive.write(site_packages / name, name)
         return f"{records[0].parent.stem}-py3-none-any.whl", buffer.getvalue()
 
-    def _install_libraries(self, data: bytes, wheel: str, extras: str) -> None:
+    def _install_wheel_dependencies(self, data: bytes, wheel: str, extras: str) -> None:
         path = self.folder / wheel
         try:
             path.write_bytes(data)

@@ -85,7 +85,7 @@ class MachineRunner:
     reinstalled_names: Sequence[str] = ()
     max_parallel: int = MAX_PARALLEL
 
-    def reject_unused_reinstalled_names(self, machine_names: Sequence[str]) -> None:
+    def reject_unused_forget_host_key_options(self, machine_names: Sequence[str]) -> None:
         """Raise InvalidFleetInputError if `--forget-host-key` names a machine that is not one of `machine_names`."""
         for name in self.reinstalled_names:
             if name not in machine_names:
@@ -94,7 +94,9 @@ class MachineRunner:
                     f" ({', '.join(machine_names) or 'none'}); correct the name or omit the option."
                 )
 
-    def check_reinstalled_names(self, targets: Sequence[NamedMachine], current_inventory: Fleet | None) -> None:
+    def validate_forget_host_key_options(
+        self, targets: Sequence[NamedMachine], current_inventory: Fleet | None
+    ) -> None:
         """Warn about each `--forget-host-key` that does not name a target, which release 0.4.0 accepted.
 
         Raises InvalidFleetInputError if the cluster does not have the machine either. Pass None for a saved inventory,
@@ -114,7 +116,7 @@ class MachineRunner:
                 f"warning: --forget-host-key {name!r} has no effect, because it is not a target of this command"
             )
 
-    def trust_host_keys(self, targets: Sequence[NamedMachine]) -> list[NamedMachine]:
+    def confirm_unknown_host_keys(self, targets: Sequence[NamedMachine]) -> list[NamedMachine]:
         """Return the machines, adding the host keys of unknown machines if the operator trusts those keys."""
         targets = [target.with_host_key("") if target.name in self.reinstalled_names else target for target in targets]
         if self.confirm_host_keys is None:
@@ -140,7 +142,9 @@ class MachineRunner:
         """Return a function that reports the progress messages of one machine."""
         return partial(self.reporter.report_progress, name)
 
-    def make_connector(self, targets: Sequence[NamedMachine]) -> Callable[[str], Awaitable[SshMachineConnection]]:
+    def make_ssh_connect_function(
+        self, targets: Sequence[NamedMachine]
+    ) -> Callable[[str], Awaitable[SshMachineConnection]]:
         """Return a function that logs in to one of the machines, given its name."""
         machines = {target.name: target.machine for target in targets}
         return lambda name: SshMachineConnection.open(
@@ -160,7 +164,7 @@ class MachineRunner:
             return error
 
         names = [target.name for target in targets]
-        connect = self.make_connector(targets)
+        connect = self.make_ssh_connect_function(targets)
         results = asyncio.run(run_on_machines(names, connect, action, report_failure, self.max_parallel))
         return {name: result for name, result in results.items() if not isinstance(result, MachineFailed)}
 

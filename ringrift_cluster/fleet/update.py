@@ -64,7 +64,7 @@ class MachineUpdateResult:
     detail: str = ""
 
 
-class ClusterQueries(Protocol):
+class ClusterStatusReader(Protocol):
     """The cluster queries that an update uses. They raise MachineFailed if the cluster stays unreachable."""
 
     async def fetch_voter_states(self) -> Mapping[str, str]:
@@ -83,7 +83,7 @@ class RollingUpdater:
     wheel: Wheel
     #: Node ID of each machine.
     nodes: Mapping[str, str]
-    cluster: ClusterQueries
+    cluster: ClusterStatusReader
     #: Opens a connection to a machine. Raises MachineFailed.
     connect: Callable[[str], Awaitable[MachineConnection]]
     #: Contents of the files that the node settings refer to, by machine and then by setting name.
@@ -97,7 +97,7 @@ class RollingUpdater:
     async def run(self, order: RolloutOrder) -> list[MachineUpdateResult]:
         """Install the release everywhere, restart the followers in parallel, then restart the voters one by one."""
         results = [self._report_result(name, UpdateOutcome.SKIPPED, reason) for name, reason in order.skipped.items()]
-        install_results = await self._run_step(self._install_release, (*order.followers, *order.voters))
+        install_results = await self._run_step_on_machines(self._install_release, (*order.followers, *order.voters))
         results += [result for result in install_results.values() if isinstance(result, MachineUpdateResult)]
         stopped_voters = [name for name in order.voters if install_results[name] is RestartState.DOWN]
         followers = [name for name in order.followers if isinstance(install_results[name], RestartState)]
@@ -110,14 +110,14 @@ class RollingUpdater:
             if failure is not None:
                 detail = f"the release failed on {failure.name}"
                 results.append(self._report_result(voter, UpdateOutcome.SKIPPED, detail))
-            elif reason := await self._wait_for_majority(voter):
+            elif reason := await self._wait_until_voter_restart_is_safe(voter):
                 detail = f"the voter was not restarted: {reason}"
                 results.append(self._report_result(voter, UpdateOutcome.FAILED, detail))
             else:
                 results += await self._restart_nodes([voter])
         return results
 
-    async def _run_step(
+    async def _run_step_on_machines(
         self, step: Callable[[str, MachineConnection], Awaitable[T]], names: Sequence[str]
     ) -> dict[str, T | MachineUpdateResult]:
         """Run a step on machines in parallel. A machine on which it raises MachineFailed has the outcome FAILED."""
@@ -128,7 +128,7 @@ class RollingUpdater:
         return await run_on_machines(names, self.connect, step, report_failure, self.max_parallel)
 
     async def _restart_nodes(self, names: Sequence[str]) -> list[MachineUpdateResult]:
-        results = await self._run_step(self._restart_or_roll_back, names)
+        results = await self._run_step_on_machines(self._restart_or_roll_back, names)
         return list(results.values())
 
     def _report_result(self, name: str, outcome: UpdateOutcome, detail: str) -> MachineUpdateResult:
@@ -177,7 +177,7 @@ class RollingUpdater:
             return False
         return True
 
-    async def _wait_for_majority(self, voter: str) -> str:
+    async def _wait_until_voter_restart_is_safe(self, voter: str) -> str:
         """Wait until a voter can be restarted safely. Return an empty string, or the obstacle after a timeout."""
         deadline = time.monotonic() + self.ready_s
         while True:

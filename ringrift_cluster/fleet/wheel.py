@@ -58,7 +58,7 @@ def find_or_build_wheel(source: str) -> Wheel:
     """
     path = Path(source).expanduser()
     if not source:
-        return build_from_running_code()
+        return build_wheel_from_running_code()
     if source.endswith(".whl") or path.is_file():
         if not _NAME.fullmatch(path.name):
             raise WheelUnavailable(
@@ -68,10 +68,10 @@ def find_or_build_wheel(source: str) -> Wheel:
             return Wheel(path.name, path.read_bytes())
         except OSError as error:
             raise WheelUnavailable(f"cannot read {path}: {error.strerror}") from error
-    return build_from_commit(source, Path.cwd())
+    return build_wheel_from_commit(source, Path.cwd())
 
 
-def build_from_running_code(version: str = ringrift_cluster.__version__) -> Wheel:
+def build_wheel_from_running_code(version: str = ringrift_cluster.__version__) -> Wheel:
     """Build a wheel from the running code. Its dependency list comes from the installed package metadata."""
     try:
         distribution = importlib.metadata.distribution(PROJECT)
@@ -105,7 +105,7 @@ def build_from_running_code(version: str = ringrift_cluster.__version__) -> Whee
     return Wheel(f"ringrift_cluster-{version}-py3-none-any.whl", buffer.getvalue())
 
 
-def build_from_commit(ref: str, checkout: Path) -> Wheel:
+def build_wheel_from_commit(ref: str, checkout: Path) -> Wheel:
     """Build a wheel from a Git commit, with a version such as `0.2.0+g1a2b3c4`. Raises WheelUnavailable."""
     arguments = ("rev-parse", "--verify", "--short=7", "--end-of-options", f"{ref}^{{commit}}")
     try:

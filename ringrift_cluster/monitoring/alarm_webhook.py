@@ -38,7 +38,7 @@ class TrackedAlert:
     is_notified: bool = False
 
 
-def alert_name(alarm: Alarm) -> str:
+def format_alert_name(alarm: Alarm) -> str:
     return f"{alarm.kind}/{alarm.work_type}" if alarm.work_type else alarm.kind
 
 
@@ -100,7 +100,7 @@ class AlertNotifier:
             state_alarms = (await self._replica.read(collect_active_alarms)).value
         except ReplicaError:
             return voter_alerts
-        return voter_alerts | {alert_name(alarm): alarm.headline for alarm in (*state_alarms, *self._trends())}
+        return voter_alerts | {format_alert_name(alarm): alarm.headline for alarm in (*state_alarms, *self._trends())}
 
     def _update_tracked_alerts(self, active: Mapping[str, str], now_s: float) -> None:
         for name, message in active.items():

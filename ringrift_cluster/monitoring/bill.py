@@ -34,17 +34,23 @@ def compute_job_charge(state: State, job: Job, since_ms: int, end_ms: int) -> Jo
     units = int(bool(job.gpus)) if has_gpus else max(job.needs.cpu_slots, 1)
     unmetered = costs.job_cost(state, job, since_ms, first.since_ms) if job.granted_at_ms < first.since_ms else Cost()
     return JobCharge(
-        job.config, job.peer, cost, _scale_machine_time(cost, units), _scale_machine_time(unmetered, units)
+        job.config,
+        job.peer,
+        cost,
+        _multiply_machine_time_by_slots(cost, units),
+        _multiply_machine_time_by_slots(unmetered, units),
     )
 
 
-def _scale_machine_time(cost: Cost, units: int) -> Cost:
+def _multiply_machine_time_by_slots(cost: Cost, units: int) -> Cost:
     return cost if units == 1 else Cost(cost.machine_ms * units, cost.cent_ms, cost.unpriced_ms * units)
 
 
 def compute_node_bill(state: State, name: str, charges: Sequence[JobCharge], since_ms: int, end_ms: int) -> NodeCost:
     """Return a machine's bill within a time range. `charges` are those of its jobs in the same range."""
-    bill = costs.sum_costs([_uptime_cost(state, name, since_ms, end_ms), *(charge.unmetered for charge in charges)])
+    bill = costs.sum_costs(
+        [_compute_machine_uptime_cost(state, name, since_ms, end_ms), *(charge.unmetered for charge in charges)]
+    )
     used = costs.sum_costs(charge.used for charge in charges)
     # Jobs that share a GPU can be charged more than the GPU costs, because a job's share is fixed when it starts.
     idle = Cost(
@@ -52,16 +58,16 @@ def compute_node_bill(state: State, name: str, charges: Sequence[JobCharge], sin
         max(bill.cent_ms - used.cent_ms, 0),
         max(bill.unpriced_ms - used.unpriced_ms, 0),
     )
-    return NodeCost(name, bill, idle, cents_per_hour(state, name))
+    return NodeCost(name, bill, idle, get_hourly_price_cents(state, name))
 
 
-def cents_per_hour(state: State, name: str) -> float | None:
+def get_hourly_price_cents(state: State, name: str) -> float | None:
     """Return a machine's current hourly price, or None if it is unknown."""
     microcents = prices.current_price_microcents(state, name)
     return None if microcents is None else microcents / prices.MICROCENTS_PER_CENT
 
 
-def _uptime_cost(state: State, name: str, since_ms: int, end_ms: int) -> Cost:
+def _compute_machine_uptime_cost(state: State, name: str, since_ms: int, end_ms: int) -> Cost:
     periods = prices.price_periods(state, name)
     if not periods:
         return Cost()

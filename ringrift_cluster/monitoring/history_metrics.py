@@ -36,11 +36,11 @@ def collect_state_metrics(state: State) -> dict[str, float]:
         metrics["gpus_busy"] += len({gpu for job in job_ids for gpu in state.jobs[job].gpus})
         if recorded_nodes < MAX_NODES and peer.status is not PeerStatus.DEAD:
             recorded_nodes += 1
-            metrics |= {f"node/{name}/{key}": value for key, value in _node_metrics(peer, len(job_ids)).items()}
+            metrics |= {f"node/{name}/{key}": value for key, value in _collect_node_metrics(peer, len(job_ids)).items()}
     return metrics
 
 
-def _node_metrics(peer: Peer, jobs: int) -> dict[str, float]:
+def _collect_node_metrics(peer: Peer, jobs: int) -> dict[str, float]:
     facts = peer.facts
     metrics: dict[str, float] = {"jobs": jobs}
     if facts.disk_bytes:
@@ -52,24 +52,24 @@ def _node_metrics(peer: Peer, jobs: int) -> dict[str, float]:
     return metrics
 
 
-def cumulative_game_counters(state: State) -> dict[str, int]:
+def read_cumulative_game_counts(state: State) -> dict[str, int]:
     """Return the cumulative game counters, keyed by the names of the hourly rates derived from them."""
     config_totals = list(islice(state.totals.values(), MAX_CONFIGS))
     games = {f"games_per_hour/{row.config}": row.games for row in config_totals}
     return {**games, "games_per_hour": sum(row.games for row in state.totals.values())}
 
 
-def hourly_rates(before: Mapping[str, int], now: Mapping[str, int], minutes: int) -> dict[str, float]:
+def compute_hourly_rates(before: Mapping[str, int], now: Mapping[str, int], minutes: int) -> dict[str, float]:
     """Return the increase of each counter, scaled to a rate per hour."""
     return {name: (value - before.get(name, 0)) * 60 / minutes for name, value in now.items()}
 
 
-def counter_series_name(rate: str) -> str:
+def get_counter_name_for_rate(rate: str) -> str:
     """Return the name of the cumulative counter series from which the hourly `rate` series is derived."""
     return rate.replace("_per_hour", "", 1)
 
 
-def champion_rating_metrics(champions: Mapping[str, Ranking]) -> dict[str, float]:
+def build_champion_elo_metrics(champions: Mapping[str, Ranking]) -> dict[str, float]:
     """Return the Elo rating and standard error of each game config's champion as metrics."""
     metrics: dict[str, float] = {}
     for config, ranking in champions.items():

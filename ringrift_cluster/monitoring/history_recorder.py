@@ -12,11 +12,11 @@ from executors.storage.disk_errors import DiskError
 from ringrift_cluster.monitoring import trends
 from ringrift_cluster.monitoring.history_metrics import (
     MAX_CONFIGS,
-    champion_rating_metrics,
+    build_champion_elo_metrics,
     collect_state_metrics,
-    counter_series_name,
-    cumulative_game_counters,
-    hourly_rates,
+    compute_hourly_rates,
+    get_counter_name_for_rate,
+    read_cumulative_game_counts,
 )
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
 from ringrift_cluster.monitoring.ratings import RatingCache
@@ -74,14 +74,16 @@ class HistoryRecorder:
             champions = list(state.index.champions)[:MAX_CONFIGS]
             return (
                 collect_state_metrics(state),
-                cumulative_game_counters(state),
+                read_cumulative_game_counts(state),
                 [get_config_match_results(state, name) for name in champions],
             )
 
         metrics, current_totals, tables = (await self._replica.read(read_metrics)).value
         if self._totals and minute > self._totals_min:
-            metrics |= hourly_rates(self._totals, current_totals, minute - self._totals_min)
-            new_counters = {counter_series_name(name): 0.0 for name in current_totals.keys() - self._totals.keys()}
+            metrics |= compute_hourly_rates(self._totals, current_totals, minute - self._totals_min)
+            new_counters = {
+                get_counter_name_for_rate(name): 0.0 for name in current_totals.keys() - self._totals.keys()
+            }
             await asyncio.to_thread(self._store.add_samples, self._totals_min, new_counters)
         self._totals, self._totals_min = current_totals, minute
         champion_rankings = {
@@ -95,8 +97,8 @@ class HistoryRecorder:
             f"{node_prefix}/cpu_busy": psutil.cpu_percent(),
             f"{node_prefix}/memory_free": psutil.virtual_memory().available,
         }
-        counters = {counter_series_name(name): value for name, value in current_totals.items()}
-        return {**metrics, **counters, **champion_rating_metrics(champions), **local_metrics}
+        counters = {get_counter_name_for_rate(name): value for name, value in current_totals.items()}
+        return {**metrics, **counters, **build_champion_elo_metrics(champions), **local_metrics}
 
     def _compute_trend_alerts(self, minute: int) -> tuple[Alarm, ...]:
         recent = self._store.read_series(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)

@@ -91,13 +91,15 @@ class HistoryStore:
                     "SELECT minute, value FROM points WHERE series = ? AND minute > ? AND minute < ? ORDER BY minute",
                     (self._ids[name], begin_min - REWRITE_INTERVAL_MIN, end_min),
                 ).fetchall()
-                series[name] = mean_per_interval(rows, begin_min, end_min, step_min)
+                series[name] = compute_mean_per_interval(rows, begin_min, end_min, step_min)
             return series
 
     def read_counters_at(self, counters: Iterable[str], minute: int) -> dict[str, int]:
         """Return the value of each counter at `minute`, omitting counters with no data then. Raises DiskError."""
         with self._open_transaction() as db:
-            values = {name: _counter_value_at(db, self._ids[name], minute) for name in counters if name in self._ids}
+            values = {
+                name: _read_counter_at_minute(db, self._ids[name], minute) for name in counters if name in self._ids
+            }
         return {name: round(count) for name, count in values.items() if count is not None}
 
     @contextmanager
@@ -142,7 +144,7 @@ class HistoryStore:
         """Delete samples older than the retention period, and more if the database exceeds its size limit."""
         retention_min = RETENTION_MIN
         self._delete_samples_before(db, minute - retention_min)
-        while retention_min > PRUNE_INTERVAL_MIN and self._used_bytes(db) > self._max_bytes:
+        while retention_min > PRUNE_INTERVAL_MIN and self._measure_database_bytes(db) > self._max_bytes:
             retention_min //= 2
             self._delete_samples_before(db, minute - retention_min)
         for name, series in list(self._ids.items()):
@@ -158,14 +160,14 @@ class HistoryStore:
             [(series_id, minute) for series_id in self._ids.values()],
         )
 
-    def _used_bytes(self, db: sqlite3.Connection) -> int:
+    def _measure_database_bytes(self, db: sqlite3.Connection) -> int:
         pages, free_pages, page_size = (
             db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("page_count", "freelist_count", "page_size")
         )
         return int((pages - free_pages) * page_size)
 
 
-def _counter_value_at(db: sqlite3.Connection, series: int, minute: int) -> float | None:
+def _read_counter_at_minute(db: sqlite3.Connection, series: int, minute: int) -> float | None:
     """Return the value of an increasing counter at `minute`, or None if it increased during a gap in the data."""
     query = "SELECT minute, value FROM points WHERE series = ? AND minute"
     previous_sample = db.execute(f"{query} <= ? ORDER BY minute DESC LIMIT 1", (series, minute)).fetchone()
@@ -176,7 +178,7 @@ def _counter_value_at(db: sqlite3.Connection, series: int, minute: int) -> float
     return before if is_recent or before == after else None
 
 
-def mean_per_interval(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:
+def compute_mean_per_interval(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:
     """Return the time-weighted mean for each step. A sample is valid until the next one, for at most 10 minutes."""
     count = max(-(-(end_min - begin_min) // step_min), 0)
     sums, minutes = [0.0] * count, [0] * count

@@ -54,7 +54,7 @@ def _find_stalled_work_alarms(state: State, reasons: SchedulingExplainer) -> lis
     counts: Counter[str] = Counter()
     oldest_by_type: dict[str, Work] = {}
     for work_type, _, group in state.index.groups():
-        item = None if active_by_type.get(work_type) else _first_runnable_item(state, group.queue)
+        item = None if active_by_type.get(work_type) else _find_first_runnable_item(state, group.queue)
         if item is None:
             continue
         counts[work_type] += group.counts[WorkStatus.PENDING]
@@ -73,7 +73,7 @@ def _find_starved_config_alarms(state: State, reasons: SchedulingExplainer) -> I
     """Yield an alert for game configs whose work has waited too long while other configs run work of that type."""
     active_by_type = state.index.count_live_jobs_by_type()
     groups = [group for kind, _, group in state.index.groups() if active_by_type.get(kind) and not group.live]
-    items = [item for group in groups if (item := _first_runnable_item(state, group.queue)) is not None]
+    items = [item for group in groups if (item := _find_first_runnable_item(state, group.queue)) is not None]
     overdue = [
         item for item in items if state.now_ms - item.ready_at_ms >= STARVED_FACTOR * state.timing.alarm_after_ms
     ]
@@ -96,7 +96,7 @@ def _find_starved_config_alarms(state: State, reasons: SchedulingExplainer) -> I
         )
 
 
-def _first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]]) -> Work | None:
+def _find_first_runnable_item(state: State, queue: Iterable[tuple[int, int, str]]) -> Work | None:
     """Return the first runnable item in a queue. Earlier items may be blocked on other items indefinitely."""
     for _, _, name in islice(queue, MAX_ITEMS):
         item = state.work[name]

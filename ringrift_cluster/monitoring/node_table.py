@@ -10,7 +10,7 @@ from itertools import islice
 from executors.text.natural_order import natural_sort_key
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.fleet import inventory
-from ringrift_cluster.monitoring.bill import cents_per_hour
+from ringrift_cluster.monitoring.bill import get_hourly_price_cents
 from ringrift_cluster.monitoring.ttl_cache import TtlCache
 from ringrift_cluster.protocol.tables import Capacity, NodeRow, NodeState, NodeSummary
 from statemachine.schema.jobs import Actual, Job
@@ -53,8 +53,8 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
         if row.state != "left" and (row.gpus or not has_gpus):
             total += row.capacity
             allocated += row.allocated
-            running_jobs = [job for job in _active_jobs(state, peer) if job.actual is Actual.RUNNING]
-            running += _allocated_capacity(peer, running_jobs)
+            running_jobs = [job for job in _list_active_jobs_on_node(state, peer) if job.actual is Actual.RUNNING]
+            running += _count_allocated_gpus_or_cpu_slots(peer, running_jobs)
             if row.state == "unreachable":
                 unreachable += row.capacity
     alive = [peer for peer in peers if peer.status is PeerStatus.ALIVE and not peer.left]
@@ -83,13 +83,13 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
     )
 
 
-def _active_jobs(state: State, peer: Peer) -> list[Job]:
+def _list_active_jobs_on_node(state: State, peer: Peer) -> list[Job]:
     return [state.jobs[name] for name in state.index.live_jobs_of(peer.peer)]
 
 
 def build_node_row(state: State, peer: Peer) -> NodeRow:
-    facts, jobs = peer.facts, _active_jobs(state, peer)
-    capacity, allocated = len(facts.gpus) or facts.cpu_slots, _allocated_capacity(peer, jobs)
+    facts, jobs = peer.facts, _list_active_jobs_on_node(state, peer)
+    capacity, allocated = len(facts.gpus) or facts.cpu_slots, _count_allocated_gpus_or_cpu_slots(peer, jobs)
     node_state, reason = _classify_node_state(peer, capacity, allocated)
     drained = {drain.gpu for drain in peer.gpu_drains}
     return NodeRow(
@@ -103,14 +103,14 @@ def build_node_row(state: State, peer: Peer) -> NodeRow:
         unusable=sum(bool(gpu.fault) or gpu.uuid in drained for gpu in facts.gpus),
         utilization=None if node_state in ("unreachable", "left") else _mean_gpu_utilization([peer]),
         jobs=dict(Counter(f"{job.work_type} {job.config}".strip() for job in jobs)),
-        price=cents_per_hour(state, peer.peer),
+        price=get_hourly_price_cents(state, peer.peer),
         release=facts.release,
         labels=facts.labels,
         ephemeral=bool(peer.ephemeral),
     )
 
 
-def _allocated_capacity(peer: Peer, jobs: Sequence[Job]) -> int:
+def _count_allocated_gpus_or_cpu_slots(peer: Peer, jobs: Sequence[Job]) -> int:
     """Count the GPUs or CPU slots that the jobs occupy. The activity of an unreachable node is unknown."""
     if peer.status is not PeerStatus.ALIVE or peer.left:
         return 0

@@ -50,7 +50,7 @@ class RatingCache:
             self._fits[table.config] = (table, fitted)
             return fitted
 
-    def get_branch_rating_pool(self, table: ConfigResults) -> RatingPool:
+    def get_combined_branch_ratings(self, table: ConfigResults) -> RatingPool:
         """Return the combined ratings of a game config and its experiment branches, which are fitted on demand."""
         cached = self._pools.get(table.config)
         if cached is None or cached.table is not table:

@@ -27,7 +27,7 @@ DAILY_PATTERNS = ("elo/*", "elo_error/*")
 GIB = 2**30
 
 
-def hours_until_zero(values: Sequence[float | None]) -> float | None:
+def forecast_hours_until_zero(values: Sequence[float | None]) -> float | None:
     """Return the hours until a linear trend of the values reaches zero, or None if they are not falling steadily."""
     points = [(n * STEP_MIN / 60, value) for n, value in enumerate(values) if value is not None]
     if len(points) < MIN_SAMPLES or points[-1][1] <= 0:
@@ -59,7 +59,7 @@ def _forecast_disk_and_memory_alarms(recent: Series) -> Iterator[Alarm]:
         for name, values in recent.items():
             if not name.endswith(f"/{metric}"):
                 continue
-            hours = hours_until_zero(values)
+            hours = forecast_hours_until_zero(values)
             if hours is not None and hours <= FORECAST_HORIZON_H:
                 # The series is named `node/NODE/METRIC`.
                 node = name.split("/", 1)[1].rpartition("/")[0]

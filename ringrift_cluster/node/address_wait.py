@@ -27,7 +27,7 @@ RETRY_INTERVAL_S = 1.0
 LOG_EVERY = 60
 
 
-def is_missing_address(error: BaseException | None) -> bool:
+def is_address_unavailable_error(error: BaseException | None) -> bool:
     """Return whether the error means that an address is not assigned to this machine, or a name does not resolve."""
     return isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL)
 
@@ -99,5 +99,5 @@ def _is_address_available(bind: str, all_addresses: bool) -> bool:
             with socket.socket(address_family, kind) as probe:
                 probe.bind(address)
     except OSError as error:
-        return not is_missing_address(error)
+        return not is_address_unavailable_error(error)
     return True

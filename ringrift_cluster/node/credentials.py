@@ -74,7 +74,7 @@ class NodeAuth(httpx.Auth):
         self._configured_token = root
         self._own_token = own
         self._pending_secret = generate_secret()
-        self._voters = self._url_origins(voters)
+        self._voters = self._parse_url_origins(voters)
         #: The name of the configured token if it is a named token. Empty if it is the cluster's root token.
         self.owner = ""
 
@@ -95,7 +95,7 @@ class NodeAuth(httpx.Auth):
         if self._requires_tls and request.url.scheme != "https":
             request.headers.pop("authorization", None)
         elif "authorization" not in request.headers:
-            trusted = _url_origin(request.url) in self._voters
+            trusted = _get_url_origin(request.url) in self._voters
             if trusted and (token := self._own_token or self._configured_token):
                 request.headers["authorization"] = f"Bearer {token}"
             elif self._own_token:
@@ -104,16 +104,16 @@ class NodeAuth(httpx.Auth):
                 )
         yield request
 
-    def _url_origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
-        return frozenset(_url_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
+    def _parse_url_origins(self, urls: Iterable[str]) -> frozenset[tuple[str, str, int]]:
+        return frozenset(_get_url_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
 
     async def keep_token_valid(self, replica: Replica) -> None:
         """Keep this node's token valid and its list of voters up to date, until cancelled."""
         while True:
-            valid = await self._ensure_token(replica)
+            valid = await self._register_token_if_not_valid(replica)
             await asyncio.sleep(TOKEN_CHECK_INTERVAL_S if valid else TOKEN_RETRY_INTERVAL_S)
 
-    async def _ensure_token(self, replica: Replica) -> bool:
+    async def _register_token_if_not_valid(self, replica: Replica) -> bool:
         """Return whether this node's token is valid, and propose a new one if it is not.
 
         A node that joined with a join token already has a token.
@@ -121,7 +121,7 @@ class NodeAuth(httpx.Auth):
         state = replica.live_state()
         if state is None or not replica.status().ready:
             return False
-        self._voters |= self._url_origins(voter_urls_from_state(state).values())
+        self._voters |= self._parse_url_origins(voter_urls_from_state(state).values())
         if self._configured_token is None:
             return True
         named_token = state.index.tokens.get(hash_secret(self._configured_token))
@@ -151,7 +151,7 @@ class NodeAuth(httpx.Auth):
         return False
 
 
-def _url_origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int]:
+def _get_url_origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int]:
     """Return the URL's scheme, host and port. If `tls` is true, the scheme is always https."""
     scheme = "https" if tls else url.scheme
     default_port = 443 if url.scheme == "https" else 80
@@ -201,7 +201,7 @@ async def join_cluster(
         refusals: list[str] = []
         for voter, url in voters.items():
             try:
-                if stored_token is not None and await _is_valid_token(http, url, stored_token):
+                if stored_token is not None and await _is_token_accepted_by_voter(http, url, stored_token):
                     pending_path.unlink()
                     return stored_token
                 response = await http.post(f"{url}/tokens/join", content=body, headers=headers, timeout=JOIN_TIMEOUT_S)
@@ -214,7 +214,7 @@ async def join_cluster(
                 response.status_code in (400, 403, 409) and problem.code != Code.INELIGIBLE
             )
             # An earlier request may have succeeded with its response lost, and the join token may have expired since.
-            if response.status_code == 200 or (is_final and await _is_valid_token(http, url, secret)):
+            if response.status_code == 200 or (is_final and await _is_token_accepted_by_voter(http, url, secret)):
                 pending_path.rename(data_dir / FILE)
                 log.info("event=joined_with_token voter=%s", voter)
                 return secret
@@ -234,7 +234,7 @@ async def join_cluster(
     return None
 
 
-async def _is_valid_token(http: httpx.AsyncClient, url: str, secret: str) -> bool:
+async def _is_token_accepted_by_voter(http: httpx.AsyncClient, url: str, secret: str) -> bool:
     """Return whether the voter at `url` accepts `secret` as a token."""
     try:
         response = await http.get(f"{url}/peers", headers={"authorization": f"Bearer {secret}"}, timeout=JOIN_TIMEOUT_S)

@@ -14,14 +14,14 @@ from ringrift_cluster.node.lifecycle import CHECK_INTERVAL_S, NodeShutdown
 MAX_CLOSING_S = 600.0
 
 
-def handover_start_s(config: NodeConfig) -> float | None:
+def compute_shutdown_start_time_s(config: NodeConfig) -> float | None:
     """Return the Unix time at which the handover must start, or None if the node has no time limit."""
     return config.ends_at.timestamp() - config.handover_s if config.ends_at is not None else None
 
 
 def job_start_cutoff_ms(config: NodeConfig, now_s: float) -> int:
     """Return the Unix time in milliseconds from which a node that starts now accepts no jobs, or 0 for no limit."""
-    handover_s = handover_start_s(config)
+    handover_s = compute_shutdown_start_time_s(config)
     if handover_s is None:
         return 0
     closing_s = min((handover_s - now_s) / 10, MAX_CLOSING_S)
@@ -35,7 +35,7 @@ async def shut_down_when_expired_or_idle(
 
     `job_activity` returns the number of unfinished jobs, and a count that changes whenever a job starts.
     """
-    handover_s, busy_s, last_started = handover_start_s(config), time.monotonic(), 0
+    handover_s, busy_s, last_started = compute_shutdown_start_time_s(config), time.monotonic(), 0
     while not shutdown.has_begun():
         unfinished, started = job_activity()
         if unfinished or started != last_started:

@@ -26,7 +26,7 @@ class LeadershipComponent(SupervisedTask):
 
     def __init__(self, replica: RaftReplica, shutdown: NodeShutdown, within_s: float) -> None:
         """Create the component. `within_s` is the timeout of the leadership transfer."""
-        super().__init__("leadership", partial(record_elections, replica))
+        super().__init__("leadership", partial(record_won_elections_forever, replica))
         self._replica = replica
         self._shutdown = shutdown
         self._within_s = within_s
@@ -43,7 +43,7 @@ class LeadershipComponent(SupervisedTask):
             node_log.warning("event=leadership_not_handed_over reason=%s", error)
 
 
-async def record_elections(replica: Replica) -> None:
+async def record_won_elections_forever(replica: Replica) -> None:
     """Record each term in which this voter is the leader, so that the event history lists all leaders. Runs until
     cancelled.
     """

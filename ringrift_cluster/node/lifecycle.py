@@ -102,9 +102,9 @@ class NodeShutdown:
             self.request = request
             self._begun.set()
             if not request.restart and not self.exit_code and self.next_role is None and self._disk_error is None:
-                self._start_handover()
+                self._start_shutdown_deadline_timer()
 
-    def _start_handover(self) -> None:
+    def _start_shutdown_deadline_timer(self) -> None:
         """Set the deadline of an ephemeral node, and enforce it from a thread in case the event loop is blocked."""
         if self._handover_s is not None and self.deadline_s is None:
             self.deadline_s = time.monotonic() + self._handover_s
@@ -259,7 +259,7 @@ async def shut_down_if_following_itself(
         await asyncio.sleep(SELF_CHECK_S)
 
 
-class LoopMonitor:
+class BlockedLoopDetector:
     """Detects a blocked event loop or consensus thread, for `/health`."""
 
     #: Sleeps per check. A stall is detected only if it overlaps the end of a sleep, so the sleeps must be short.

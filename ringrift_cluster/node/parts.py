@@ -26,11 +26,11 @@ from executors.storage.disk_errors import find_disk_cause
 from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.autoscaler.runner import Autoscaler
-from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_to_open_file_limit
+from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_connections_to_open_file_limit
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
-from ringrift_cluster.node.lifecycle import EXIT_RESTART, EXIT_SETUP, LoopMonitor, NodeShutdown
+from ringrift_cluster.node.lifecycle import EXIT_RESTART, EXIT_SETUP, BlockedLoopDetector, NodeShutdown
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.relay.client import TunnelClient
@@ -133,7 +133,7 @@ class HttpServer(NodeComponent):
         """Create the server. If `allow_plaintext` is true, TLS is offered but not required."""
         super().__init__(self._connection_metrics)
         self._listener = listener
-        self._connections = ConnectionTracker(fit_to_open_file_limit(ConnectionLimits()))
+        self._connections = ConnectionTracker(fit_connections_to_open_file_limit(ConnectionLimits()))
         self._feed = services.links.feed = ReplicationApp(source)
         context = tls.http_server if tls is not None else None
         self._server = create_http_server(services, self._connections, context, allow_plaintext=allow_plaintext)
@@ -155,7 +155,7 @@ class StallMonitor(EssentialTask):
     """Detects a blocked event loop or consensus thread."""
 
     def __init__(self, services: Services, consensus_turns: Callable[[], int] | None) -> None:
-        monitor = LoopMonitor(consensus_turns)
+        monitor = BlockedLoopDetector(consensus_turns)
         super().__init__("monitor", monitor.run, monitor.metrics)
         services.process.loop_ages = monitor.blocked_seconds_by_loop
 
@@ -178,16 +178,16 @@ class FollowerTunnel(SupervisedTask):
         assert services.links.own_app is not None, "the HTTP server must be created first"
         self._client = TunnelClient(node, voters, http, services.links.own_app)
         super().__init__("channel", self._client.run, self._client.metrics)
-        services.links.channel = self._channel_status
+        services.links.channel = self._get_tunnel_status
 
-    def _channel_status(self) -> OwnChannel:
+    def _get_tunnel_status(self) -> OwnChannel:
         client = self._client
         return OwnChannel(
             client.voter, round(client.channel_age_s, 1), client.active_response_count, client.opened, client.last_error
         )
 
     async def stop(self, request: ShutdownRequest) -> None:
-        await self._client.finish_responses()
+        await self._client.wait_for_in_flight_responses()
 
 
 class AutoscalerComponent(SupervisedTask):

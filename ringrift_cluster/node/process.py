@@ -43,7 +43,7 @@ def serve(config: NodeConfig) -> int:
     interpreter_tuning.tune_interpreter()
     try:
         check_data_dir_mount(config.data_dir, is_voter=config.is_voter)
-        outcome = _run_or_wait_for_address(config)
+        outcome = _run_node_or_wait_for_bind_address(config)
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
         return EXIT_SETUP
@@ -66,13 +66,13 @@ class NodeExitResult(NamedTuple):
     is_handed_over: bool = False
 
 
-def _run_or_wait_for_address(config: NodeConfig) -> NodeExitResult:
+def _run_node_or_wait_for_bind_address(config: NodeConfig) -> NodeExitResult:
     """Run the node. If a previously working bind address is missing, wait for it and request a restart."""
-    has_listened = address_wait.has_bound_address_before(config, has_run=_is_data_dir_used(config.data_dir))
+    has_listened = address_wait.has_bound_address_before(config, has_run=_was_data_dir_used_before(config.data_dir))
     try:
-        return _run_with_disk_recovery(config)
+        return _run_node_and_wait_out_disk_error(config)
     except (SetupError, PortTaken) as error:
-        if not address_wait.is_missing_address(error.__cause__):
+        if not address_wait.is_address_unavailable_error(error.__cause__):
             raise
         if not has_listened:
             address_wait.record_bind_result(config, worked=False)
@@ -81,13 +81,13 @@ def _run_or_wait_for_address(config: NodeConfig) -> NodeExitResult:
     return NodeExitResult(0, restart=asyncio.run(address_wait.wait_for_address(config, reason, all_addresses=is_raft)))
 
 
-def _run_with_disk_recovery(config: NodeConfig) -> NodeExitResult:
+def _run_node_and_wait_out_disk_error(config: NodeConfig) -> NodeExitResult:
     """Run the node until it shuts down. After a transient disk error, wait for it to clear and request a restart."""
     try:
         with _lock_data_dir(config), _open_http_socket(config) as listener:
             address_wait.record_bind_result(config, worked=True)
             return asyncio.run(
-                _run_across_role_changes(config.copy_with_assigned_port(listener.getsockname()[1]), listener)
+                _run_node_restarting_on_role_change(config.copy_with_assigned_port(listener.getsockname()[1]), listener)
             )
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
         disk_error = find_disk_cause(error, config.data_dir)
@@ -142,14 +142,14 @@ def _lock_data_dir(config: NodeConfig) -> Iterator[None]:
         except OSError as error:
             disk_error = diagnose_error(path, error)
             message = f"the data directory {path} cannot be used: {disk_error}"
-            if disk_error.is_full or _is_data_dir_used(path):
+            if disk_error.is_full or _was_data_dir_used_before(path):
                 raise SetupError(message) from disk_error
             # No node has used this directory before, so the path is probably wrong.
             raise SetupError(f"{message}, or use a different --data-dir") from error
         yield
 
 
-def _is_data_dir_used(data_dir: Path) -> bool:
+def _was_data_dir_used_before(data_dir: Path) -> bool:
     """Return whether a node has used the data directory before."""
     try:
         return (data_dir / NODE_ID_FILE).is_file()
@@ -173,14 +173,14 @@ def _open_http_socket(config: NodeConfig) -> Iterator[socket.socket]:
             fix = (
                 "stop the process that uses the port, or set a different --port or --bind (--port 0 picks a free port)"
             )
-            if address_wait.is_missing_address(error):
+            if address_wait.is_address_unavailable_error(error):
                 fix = "--bind must be an address or name of this machine (`ip address` lists them)"
             raise SetupError(f"cannot listen on {config.bind} port {config.port} ({reason}); {fix}") from error
         listener.setblocking(False)
         yield listener
 
 
-async def _run_across_role_changes(config: NodeConfig, listener: socket.socket) -> NodeExitResult:
+async def _run_node_restarting_on_role_change(config: NodeConfig, listener: socket.socket) -> NodeExitResult:
     """Run the node, and start it again in the new role whenever the cluster changes its role. Raises SetupError."""
     role, learner_log = determine_initial_role(config), None
     while True:

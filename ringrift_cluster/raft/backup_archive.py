@@ -105,7 +105,7 @@ def read_backup(path: Path) -> BackupContents:
             checksum = hashlib.sha256()
             _copy_chunks(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)
             if checksum.hexdigest() != file.digest:
-                raise _digest_mismatch_error(file)
+                raise _build_digest_mismatch_error(file)
     return BackupContents(header, machine, manifest)
 
 
@@ -118,7 +118,7 @@ def extract_artifacts(path: Path, manifest: BackupManifest, store: BlobStore) ->
                 _copy_chunks(member(f"{ARTIFACTS}/{file.digest}"), writer.write)
                 writer.commit(file.digest)
             except WrongDigest as error:
-                raise _digest_mismatch_error(file) from error
+                raise _build_digest_mismatch_error(file) from error
             finally:
                 writer.abandon()  # Removes the partial file unless it was committed.
 
@@ -160,5 +160,5 @@ def _copy_chunks(source: IO[bytes], write: Callable[[bytes], object]) -> None:
         write(chunk)
 
 
-def _digest_mismatch_error(file: BackupArtifact) -> SnapshotDamaged:
+def _build_digest_mismatch_error(file: BackupArtifact) -> SnapshotDamaged:
     return SnapshotDamaged(f"the content of {file} does not match its digest")

@@ -48,18 +48,18 @@ class DataDir:
 
         Raises DataDirLocked if a node is running.
         """
-        with self._hold_locks(fcntl.LOCK_SH):
+        with self._hold_file_locks(fcntl.LOCK_SH):
             yield
 
     @contextlib.contextmanager
     def exclusive_lock(self) -> Iterator[None]:
         """Hold an exclusive lock on the directory. Raises DataDirLocked if a node or a reader is using it."""
         (self.root / "lock").touch()
-        with self._hold_locks(fcntl.LOCK_EX):
+        with self._hold_file_locks(fcntl.LOCK_EX):
             yield
 
     @contextlib.contextmanager
-    def _hold_locks(self, lock_mode: int) -> Iterator[None]:
+    def _hold_file_locks(self, lock_mode: int) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
             for path in (self.root / "lock", self.lock_file):
                 if not path.exists():

@@ -21,7 +21,7 @@ class AppliedEntry:
     chain: bytes
 
 
-def _entry_index(applied: AppliedEntry) -> int:
+def _get_entry_index(applied: AppliedEntry) -> int:
     return applied.index
 
 
@@ -71,7 +71,7 @@ class EntryBuffer:
         with self._lock:
             if index < self._start:
                 return None
-            first = bisect_right(self._entries, index, lo=self._head, key=_entry_index)
+            first = bisect_right(self._entries, index, lo=self._head, key=_get_entry_index)
             entries: list[AppliedEntry] = []
             size = 0
             for applied in self._entries[first : first + limit]:

@@ -30,7 +30,7 @@ from ringrift_cluster.raft.log_store import SqliteJournalStore
 from ringrift_cluster.raft.messages import HandshakeResponse, Hello, Message, RaftMessage
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotDir
-from ringrift_cluster.raft.status import QuorumOutageLogger, status_with_current_age
+from ringrift_cluster.raft.status import QuorumOutageLogger, get_status_with_updated_contact_age
 from ringrift_cluster.raft.transport import VoterTransport
 from ringrift_cluster.raft.voter import Voter
 from statemachine.errors import Halt
@@ -95,7 +95,7 @@ class ConsensusThread:
         return len(self._calls) >= MAX_QUEUED_CALLS
 
     def status(self) -> ReplicaStatus:
-        return status_with_current_age(self.voter)
+        return get_status_with_updated_contact_age(self.voter)
 
     def run(self) -> None:
         """Run the event loop until the voter stops. This is the thread's entry point."""
@@ -119,14 +119,14 @@ class ConsensusThread:
 
     # Methods that run on the consensus thread
 
-    def queue_result(self, future: asyncio.Future[Any], value: object) -> None:
+    def defer_future_result(self, future: asyncio.Future[Any], value: object) -> None:
         """Set the result of a future on a caller's event loop at the end of this turn."""
         self._pending_results[future.get_loop()].append((future, value))
 
     async def _run_voter_lifecycle(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._wake = asyncio.Event()
-        opening = asyncio.ensure_future(self._open_voter())
+        opening = asyncio.ensure_future(self._start_voter())
         await asyncio.wait({opening})
         failure = opening.exception()
         if failure is not None:
@@ -141,21 +141,21 @@ class ConsensusThread:
         if failure is not None:
             self._halt_voter(failure)
         try:
-            await self._close_voter(orderly=failure is None)
+            await self._shut_down_voter(orderly=failure is None)
         finally:
             # Even if closing fails, wake the threads that wait for shutdown and run the halt callback.
             self.ended.set()
             if failure is not None and self._on_halt is not None:
                 self._on_halt(self.voter.halted or "")
 
-    async def _open_voter(self) -> None:
+    async def _start_voter(self) -> None:
         config = self.config
         data_dir = DataDir(config.data_dir)
         with ExitStack() as cleanup:
             self._lock_file = cleanup.enter_context(data_dir.lock())
             self._store = SqliteJournalStore(data_dir.journal_file)
             cleanup.callback(self._store.close)
-            links = _DeferredTransport()
+            links = _LateBoundTransportProxy()
             snapshots = SnapshotDir(data_dir.snapshots_dir)
             self.voter = Voter(config, self._store, snapshots, links, clock=time.monotonic, rng=random.Random())
             self._transport = VoterTransport(
@@ -168,7 +168,7 @@ class ConsensusThread:
                 config.fallback_addresses,
             )
             links.transport = self._transport
-            self.voter.run_first_turn()
+            self.voter.run_first_loop_iteration()
             await self._transport.start()
             self._transport.set_peer_addresses(self.voter.addresses)
             cleanup.pop_all()
@@ -227,8 +227,8 @@ class ConsensusThread:
         waiters, self._durable_waiters = self._durable_waiters, []
         needs_sync = voter.has_unwritten_changes
         committed = voter.append()
-        self._deliver_results()
-        if needs_sync or voter.has_pending_batch:
+        self._resolve_deferred_futures()
+        if needs_sync or voter.has_journal_batch_to_write:
             voter.sync_journal()
             voter.commit()
         elif not committed:
@@ -236,14 +236,14 @@ class ConsensusThread:
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
-        self._deliver_results()
+        self._resolve_deferred_futures()
         counters.turns += 1
         busy_s = time.perf_counter() - started - (counters.fsync_s - waited_s)
         counters.turn_max_s = max(counters.turn_max_s, busy_s)
         self._log_role_change(previous_status, voter.status)
-        self._quorum_log.log_lasting_changes(voter.status, time.monotonic())
+        self._quorum_log.log_outages_and_recoveries(voter.status, time.monotonic())
 
-    def _deliver_results(self) -> None:
+    def _resolve_deferred_futures(self) -> None:
         if not self._pending_results:
             return
         results, self._pending_results = self._pending_results, defaultdict(list)
@@ -292,7 +292,7 @@ class ConsensusThread:
             detail = message or "enough disk space is free again"
             log.log(level, "event=disk_full voter=%s detail=%s", self.config.node_id, detail)
         self.low_disk = message
-        self.voter.refuse_commands(message or None)
+        self.voter.set_command_rejection_reason(message or None)
 
     def _halt_voter(self, failure: BaseException) -> None:
         reason = str(failure) or type(failure).__name__
@@ -311,24 +311,24 @@ class ConsensusThread:
         self.disk_error = find_disk_cause(failure, self.config.data_dir)
         self.voter.halt(reason)
 
-    async def _close_voter(self, *, orderly: bool) -> None:
+    async def _shut_down_voter(self, *, orderly: bool) -> None:
         self._tick_handle.cancel()
         with self._lock:
             self._ended = True
         if orderly:
             self.voter.halt("this voter was stopped")
         while self._calls:
-            self._run_during_shutdown(self._calls.popleft())
-        self._deliver_results()
+            self._run_call_and_log_disk_errors(self._calls.popleft())
+        self._resolve_deferred_futures()
         await self._transport.stop()
         self._background_executor.shutdown(cancel_futures=True)
         batch = self.voter.take_final_write_batch() if orderly else None
         if batch is not None:
-            self._run_during_shutdown(partial(self._store.write, batch))
+            self._run_call_and_log_disk_errors(partial(self._store.write, batch))
         self._store.close()
         self._lock_file.close()
 
-    def _run_during_shutdown(self, call: Call) -> None:
+    def _run_call_and_log_disk_errors(self, call: Call) -> None:
         """Run a remaining call during shutdown. Disk errors are only logged, as they affect no acknowledged write."""
         try:
             call()
@@ -370,7 +370,7 @@ class ConsensusThread:
         self._wake.set()
 
 
-class _DeferredTransport:
+class _LateBoundTransportProxy:
     """Forwards messages to the transport, which is created after the voter. Until then, messages are dropped."""
 
     transport: VoterTransport | None = None

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from ringrift_cluster.connections.listener import PendingConnection, PendingConnections
+from ringrift_cluster.connections.listener import UnauthenticatedConnection, UnauthenticatedConnections
 from ringrift_cluster.raft.messages import (
     MAX_HANDSHAKE_BYTES,
     HandshakeMessage,
@@ -32,7 +32,7 @@ from ringrift_cluster.raft.messages import (
     encode,
 )
 from ringrift_cluster.raft.status import RaftCounters
-from ringrift_cluster.security.tls import peer_identity
+from ringrift_cluster.security.tls import get_peer_identity_from_certificate
 
 MAC_BYTES = 16
 
@@ -123,7 +123,7 @@ class VoterHandshaker:
         security: VoterAuthSettings,
         callbacks: HandshakeCallbacks,
         counters: RaftCounters,
-        pending: PendingConnections,
+        pending: UnauthenticatedConnections,
         should_dial: Callable[[str], bool],
     ) -> None:
         """Initialize the handshake. `should_dial` returns whether this voter wants a connection to a node ID."""
@@ -138,7 +138,7 @@ class VoterHandshaker:
         reader: HandshakeReader,
         writer: asyncio.StreamWriter,
         dialed: str | None,
-        pending: PendingConnection | None,
+        pending: UnauthenticatedConnection | None,
     ) -> tuple[str, tuple[FrameMac, FrameMac] | None]:
         """Perform the mutual handshake. Return the peer's node ID and the (outbound, inbound) frame MACs, if any.
 
@@ -210,7 +210,7 @@ class VoterHandshaker:
         ssl_object = writer.get_extra_info("ssl_object")
         if self._security.server_tls is None or (ssl_object is None and self._security.allow_plaintext):
             return
-        identity = peer_identity(ssl_object)
+        identity = get_peer_identity_from_certificate(ssl_object)
         if identity != (claimed_id, True):
             self._counters.refusals["wrong_certificate"] += 1
             subject = "an unidentified peer"

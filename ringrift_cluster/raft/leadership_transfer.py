@@ -72,7 +72,7 @@ def start_transfer(voter: Voter, target: str | None, timeout_s: float, done: Don
     transfer.callers.append(_PendingTransferRequest(now + timeout_s, done, leader))
 
 
-def poll_transfer(voter: Voter, now: float) -> None:
+def advance_leadership_transfer(voter: Voter, now: float) -> None:
     """Advance the transfer and notify the callers whose wait is over. Call this after each tick."""
     if voter.proposals.is_paused:
         send_timeout_now_when_caught_up(voter, now)
@@ -95,7 +95,7 @@ def send_timeout_now_when_caught_up(voter: Voter, now: float) -> None:
         return
     if now < transfer.next_timeout_now_at:
         return
-    successor = _choose_successor(voter)
+    successor = _choose_next_leader(voter)
     if successor is None:
         return
     voter.links.send(successor, TimeoutNow(voter.raft.term))
@@ -107,7 +107,7 @@ def send_timeout_now_when_caught_up(voter: Voter, now: float) -> None:
     transfer.next_timeout_now_at = now + TIMEOUT_NOW_RETRY_HEARTBEATS * timing.heartbeat_s
 
 
-def _choose_successor(voter: Voter) -> str | None:
+def _choose_next_leader(voter: Voter) -> str | None:
     """Return a voter that has every entry and responded recently, preferring the fewest `TimeoutNow` attempts."""
     transfer, response_times = voter.transfer, voter.raft.last_response_times
     cutoff = max(response_times.values(), default=0.0) - 2 * voter.timing.heartbeat_s

@@ -1,8 +1,8 @@
 """A voter's in-memory Raft log, which pysyncobj uses as its journal, and the changes not yet written to disk.
 
-This module does no file I/O. `take_write_batch` returns the changes since its last call as one `JournalWriteBatch`,
-which the store writes in one transaction. While the journal has unwritten changes, messages that depend on those
-changes must not be sent.
+This module does no file I/O. `pop_unwritten_changes` returns the changes since its last call as one
+`JournalWriteBatch`, which the store writes in one transaction. While the journal has unwritten changes, messages that
+depend on those changes must not be sent.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Journal:
         #: The voter configurations found in the log entries.
         self.configurations = ConfigurationHistory()
         for data, index, _ in self._entries:
-            self._track_configuration(data, index)
+            self._record_if_configuration_entry(data, index)
         for previous, current in zip(self._entries, self._entries[1:], strict=False):
             if current[1] != previous[1] + 1 or current[2] < previous[2]:
                 raise JournalDamaged(
@@ -92,9 +92,9 @@ class Journal:
         self._batch.entries.append(entry)
         self.size_bytes += len(command)
         self._dirty = True
-        self._track_configuration(command, idx)
+        self._record_if_configuration_entry(command, idx)
 
-    def _track_configuration(self, data: bytes, index: int) -> None:
+    def _record_if_configuration_entry(self, data: bytes, index: int) -> None:
         if data[0] != CONFIGURATION:
             return
         try:
@@ -225,7 +225,7 @@ class Journal:
         self.committed = index
         self._dirty = True
 
-    def take_write_batch(self) -> JournalWriteBatch | None:
+    def pop_unwritten_changes(self) -> JournalWriteBatch | None:
         """Return and reset the changes since the last call, or return None if there are none."""
         batch = self._batch
         self._dirty = False

@@ -100,7 +100,7 @@ WAL_BYTES = 32 + (WAL_CHECKPOINT_PAGES + 64) * (24 + 4096)
 _SUMMARY = "seal"
 
 
-def chained_entry_crc(entry: LogEntry, previous_crc: int) -> int:
+def compute_chained_entry_crc(entry: LogEntry, previous_crc: int) -> int:
     """Return the CRC32 of an entry's index, term and data, chained to the previous entry's CRC."""
     return zlib.crc32(entry[0], zlib.crc32(struct.pack("<QQ", entry[1], entry[2]), previous_crc))
 
@@ -120,7 +120,7 @@ class LogSummary:
 
     def encode(self, metadata: Mapping[str, str]) -> str:
         body = f"{self.batch} {self.first} {self.last} {self.base:08x} {self.tail:08x}"
-        return f"{body} {_summary_checksum(body, metadata):08x}"
+        return f"{body} {_compute_log_summary_checksum(body, metadata):08x}"
 
     @classmethod
     def decode(cls, text: str, metadata: Mapping[str, str]) -> LogSummary:
@@ -133,7 +133,7 @@ class LogSummary:
         return summary
 
 
-def _summary_checksum(body: str, metadata: Mapping[str, str]) -> int:
+def _compute_log_summary_checksum(body: str, metadata: Mapping[str, str]) -> int:
     return zlib.crc32(repr((body, sorted(metadata.items()))).encode("utf-8", "surrogatepass"))
 
 
@@ -332,11 +332,13 @@ class SqliteJournalStore:
         Raises JournalDamaged if corruption prevents SQLite from reading further.
         """
         try:
-            yield from self._verify_rows(self._db.execute("SELECT idx, term, crc, data FROM entries ORDER BY idx"))
+            yield from self._decode_and_verify_entry_rows(
+                self._db.execute("SELECT idx, term, crc, data FROM entries ORDER BY idx")
+            )
         except sqlite3.Error as error:
             self._raise_storage_error("read", error)
 
-    def _verify_rows(self, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[LogEntry | None, str]]:
+    def _decode_and_verify_entry_rows(self, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[LogEntry | None, str]]:
         summary = self.summary
         expected_index, previous_crc = summary.first, summary.base
         for row in rows:
@@ -354,7 +356,7 @@ class SqliteJournalStore:
                 problem = f"the journal {self.path} is missing entries {expected_index} to {index - 1}"
             elif index != expected_index:
                 problem = f"the journal {self.path} contains the unexpected entry {index}"
-            elif chained_entry_crc(entry, previous_crc) != stored_crc:
+            elif compute_chained_entry_crc(entry, previous_crc) != stored_crc:
                 problem = f"entry {index} in the journal {self.path} does not match its checksum"
             yield entry, problem
             expected_index, previous_crc = index + 1, stored_crc
@@ -421,7 +423,7 @@ class SqliteJournalStore:
         tail = summary.tail
         rows = []
         for entry in entries:
-            tail = chained_entry_crc(entry, tail)
+            tail = compute_chained_entry_crc(entry, tail)
             rows.append((entry[1], entry[2], tail, entry[0]))
         self._db.executemany("INSERT INTO entries (idx, term, crc, data) VALUES (?, ?, ?, ?)", rows)
         return LogSummary(summary.batch, summary.first or entries[0][1], entries[-1][1], summary.base, tail)

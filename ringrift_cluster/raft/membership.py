@@ -33,7 +33,7 @@ WELCOME = HandshakeResponse(reason="", detail="")
 
 
 @dataclass(frozen=True, slots=True)
-class _ConfigurationView:
+class _CachedVoterConfiguration:
     """Values derived from one configuration, from this voter's point of view."""
 
     configuration: VoterConfiguration
@@ -66,7 +66,7 @@ class Membership:
         self.dismissed: str | None = None
         #: Nodes that receive entries although they are not in any configuration yet.
         self.invited: set[str] = set()
-        self._cached_view: _ConfigurationView | None = None
+        self._cached_view: _CachedVoterConfiguration | None = None
         stored_id, stored_voters = journal.get_metadata("node_id"), journal.get_metadata("voters")
         if stored_id and stored_id != node_id:
             raise NodeIdMismatch(
@@ -90,7 +90,7 @@ class Membership:
             journal.set_durable_metadata("log_id", log_id)
         #: Each other voter's log ID, and whether that log has ever been seen as admitted.
         self._known_logs: dict[str, list[str | bool]] = json.loads(journal.get_metadata("known_logs") or "{}")
-        self._admit_if_eligible()
+        self._enable_own_voting_if_eligible()
 
     # Cluster configuration
 
@@ -102,20 +102,20 @@ class Membership:
     @property
     def voters(self) -> tuple[str, ...]:
         """The sorted node IDs of the current voters."""
-        return self._configuration_view().names
+        return self._get_cached_voter_configuration().names
 
     @property
     def other_voters(self) -> tuple[str, ...]:
-        return self._configuration_view().others
+        return self._get_cached_voter_configuration().others
 
-    def _configuration_view(self) -> _ConfigurationView:
+    def _get_cached_voter_configuration(self) -> _CachedVoterConfiguration:
         """Return the values derived from the current configuration, cached because every message needs them."""
         configuration = self._configurations.effective_configuration
         view = self._cached_view
         if view is None or view.configuration is not configuration:
             names = tuple(sorted(configuration.names))
             others = tuple(n for n in names if n != self.node_id)
-            view = self._cached_view = _ConfigurationView(
+            view = self._cached_view = _CachedVoterConfiguration(
                 configuration, names, others, configuration.find_voter(self.node_id)
             )
         return view
@@ -126,13 +126,13 @@ class Membership:
 
     def committed_configuration(self, commit: int) -> VoterConfiguration:
         """Return the latest configuration at or below the index `commit`."""
-        return self._configurations.committed_and_later(commit)[0]
+        return self._configurations.list_last_committed_and_newer(commit)[0]
 
     def peer_addresses(self, commit: int) -> dict[str, str]:
         """Return the Raft addresses of the other voters, including those whose removal is not committed yet."""
         if self.configuration.find_voter(self.node_id) is None:
             return {}
-        configurations = self._configurations.committed_and_later(commit)
+        configurations = self._configurations.list_last_committed_and_newer(commit)
         return {v.node: v.raft for c in configurations for v in c.voters if v.node != self.node_id}
 
     # Log identity
@@ -154,9 +154,9 @@ class Membership:
     @property
     def is_admitted(self) -> bool:
         """Whether this voter may vote, campaign and count toward a quorum."""
-        return self._record_matches_own_log(self._configuration_view().own)
+        return self._voter_record_has_own_log_id(self._get_cached_voter_configuration().own)
 
-    def _record_matches_own_log(self, own_record: VoterInfo | None) -> bool:
+    def _voter_record_has_own_log_id(self, own_record: VoterInfo | None) -> bool:
         """Return whether the configuration record for this node ID refers to this voter's current log."""
         if own_record is None:
             return False
@@ -184,9 +184,9 @@ class Membership:
         committed = self.committed_configuration(commit)
         if not committed.index:
             return None
-        view = self._configuration_view()
+        view = self._get_cached_voter_configuration()
         own_record = view.own if committed is view.configuration else committed.find_voter(self.node_id)
-        if self._record_matches_own_log(own_record):
+        if self._voter_record_has_own_log_id(own_record):
             self._journal.set_durable_metadata("joining", "")
         elif not self.is_joining and not self._is_listed_without_log_id(committed):
             return f"{self.node_id} is no longer a voter of the cluster (current voters: {_format_voters(committed)})"
@@ -232,7 +232,7 @@ class Membership:
             self._known_logs[peer] = [log_id, was_admitted]
             self._journal.set_durable_metadata("known_logs", json.dumps(self._known_logs, sort_keys=True))
 
-    def mark_peer_admitted(self, peer: str) -> None:
+    def mark_peer_eligible_to_vote(self, peer: str) -> None:
         """Record a peer's log as admitted after the peer acknowledged entries, which only an admitted log does."""
         log_record = self._known_logs.get(peer)
         if log_record is not None and not log_record[1]:
@@ -258,7 +258,7 @@ class Membership:
                 "other_cluster",
                 f"{self.node_id} belongs to cluster {self.cluster_id}, but {peer} belongs to {hello.cluster_id}",
             )
-        configurations = self._configurations.committed_and_later(self._journal.committed)
+        configurations = self._configurations.list_last_committed_and_newer(self._journal.committed)
         committed = configurations[0]
         # A peer whose configuration is newer than the last one committed on this voter has more recent information. A
         # voter that lost its disk has no configuration entry, so it cannot make this claim.
@@ -316,7 +316,7 @@ class Membership:
                 self.dismissed = response.detail
             return
         self._accepted_by[hello.node_id] = self._welcomed_by[hello.node_id] = hello.cluster_id
-        self._admit_if_eligible()
+        self._enable_own_voting_if_eligible()
 
     def on_peer_connected(self, peer: str) -> None:
         """Handle a newly established connection.
@@ -326,14 +326,14 @@ class Membership:
         """
         if not self.is_admitted and peer in self._welcomed_by:
             self._accepted_by[peer] = self._welcomed_by[peer]
-            self._admit_if_eligible()
+            self._enable_own_voting_if_eligible()
 
     def on_peer_disconnected(self, peer: str) -> None:
         """Handle a closed connection."""
         if not self.is_admitted:
             self._accepted_by.pop(peer, None)
 
-    def _admit_if_eligible(self) -> None:
+    def _enable_own_voting_if_eligible(self) -> None:
         if self.is_joining or self._journal.get_metadata("admitted"):
             return
         others = [n for n in self._initial_voter_ids if n != self.node_id]
@@ -345,16 +345,16 @@ class Membership:
         if is_new_cluster or is_recorded_by_majority:
             self._journal.set_durable_metadata("admitted", "1")
 
-    def learn_cluster_id(self, cluster_id: str) -> None:
+    def store_cluster_id(self, cluster_id: str) -> None:
         """Store the committed cluster ID."""
         self._journal.set_durable_metadata("cluster_id", cluster_id)
 
-    def learn_cluster_id_from_log(self, commit: int) -> None:
+    def set_cluster_id_from_log(self, commit: int) -> None:
         """Set the cluster ID from the first committed no-op entry that has one. All voters get the same ID."""
         for index in range(max(2, self._journal.first_index), commit + 1):
             data = self._journal.entry_at(index)[0]
             if data[0] == NO_OP and len(data) > 1:
-                self.learn_cluster_id(data[1:].decode("ascii"))
+                self.store_cluster_id(data[1:].decode("ascii"))
                 return
 
 

@@ -62,7 +62,7 @@ class MembershipChange:
     round_target_index: int = 0
     round_started_at: float = 0.0
 
-    def resulting_voters(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
+    def compute_voters_after_change(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
         """Return the voter list with this change applied."""
         new_voter = self.added_voter or self.updated_voter
         replaced_node = new_voter.node if new_voter else ""
@@ -114,9 +114,9 @@ def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done
         done(configuration)
     elif existing is not None:
         voter.changes.running = MembershipChange(
-            f"add {new.node}", request, [done], now + _precondition_timeout_s(voter), updated_voter=new
+            f"add {new.node}", request, [done], now + _get_precondition_wait_timeout_s(voter), updated_voter=new
         )
-        advance_change(voter, now)
+        advance_membership_change(voter, now)
     else:
         voter.changes.running = MembershipChange(f"add {new.node}", request, [done], now + timeout_s, added_voter=new)
         voter.membership.invited.add(new.node)
@@ -139,9 +139,9 @@ def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
         done(refusal)
     else:
         voter.changes.running = MembershipChange(
-            f"remove {node}", request, [done], now + _precondition_timeout_s(voter), removed_node=node
+            f"remove {node}", request, [done], now + _get_precondition_wait_timeout_s(voter), removed_node=node
         )
-        advance_change(voter, now)
+        advance_membership_change(voter, now)
 
 
 def _deduplicate_request(voter: Voter, description: str, request: str, done: Done) -> bool:
@@ -171,7 +171,7 @@ def find_error_preventing_change(voter: Voter, action: str) -> ReplicaError | No
     return None
 
 
-def _precondition_timeout_s(voter: Voter) -> float:
+def _get_precondition_wait_timeout_s(voter: Voter) -> float:
     """Return how long a change waits for preconditions that a newly elected leader will soon meet."""
     return 2 * voter.timing.election_min_s
 
@@ -182,7 +182,7 @@ def find_unmet_precondition(voter: Voter, voters: tuple[VoterInfo, ...], now: fl
         return ChangeRefused("this leader has not committed an entry in its current term yet; retry the request")
     if not voter.membership.configuration.index or not _is_configuration_applied(voter):
         return ChangeRefused("a majority has not applied the previous voter configuration yet; retry the request")
-    unreachable = sorted(v.node for v in voters if not _is_responsive(voter, v.node, now))
+    unreachable = sorted(v.node for v in voters if not _is_peer_responsive(voter, v.node, now))
     if 2 * (len(voters) - len(unreachable)) > len(voters):
         return None
     return ChangeRefused(
@@ -192,16 +192,18 @@ def find_unmet_precondition(voter: Voter, voters: tuple[VoterInfo, ...], now: fl
     )
 
 
-def _is_responsive(voter: Voter, peer: str, now: float) -> bool:
+def _is_peer_responsive(voter: Voter, peer: str, now: float) -> bool:
     if peer == voter.node_id:
         return True
     # pysyncobj initializes a peer's last response time at the election or when the peer is added, so also require a
     # real response in this term.
     responded_in_term = voter.replication.last_response_term.get(peer) == voter.raft.term
-    return responded_in_term and peer not in voter.replication.excluded and not _is_unreachable(voter, peer, now)
+    return (
+        responded_in_term and peer not in voter.replication.excluded and not _is_peer_response_overdue(voter, peer, now)
+    )
 
 
-def _is_unreachable(voter: Voter, peer: str, now: float) -> bool:
+def _is_peer_response_overdue(voter: Voter, peer: str, now: float) -> bool:
     return now - voter.raft.last_response_times.get(peer, 0.0) > 2 * voter.timing.election_min_s
 
 
@@ -219,14 +221,14 @@ def _is_configuration_applied(voter: Voter) -> bool:
     return applied_count >= configuration.quorum
 
 
-def advance_change(voter: Voter, now: float) -> None:
+def advance_membership_change(voter: Voter, now: float) -> None:
     """Advance the membership change, and add newly learned log IDs to the configuration. Call this in every turn."""
     changes, configuration = voter.changes, voter.membership.configuration
     if voter.raft.role != LEADER:
-        _abandon_change(voter)
+        _abort_membership_change(voter)
         return
     if changes.led_term != voter.raft.term:
-        _abandon_change(voter)
+        _abort_membership_change(voter)
         changes.led_term, changes.led_since = voter.raft.term, now
     change = changes.running
     if change is None or not configuration.index:
@@ -236,7 +238,7 @@ def advance_change(voter: Voter, now: float) -> None:
     if change.index:
         configuration = voter.membership.configuration
         if _is_configuration_applied(voter) and configuration.index >= change.index:
-            _finish_change(voter, configuration)
+            _finish_membership_change(voter, configuration)
     elif change.added_voter is not None:
         _add_voter_once_caught_up(voter, change, change.added_voter, now)
     else:
@@ -244,12 +246,12 @@ def advance_change(voter: Voter, now: float) -> None:
 
 
 def _advance_removal_or_address_change(voter: Voter, change: MembershipChange, now: float) -> None:
-    voters = change.resulting_voters(voter.membership.configuration.voters)
+    voters = change.compute_voters_after_change(voter.membership.configuration.voters)
     refusal = find_unmet_precondition(voter, voters, now)
     if refusal is None:
         _append_configuration(voter, change, voters)
     elif now >= change.deadline:
-        _finish_change(voter, refusal)
+        _finish_membership_change(voter, refusal)
 
 
 def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
@@ -261,9 +263,9 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
         if (
             change.round_target_index
             and now - change.round_started_at <= voter.timing.election_min_s
-            and _is_responsive(voter, new_voter.node, now)
+            and _is_peer_responsive(voter, new_voter.node, now)
         ):
-            voters = change.resulting_voters(voter.membership.configuration.voters)
+            voters = change.compute_voters_after_change(voter.membership.configuration.voters)
             refusal = find_unmet_precondition(voter, voters, now)
             if refusal is None:
                 _append_configuration(voter, change, voters)
@@ -277,7 +279,7 @@ def _add_voter_once_caught_up(voter: Voter, change: MembershipChange, new_voter:
         timeout_error = ChangeRefused(
             f"{new_voter.node} (Raft address {new_voter.raft}) did not catch up in time: {detail}; nothing was changed"
         )
-        _finish_change(voter, refusal or timeout_error)
+        _finish_membership_change(voter, refusal or timeout_error)
 
 
 def _append_configuration(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
@@ -306,7 +308,7 @@ def _record_log_ids(voter: Voter, now: float) -> None:
         voter.append_voter_configuration(voters, "")
 
 
-def _finish_change(voter: Voter, outcome: Outcome) -> None:
+def _finish_membership_change(voter: Voter, outcome: Outcome) -> None:
     change, voter.changes.running = voter.changes.running, None
     if change is None:
         return
@@ -317,26 +319,30 @@ def _finish_change(voter: Voter, outcome: Outcome) -> None:
         done(outcome)
 
 
-def _abandon_change(voter: Voter) -> None:
+def _abort_membership_change(voter: Voter) -> None:
     change = voter.changes.running
     if change is None:
         return
     if change.index:
-        _finish_change(
+        _finish_membership_change(
             voter, OutcomeUnknown(f"the leader changed while '{change.text}' was in progress; retry the request")
         )
     else:
-        _finish_change(voter, NoLeader(f"the leader changed before '{change.text}' started; retry the request"))
+        _finish_membership_change(
+            voter, NoLeader(f"the leader changed before '{change.text}' started; retry the request")
+        )
 
 
 def fail_pending_change(voter: Voter, reason: str) -> None:
     """Fail the membership change in progress because the voter is stopping."""
     change = voter.changes.running
     if change is not None:
-        _finish_change(voter, OutcomeUnknown(f"this voter stopped: {reason}") if change.index else Halted(reason))
+        _finish_membership_change(
+            voter, OutcomeUnknown(f"this voter stopped: {reason}") if change.index else Halted(reason)
+        )
 
 
-def voter_replication_states(voter: Voter) -> list[VoterState]:
+def list_voter_replication_progress(voter: Voter) -> list[VoterState]:
     """Return the replication progress of the voters and of any joining node. Only the leader has complete data."""
     now = voter.clock()
     return [
@@ -353,7 +359,7 @@ def _build_voter_state(voter: Voter, name: str, now: float) -> VoterState:
         state = "catching up"
     elif name in replication.excluded:
         state, detail = "excluded", replication.excluded[name]
-    elif _is_unreachable(voter, name, now):
+    elif _is_peer_response_overdue(voter, name, now):
         state, detail = "silent", membership.refused.get(name, "")
     silent_ms = max(0, int((now - raft.last_response_times.get(name, now)) * 1000))
     return VoterState(

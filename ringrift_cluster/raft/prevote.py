@@ -59,18 +59,19 @@ def on_leader_disconnected(voter: Voter) -> None:
     voter.election.heard_at = _NEVER
     voter.election.leader_missed = True
     voter.raft.election_deadline = min(
-        voter.raft.election_deadline, _pick_random_deadline(voter, voter.timing.hint_min_s, voter.timing.hint_max_s)
+        voter.raft.election_deadline,
+        _pick_random_election_deadline(voter, voter.timing.hint_min_s, voter.timing.hint_max_s),
     )
 
 
 def reset_election_timeout(voter: Voter) -> None:
     """Reset the randomized election timeout."""
-    voter.raft.election_deadline = _pick_random_deadline(
+    voter.raft.election_deadline = _pick_random_election_deadline(
         voter, voter.timing.election_min_s, voter.timing.election_max_s
     )
 
 
-def _pick_random_deadline(voter: Voter, min_s: float, max_s: float) -> float:
+def _pick_random_election_deadline(voter: Voter, min_s: float, max_s: float) -> float:
     return voter.clock() + min_s + (max_s - min_s) * environment.rng.random()
 
 
@@ -83,7 +84,7 @@ def may_start_election(voter: Voter, now: float) -> bool:
     if raft.role == LEADER or raft.election_deadline >= now:
         return False
     election.leader_missed = True
-    if not may_campaign(voter):
+    if not is_eligible_candidate(voter):
         election.granted = False
         reset_election_timeout(voter)
         return False
@@ -106,7 +107,7 @@ def may_start_election(voter: Voter, now: float) -> bool:
     return False
 
 
-def may_campaign(voter: Voter) -> bool:
+def is_eligible_candidate(voter: Voter) -> bool:
     """Return whether this voter is eligible for election and either is the only voter or has a connected peer."""
     return voter.membership.is_admitted and (not voter.membership.other_voters or bool(voter.connected_peers))
 

@@ -73,7 +73,7 @@ class UnappliedEntry:
 
     term: int
     data: bytes
-    cached_decoded_entry: Entry
+    decoded: Entry
     proposals: list[Proposal]
 
 
@@ -120,7 +120,7 @@ class ProposalQueue:
         """Queue the commands, or reject them immediately through `done`. An empty sequence is a read barrier."""
         size = _ENTRY_OVERHEAD + sum(map(len, commands)) + _COMMAND_OVERHEAD * len(commands)
         proposal = Proposal(commands, now + timeout_s, done, now, size)
-        refusal = self._find_rejection_error(proposal)
+        refusal = self._find_reason_to_reject_proposal(proposal)
         if refusal is not None:
             self._counters.refusals[type(refusal).__name__.lower()] += 1
             proposal.complete(refusal)
@@ -128,7 +128,7 @@ class ProposalQueue:
         self._queue.append(proposal)
         self._queue_bytes += size
 
-    def _find_rejection_error(self, proposal: Proposal) -> ReplicaError | None:
+    def _find_reason_to_reject_proposal(self, proposal: Proposal) -> ReplicaError | None:
         if proposal.size_bytes > MAX_COMMAND_BYTES:
             largest = max(map(len, proposal.commands), default=0)
             if largest > MAX_COMMAND_BYTES:
@@ -152,7 +152,7 @@ class ProposalQueue:
     # Creating entries on the leader
 
     def build_next_entry(self, term: int, now: float, level: int, *, idle: bool) -> UnappliedEntry | None:
-        """Build the next log entry from queued proposals, if any. The caller must pass its index to `mark_appended`.
+        """Build the next log entry from queued proposals, if any. Pass its index to `mark_entry_appended`.
 
         `level` is the cluster's feature level, and `idle` means that all entries are committed. An idle leader advances
         the cluster clock with an empty entry, unless it is rejecting commands: a node must not be declared dead because
@@ -227,23 +227,23 @@ class ProposalQueue:
         self._stamped_at = now
         return int((now - self._clock_started_at) * 1000)
 
-    def mark_appended(self, index: int, entry: UnappliedEntry) -> None:
+    def mark_entry_appended(self, index: int, entry: UnappliedEntry) -> None:
         """Record that the entry was appended to the log at `index`."""
         if index in self._in_flight:
             # An entry from an earlier term of this leader was removed from its log, but another voter may still have
             # it.
-            for proposal in self._pop_in_flight(index).proposals:
+            for proposal in self._pop_in_flight_entry(index).proposals:
                 proposal.complete(
                     OutcomeUnknown("the leader changed while the entry was being replicated; retry with the same ID")
                 )
         self._in_flight[index] = entry
         self._in_flight_bytes += len(entry.data)
-        self._in_flight_commands += len(entry.cached_decoded_entry.commands)
+        self._in_flight_commands += len(entry.decoded.commands)
 
-    def cached_decoded_entry(self, index: int, term: int) -> Entry | None:
+    def get_cached_decoded_entry(self, index: int, term: int) -> Entry | None:
         """Return the decoded entry at `index` if this voter proposed it. An index and a term identify an entry."""
         entry = self._in_flight.get(index)
-        return entry.cached_decoded_entry if entry is not None and entry.term == term else None
+        return entry.decoded if entry is not None and entry.term == term else None
 
     # Forwarding to the leader
 
@@ -292,11 +292,11 @@ class ProposalQueue:
 
     # Outcomes
 
-    def complete_applied_entry(self, index: int, term: int, results: Sequence[Result]) -> None:
+    def complete_proposals_of_applied_entry(self, index: int, term: int, results: Sequence[Result]) -> None:
         """Complete the proposals that are waiting for the entry that was just applied at `index`."""
         if index not in self._in_flight:
             return
-        entry = self._pop_in_flight(index)
+        entry = self._pop_in_flight_entry(index)
         if entry.term != term:
             self._requeue_proposals(entry)
             return
@@ -309,22 +309,22 @@ class ProposalQueue:
     def requeue_overwritten_entries(self, applied: int) -> None:
         """Requeue the proposals still in flight at or below `applied`, because other entries have replaced theirs."""
         for index in [i for i in self._in_flight if i <= applied]:
-            self._requeue_proposals(self._pop_in_flight(index))
+            self._requeue_proposals(self._pop_in_flight_entry(index))
 
     def fail_entries_covered_by_snapshot(self, applied: int) -> None:
         """Fail the proposals in flight at or below `applied`, because an installed snapshot may or may not include
         them.
         """
         for index in [i for i in self._in_flight if i <= applied]:
-            for proposal in self._pop_in_flight(index).proposals:
+            for proposal in self._pop_in_flight_entry(index).proposals:
                 proposal.complete(
                     OutcomeUnknown("an installed snapshot may or may not include the entry; retry with the same ID")
                 )
 
-    def _pop_in_flight(self, index: int) -> UnappliedEntry:
+    def _pop_in_flight_entry(self, index: int) -> UnappliedEntry:
         entry = self._in_flight.pop(index)
         self._in_flight_bytes -= len(entry.data)
-        self._in_flight_commands -= len(entry.cached_decoded_entry.commands)
+        self._in_flight_commands -= len(entry.decoded.commands)
         return entry
 
     def _requeue_proposals(self, entry: UnappliedEntry) -> None:
@@ -387,10 +387,10 @@ class ProposalQueue:
 
     @property
     def has_unsent_results(self) -> bool:
-        """Whether there are results for `send_results` to send."""
+        """Whether there are results for `send_forwarded_proposal_results` to send."""
         return bool(self._unsent_results)
 
-    def send_results(self) -> None:
+    def send_forwarded_proposal_results(self) -> None:
         """Send the results of forwarded proposals to the voters that forwarded them."""
         results_by_peer, self._unsent_results = self._unsent_results, {}
         for peer, results in results_by_peer.items():

@@ -175,7 +175,7 @@ ATTRIBUTES = (
 APPLY_ENTRIES = "_SyncObj__applyLogEntries"
 
 
-class SyncObjState:
+class SyncObjStateAccessor:
     """Typed access to the private state of one SyncObj."""
 
     __slots__ = ("_state", "_sync_obj")
@@ -222,15 +222,15 @@ class SyncObjState:
     def election_deadline(self, at: float) -> None:
         self._state[ELECTION_DEADLINE] = at
 
-    def clear_transfer_flag(self) -> None:
+    def clear_leadership_transfer_flag(self) -> None:
         """Clear the leadership transfer flag, so that `AppendEntries` messages reset the election timeout again."""
         self._state[TRANSFERRING] = False
 
-    def append_on_next_tick(self) -> None:
+    def send_append_entries_on_next_tick(self) -> None:
         """Make the leader send `AppendEntries` at the next tick instead of at the next heartbeat."""
         self._state[NEXT_APPEND_AT] = 0.0
 
-    def set_append_deadline(self, at: float) -> None:
+    def set_append_entries_send_deadline(self, at: float) -> None:
         """Make the leader send `AppendEntries` no later than the first tick after `at`."""
         self._state[NEXT_APPEND_AT] = min(self._state[NEXT_APPEND_AT], at)
 
@@ -320,7 +320,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         nodes = [library_node(name) for name in peers]
         conf = SyncObjConf(**settings, journalFile=journal)
         super().__init__(library_node(node_id), nodes, conf=conf, nodeClass=SyncObjNode, transport=self._transport)
-        self.state = SyncObjState(self)
+        self.state = SyncObjStateAccessor(self)
         self.state.set_serializer(_NoOpSerializer())
 
     @private_syncobj.replicated  # type: ignore[untyped-decorator]
@@ -350,7 +350,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
             if environment.clock() > deadline:
                 break
         if first <= last:
-            state.set_append_deadline(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
+            state.set_append_entries_send_deadline(deadline - APPLY_S + COMMIT_BROADCAST_DELAY_S)
         return first <= last and self._is_commit_broadcast_urgent()
 
     def receive_message(self, peer: str, message: dict[str, Any]) -> None:

@@ -142,7 +142,7 @@ def on_peer_connected(voter: Voter, peer: str) -> None:
         # Messages in flight on the old connection are lost, so resume after the match index. If the voter has not
         # responded to this leader yet, its first rejection will show where to resume.
         raft.next_index[peer] = (raft.match_index[peer] or voter.journal.last_index) + 1
-        raft.append_on_next_tick()
+        raft.send_append_entries_on_next_tick()
     voter.replication.last_backoff.pop(peer, None)
     voter.sync_obj.on_peer_connected(peer)
 
@@ -203,7 +203,7 @@ def deliver_to_pysyncobj(voter: Voter, peer: str, message: dict[str, Any]) -> No
     voter.sync_obj.receive_message(peer, message)
     if raft.term > term:
         # A `TimeoutNow` request is valid only in the term in which it was sent (G16).
-        raft.clear_transfer_flag()
+        raft.clear_leadership_transfer_flag()
     if role == LEADER and raft.role != LEADER:
         # The election deadline was set before this voter became leader and has long expired.
         prevote.reset_election_timeout(voter)
@@ -236,12 +236,12 @@ def _on_vote(voter: Voter, peer: str, vote: Vote) -> None:
 # Log replication: receiving side
 
 
-def deliver_heartbeat(voter: Voter, peer: str, term: int, commit: int) -> None:
+def pass_heartbeat_to_pysyncobj(voter: Voter, peer: str, term: int, commit: int) -> None:
     """Pass pysyncobj a heartbeat with the leader's term and a commit index, but no entries."""
     deliver_to_pysyncobj(voter, peer, {"type": "append_entries", "term": term, "commit_index": commit})
 
 
-def accept_leader(voter: Voter, peer: str, term: int) -> bool:
+def accept_leader_unless_stale(voter: Voter, peer: str, term: int) -> bool:
     """Accept `peer` as leader and return True, unless its term is stale. A stale leader is sent the current term."""
     if term < voter.raft.term:
         voter.counters.refusals["old_term"] += 1
@@ -254,10 +254,10 @@ def accept_leader(voter: Voter, peer: str, term: int) -> bool:
 
 
 def on_append_entries(voter: Voter, peer: str, append: AppendEntries) -> None:
-    if not _is_append_well_formed(append):
+    if not _is_append_entries_well_formed(append):
         voter.counters.refusals["malformed"] += 1
         return
-    if not accept_leader(voter, peer, append.term):
+    if not accept_leader_unless_stale(voter, peer, append.term):
         return
     journal, raft = voter.journal, voter.raft
     journal.committed = max(raft.commit, raft.applied)
@@ -286,11 +286,11 @@ def on_append_entries(voter: Voter, peer: str, append: AppendEntries) -> None:
             "one of them has lost or altered data"
         )
     if not matches:
-        deliver_heartbeat(voter, peer, append.term, raft.commit)
+        pass_heartbeat_to_pysyncobj(voter, peer, append.term, raft.commit)
         send_append_reply(voter, peer, max(journal.committed, journal.first_index) + 1, success=False)
         return
     if not new_entries:
-        deliver_heartbeat(voter, peer, append.term, max(raft.commit, min(append.commit, previous_index)))
+        pass_heartbeat_to_pysyncobj(voter, peer, append.term, max(raft.commit, min(append.commit, previous_index)))
         send_append_reply(voter, peer, previous_index + 1, success=True)
         return
     message = {
@@ -309,7 +309,7 @@ def log_contains_entry(voter: Voter, index: int, term: int) -> bool:
     return index < voter.journal.first_index or voter.journal.term_at(index) == term
 
 
-def _is_append_well_formed(append: AppendEntries) -> bool:
+def _is_append_entries_well_formed(append: AppendEntries) -> bool:
     index, term = append.prev_index, append.prev_term
     for data, entry_index, entry_term in append.entries:
         if entry_index != index + 1 or entry_term < term or not data or data[0] not in (REGULAR, NO_OP, CONFIGURATION):
@@ -329,9 +329,9 @@ def _is_valid_configuration(index: int, data: bytes) -> bool:
 
 
 def on_snapshot_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
-    if not accept_leader(voter, peer, offer.term):
+    if not accept_leader_unless_stale(voter, peer, offer.term):
         return
-    deliver_heartbeat(voter, peer, offer.term, voter.raft.commit)
+    pass_heartbeat_to_pysyncobj(voter, peer, offer.term, voter.raft.commit)
     committed_index = max(voter.raft.commit, voter.raft.applied)
     if offer.index <= committed_index or voter.journal.term_at(offer.index) == offer.snapshot_term:
         send_append_reply(voter, peer, offer.index + 1, success=True)
@@ -386,7 +386,7 @@ def on_append_reply(voter: Voter, peer: str, reply: AppendReply) -> None:
         return
     replication.last_backoff[peer] = (retry_index, match_index, now)
     deliver_to_pysyncobj(voter, peer, _build_next_index_message(retry_index, success=False))
-    raft.append_on_next_tick()
+    raft.send_append_entries_on_next_tick()
 
 
 def _build_next_index_message(index: int, *, success: bool) -> dict[str, Any]:

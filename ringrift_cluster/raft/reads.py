@@ -15,7 +15,7 @@ Reader = Callable[[StateMachine | ReplicaError], None]
 
 
 @dataclass(slots=True, eq=False)
-class _WaitingRead:
+class _PendingReadRequest:
     consistency: Consistency
     at_least: int
     deadline: float
@@ -33,8 +33,8 @@ class PendingReads:
         self._proposals = proposals
         self._timing = timing
         self._clock = clock
-        self._waiting: list[_WaitingRead] = []
-        self._awaiting_barrier: list[_WaitingRead] = []
+        self._waiting: list[_PendingReadRequest] = []
+        self._awaiting_barrier: list[_PendingReadRequest] = []
         self._halted: str | None = None
 
     def submit(self, consistency: Consistency, at_least: int, wait_s: float, reader: Reader) -> None:
@@ -45,9 +45,9 @@ class PendingReads:
         now = self._clock()
         if consistency is Consistency.LINEARIZABLE:
             wait_s = max(wait_s, self._timing.barrier_s)
-            self._awaiting_barrier.append(_WaitingRead(consistency, at_least, now + wait_s, reader))
+            self._awaiting_barrier.append(_PendingReadRequest(consistency, at_least, now + wait_s, reader))
         else:
-            self._waiting.append(_WaitingRead(consistency, at_least, now + wait_s, reader))
+            self._waiting.append(_PendingReadRequest(consistency, at_least, now + wait_s, reader))
 
     def propose_read_barrier(self, now: float) -> None:
         """Propose one barrier for all linearizable reads that arrived since the last turn."""
@@ -87,7 +87,7 @@ class PendingReads:
             else:
                 self._waiting.append(read)
 
-    def _build_stale_read_error(self, read: _WaitingRead, applied: int, contact_age_s: float) -> Stale:
+    def _build_stale_read_error(self, read: _PendingReadRequest, applied: int, contact_age_s: float) -> Stale:
         if applied < read.at_least:
             return Stale(f"entry {read.at_least} has not been applied on this voter yet (last applied: {applied})")
         return Stale(

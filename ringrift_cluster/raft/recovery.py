@@ -21,7 +21,7 @@ from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, JournalDamaged, Ra
 from ringrift_cluster.raft.log import NO_OP, Journal
 from ringrift_cluster.raft.log_store import SqliteJournalStore
 from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
-from ringrift_cluster.raft.verify import VerifyReport, verify_data_dir
+from ringrift_cluster.raft.verify import DataDirIntegrityReport, verify_data_dir
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import SnapshotHeader, build_header, freeze_state
@@ -49,7 +49,7 @@ class RecoveredClusterInfo:
 class RecoveredState:
     """The state that can be recovered from a voter's files, as of the last readable entry."""
 
-    report: VerifyReport
+    report: DataDirIntegrityReport
     machine: StateMachine
     #: Descriptions of the data that could not be recovered.
     lost: list[str] = field(default_factory=list)
@@ -129,7 +129,7 @@ def recover_cluster(data_dir: Path, voter: VoterInfo, recovered: RecoveredState)
         term = max(report.term, recovered.machine.term)
         new_cluster = _stage_new_cluster(paths, voter, recovered.machine, term, report.cluster_id, "quorum was lost")
         old_files_dir = data_dir / f"raft.before-{new_cluster.cluster_id[:8]}"
-        _install_new_files(paths, old_files_dir)
+        _move_staged_raft_files_into_place(paths, old_files_dir)
     return replace(new_cluster, kept=str(old_files_dir))
 
 
@@ -161,23 +161,23 @@ def restore_from_backup(
         new_cluster = _stage_new_cluster(
             paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}"
         )
-        _install_new_files(paths)
+        _move_staged_raft_files_into_place(paths)
     return new_cluster
 
 
-def _staging_dir(paths: DataDir) -> DataDir:
+def _get_staging_dir(paths: DataDir) -> DataDir:
     return DataDir(paths.root / "raft.new")
 
 
-def _completed_staging_dir(paths: DataDir) -> DataDir:
+def _get_completed_staging_dir(paths: DataDir) -> DataDir:
     return DataDir(paths.root / "raft.complete")
 
 
-def _install_new_files(paths: DataDir, old_files_dir: Path | None = None) -> None:
+def _move_staged_raft_files_into_place(paths: DataDir, old_files_dir: Path | None = None) -> None:
     """Install the staged files. Move the old files to `old_files_dir`, or delete them if it is None."""
-    new_paths = _completed_staging_dir(paths)
+    new_paths = _get_completed_staging_dir(paths)
     shutil.rmtree(new_paths.root, ignore_errors=True)
-    _staging_dir(paths).root.rename(new_paths.root)
+    _get_staging_dir(paths).root.rename(new_paths.root)
     sync_directory(paths.root)
     if old_files_dir is not None:
         paths.raft_dir.rename(old_files_dir)
@@ -192,7 +192,7 @@ def finish_interrupted_recovery(data_dir: Path) -> None:
     Without this step, the voter would start with an empty log.
     """
     paths = DataDir(data_dir)
-    new_paths = _completed_staging_dir(paths)
+    new_paths = _get_completed_staging_dir(paths)
     if new_paths.raft_dir.exists() and not paths.raft_dir.exists():
         new_paths.raft_dir.rename(paths.raft_dir)
         new_paths.root.rmdir()
@@ -203,7 +203,7 @@ def _stage_new_cluster(
     paths: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
 ) -> RecoveredClusterInfo:
     """Write the new voter's files to a temporary directory, which is removed on failure."""
-    staging = _staging_dir(paths)
+    staging = _get_staging_dir(paths)
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
         return _write_new_cluster_files(staging, voter, machine, term, old_cluster_id, reason)
@@ -230,7 +230,7 @@ def _write_new_cluster_files(
         metadata = {"node_id": voter.node, "log_id": voter.log_id, "cluster_id": cluster_id, "admitted": "1"}
         for name, value in metadata.items():
             journal.set_durable_metadata(name, value)
-        batch = journal.take_write_batch()
+        batch = journal.pop_unwritten_changes()
         if batch is not None:
             store.write(batch)
     finally:

@@ -16,7 +16,7 @@ from ringrift_cluster.raft import pysyncobj_guard, snapshots
 from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged, LogDiverged
 from ringrift_cluster.raft.messages import FetchSnapshotPart, Message, OfferSnapshot, SnapshotPart
 from ringrift_cluster.raft.snapshots import BackgroundTask, SnapshotFile, load_voter_snapshot
-from ringrift_cluster.raft.voter_list import configuration_from_state
+from ringrift_cluster.raft.voter_list import get_voter_configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import SnapshotHeader
 
@@ -68,7 +68,7 @@ class SnapshotDownloader:
         try:
             path.write_bytes(b"")
         except OSError as error:
-            _raise_disk_failed(path, error)
+            _raise_snapshot_disk_error(path, error)
         self._request_next_chunk(self._transfer, now)
 
     def _request_next_chunk(self, transfer: _SnapshotDownload, now: float) -> None:
@@ -93,7 +93,7 @@ class SnapshotDownloader:
                 out.write(part.data)
                 transfer.offset += len(part.data)
         except OSError as error:
-            _raise_disk_failed(transfer.path, error)
+            _raise_snapshot_disk_error(transfer.path, error)
         if transfer.offset < offer.size_bytes:
             self._request_next_chunk(transfer, now)
             return None
@@ -121,11 +121,11 @@ def verify_and_load_snapshot(file: SnapshotFile) -> tuple[SnapshotHeader, StateM
     except JournalDamaged:
         return None
     except OSError as error:
-        _raise_disk_failed(file.path, error)
+        _raise_snapshot_disk_error(file.path, error)
     return snapshot
 
 
-def _raise_disk_failed(path: Path, error: OSError) -> NoReturn:
+def _raise_snapshot_disk_error(path: Path, error: OSError) -> NoReturn:
     disk_error = diagnose_error(path, error)
     raise DiskFailed(f"storing the snapshot {path} failed: {disk_error}") from disk_error
 
@@ -138,7 +138,7 @@ def send_chunk(voter: Voter, peer: str, request: FetchSnapshotPart) -> None:
     if data:
         voter.compaction.reading[peer] = (index, now)
     if request.offset == 0:
-        snapshots.verify_served_snapshot(voter, peer, index, term)
+        snapshots.verify_snapshot_if_downloaded_again(voter, peer, index, term)
 
 
 def receive_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
@@ -177,9 +177,9 @@ def install_snapshot(voter: Voter, file: SnapshotFile, head: SnapshotHeader, mac
     voter.snapshots.rename_into_place(file)
     voter.snapshot_downloader.discard_download()
     voter.journal.reset_to_snapshot(file.index, file.term)
-    voter.journal.configurations.reset_to_snapshot(configuration_from_state(machine.state))
+    voter.journal.configurations.reset_to_snapshot(get_voter_configuration_from_state(machine.state))
     if head.cluster_id:
-        membership.learn_cluster_id(head.cluster_id)
+        membership.store_cluster_id(head.cluster_id)
     voter.replace_state(machine)
     voter.counters.snapshots_installed += 1
     if raft.leader_id is not None and raft.leader_id != voter.node_id:

@@ -19,7 +19,7 @@ from executors.storage.durable_files import sha256_of
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
 from ringrift_cluster.raft.snapshot_store import load_snapshot, rename_snapshot, write_snapshot
-from ringrift_cluster.raft.voter_list import configuration_from_state
+from ringrift_cluster.raft.voter_list import get_voter_configuration_from_state
 from statemachine.machine import StateMachine
 from statemachine.replica import Stale
 from statemachine.snapshot_format import FrozenState, SnapshotDamaged, SnapshotHeader, build_header, freeze_state
@@ -54,7 +54,7 @@ class SnapshotFile:
 class SnapshotDir:
     """The snapshot directory of a voter.
 
-    Only the consensus thread calls `rename_into_place` and `superseded_snapshots`.
+    Only the consensus thread calls `rename_into_place` and `list_deletable_old_snapshots`.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -117,7 +117,7 @@ class SnapshotDir:
             self._latest = adopted
         return adopted
 
-    def superseded_snapshots(self, now: float) -> list[Path]:
+    def list_deletable_old_snapshots(self, now: float) -> list[Path]:
         """Return the old snapshots that are not in use. Another thread deletes them, which is slow for large files."""
         paths = []
         for index, term in self.list_indexes_and_terms()[:-RETAINED_SNAPSHOTS]:
@@ -205,7 +205,7 @@ def request_snapshot(voter: Voter, max_behind: int, done: Callable[[SnapshotFile
         voter.compaction.snapshot_requests.append((machine.index - max_behind, done))
 
 
-def compact_if_due(voter: Voter, now: float) -> None:
+def start_snapshot_if_due(voter: Voter, now: float) -> None:
     """Start a snapshot if one is due or has been requested. Call this at the end of each turn."""
     compaction, limits, index = voter.compaction, voter.config.limits, voter.machine.index
     new_entry_count = index - compaction.base
@@ -233,7 +233,7 @@ def _start_snapshot(voter: Voter) -> None:
     previous_counters = (compaction.base, compaction.applied_bytes)
     compaction.reset_counters(machine.index)
     frozen = freeze_state(machine)
-    voters = tuple(sorted(configuration_from_state(machine.state).names)) or voter.membership.voters
+    voters = tuple(sorted(get_voter_configuration_from_state(machine.state).names)) or voter.membership.voters
     head = build_header(frozen, voter.membership.cluster_id, voters)
     written: list[SnapshotFile] = []
 
@@ -261,7 +261,7 @@ def _start_snapshot(voter: Voter) -> None:
             return
         compaction.last_error = ""
         voter.counters.snapshots_written += 1
-        file = _keep_snapshot_and_compact_log(voter, written[0])
+        file = _finalize_snapshot_and_compact_log(voter, written[0])
         snapshots.protect_from_deletion(file, voter.clock())
         # A snapshot that was started before a request may be too old for it. The next turn then starts a new one.
         callbacks = [done for min_index, done in compaction.snapshot_requests if file.index >= min_index]
@@ -274,7 +274,7 @@ def _start_snapshot(voter: Voter) -> None:
     voter.background.append(BackgroundTask(run, finish))
 
 
-def _keep_snapshot_and_compact_log(voter: Voter, written: SnapshotFile) -> SnapshotFile:
+def _finalize_snapshot_and_compact_log(voter: Voter, written: SnapshotFile) -> SnapshotFile:
     latest = voter.snapshots.latest
     if latest is not None and latest.index >= written.index:
         # This snapshot already exists, or a newer one was installed in the meantime.
@@ -288,7 +288,7 @@ def _keep_snapshot_and_compact_log(voter: Voter, written: SnapshotFile) -> Snaps
 
 def _prune_snapshots(voter: Voter, now: float) -> None:
     try:
-        _delete_in_background(voter, voter.snapshots.superseded_snapshots(now))
+        _delete_in_background(voter, voter.snapshots.list_deletable_old_snapshots(now))
     except OSError as error:
         log.warning("event=snapshots_not_listed reason=%s", diagnose_error(voter.snapshots.directory, error))
 
@@ -327,7 +327,7 @@ def _drop_compacted_entries(voter: Voter, snapshot_index: int) -> None:
         journal.drop_entries_before(keep_from)
 
 
-def verify_served_snapshot(voter: Voter, peer: str, index: int, term: int) -> None:
+def verify_snapshot_if_downloaded_again(voter: Voter, peer: str, index: int, term: int) -> None:
     """Verify the latest snapshot if a voter downloads it a second time, which suggests that the first copy was bad.
 
     The file may have become corrupt since it was last verified. In that case, request a new snapshot.

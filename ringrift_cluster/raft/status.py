@@ -81,7 +81,7 @@ def is_ready(voter: Voter) -> bool:
     return prevote.current_leader(voter) is not None and voter.journal.term_at(voter.raft.applied) == voter.raft.term
 
 
-def contact_age_s(voter: Voter, now: float) -> float:
+def seconds_since_leader_contact(voter: Voter, now: float) -> float:
     """Return the seconds since the last contact with the leader or, on the leader, since a quorum last responded."""
     # Keep the latest contact time even after the connections are lost.
     voter.contact_at = max(voter.contact_at, _last_leader_contact_time(voter, now))
@@ -138,7 +138,7 @@ def current_status(voter: Voter) -> PublishedStatus:
         ready=halted is None and is_ready(voter),
         voters=membership.voters,
         voters_heard=find_reachable_voters(voter, now),
-        contact_age_ms=min(int(contact_age_s(voter, now) * 1000), NEVER_MS),
+        contact_age_ms=min(int(seconds_since_leader_contact(voter, now) * 1000), NEVER_MS),
         clock_ms=voter.machine.state.now_ms,
         halted=halted,
         refused={**membership.refused, **voter.replication.excluded},
@@ -146,7 +146,7 @@ def current_status(voter: Voter) -> PublishedStatus:
     return PublishedStatus(status, now)
 
 
-def status_with_current_age(voter: Voter) -> ReplicaStatus:
+def get_status_with_updated_contact_age(voter: Voter) -> ReplicaStatus:
     """Return the status for other threads.
 
     The leader contact age keeps increasing while the consensus thread is blocked, for example on the disk.
@@ -172,7 +172,7 @@ class QuorumOutageLogger:
         #: On the leader: since when each unreachable voter has been unreachable, and whether that has been logged.
         self._unreachable: dict[str, tuple[float, bool]] = {}
 
-    def log_lasting_changes(self, status: ReplicaStatus, now: float) -> None:
+    def log_outages_and_recoveries(self, status: ReplicaStatus, now: float) -> None:
         """Compare the current status with the previous observations, and log lasting changes."""
         if status.leader_id is None and status.halted is None and status.role != "learner":
             self._log_missing_leader(status, now)

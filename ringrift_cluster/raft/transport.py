@@ -17,8 +17,8 @@ from functools import partial
 from typing import Protocol
 
 from ringrift_cluster.connections.listener import (
-    PendingConnection,
-    PendingConnections,
+    UnauthenticatedConnection,
+    UnauthenticatedConnections,
     abort_connection_on_cancel,
     accept_connections,
     create_server_transport,
@@ -79,7 +79,7 @@ class PeerStreamProtocol(asyncio.StreamReaderProtocol):
         self._fed_bytes += len(data)
         super().data_received(data)
 
-    async def switch_to_receiver(self, receiver: Callable[[bytes], None], read_bytes: int) -> None:
+    async def redirect_incoming_data_to_callback(self, receiver: Callable[[bytes], None], read_bytes: int) -> None:
         """Pass `receiver` the data buffered after the first `read_bytes`, and all later data until the connection
         closes.
         """
@@ -167,8 +167,8 @@ class VoterTransport:
         self._owner = owner
         self._links: dict[str, PeerConnection] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._pending = PendingConnections()
-        self._handshake = VoterHandshaker(security, owner, counters, self._pending, self._should_dial)
+        self._pending = UnauthenticatedConnections()
+        self._handshake = VoterHandshaker(security, owner, counters, self._pending, self._should_connect_to_peer)
         self._listeners: list[socket.socket] = []
         self._encoded: tuple[tuple[int, ...], bytes] | None = None
         self._stopping = False
@@ -203,7 +203,7 @@ class VoterTransport:
             self._dialing.add(peer)
             self._spawn_task(self._keep_peer_connected(peer))
 
-    def _should_dial(self, name: str) -> bool:
+    def _should_connect_to_peer(self, name: str) -> bool:
         return name in self._addresses
 
     async def _open_listeners(self, host: str, port: int) -> None:
@@ -283,7 +283,7 @@ class VoterTransport:
 
     def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
         task: asyncio.Task[None] | None = None
-        connection = PendingConnection(origin, lambda: task is not None and task.cancel())
+        connection = UnauthenticatedConnection(origin, lambda: task is not None and task.cancel())
         task = self._spawn_task(self._serve_incoming_connection(client_socket, connection))
 
         def clean_up(_: asyncio.Task[None]) -> None:
@@ -301,7 +301,9 @@ class VoterTransport:
             self._counters.refusals["too_many_strangers"] += 1
             evicted.close()
 
-    async def _serve_incoming_connection(self, client_socket: socket.socket, pending: PendingConnection) -> None:
+    async def _serve_incoming_connection(
+        self, client_socket: socket.socket, pending: UnauthenticatedConnection
+    ) -> None:
         tls = self._security.server_tls() if self._security.server_tls else None
         try:
             transport, protocol = await create_server_transport(
@@ -315,7 +317,7 @@ class VoterTransport:
             self._counters.refusals["tls"] += 1
             log.debug("event=link_refused origin=%s reason=%s", pending.origin, error)
             return
-        await self._run_connection(protocol, transport, None, pending)
+        await self._handshake_and_read_until_closed(protocol, transport, None, pending)
 
     async def _keep_peer_connected(self, peer: str) -> None:
         wait_s = RETRY_MIN_S
@@ -338,7 +340,7 @@ class VoterTransport:
             except (OSError, TimeoutError):
                 established = False
             else:
-                established = await self._run_connection(protocol, transport, peer)
+                established = await self._handshake_and_read_until_closed(protocol, transport, peer)
             failures = 0 if established else failures + 1
             wait_s = RETRY_MIN_S if established else min(2 * wait_s, RETRY_MAX_S)
             await asyncio.sleep(wait_s * random.uniform(0.5, 1.0))
@@ -359,12 +361,12 @@ class VoterTransport:
         # Retry immediately. A stopping voter also resets connections, and after a delay it could be back with TLS.
         return await self._open_outgoing_connection(host, port, None)
 
-    async def _run_connection(
+    async def _handshake_and_read_until_closed(
         self,
         protocol: PeerStreamProtocol,
         transport: asyncio.Transport,
         dialed: str | None,
-        pending: PendingConnection | None = None,
+        pending: UnauthenticatedConnection | None = None,
     ) -> bool:
         """Perform the handshake, then read until the connection closes. Return whether the handshake succeeded."""
         loop = asyncio.get_running_loop()
@@ -384,7 +386,9 @@ class VoterTransport:
             self._counters.connections += 1
             log.info("event=link_up peer=%s", peer)
             self._owner.on_peer_connected(peer)
-            await protocol.switch_to_receiver(partial(self._deliver_frames, peer, link), handshake_reader.read_bytes)
+            await protocol.redirect_incoming_data_to_callback(
+                partial(self._deliver_frames, peer, link), handshake_reader.read_bytes
+            )
         except HandshakeFailed as refused:
             self._counters.refusals["handshake"] += 1
             log.debug("event=link_refused peer=%s reason=%s", dialed or "?", refused)

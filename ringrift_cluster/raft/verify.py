@@ -21,7 +21,7 @@ MAX_ENTRY_PROBLEMS = 20
 
 
 @dataclass(slots=True)
-class VerifyReport:
+class DataDirIntegrityReport:
     """A summary of a data directory. `damages` describes each problem and is empty if the files are intact."""
 
     node_id: str = ""
@@ -40,7 +40,7 @@ class VerifyReport:
     notes: list[str] = field(default_factory=list)
 
 
-def verify_data_dir(data_dir: Path) -> VerifyReport:
+def verify_data_dir(data_dir: Path) -> DataDirIntegrityReport:
     """Verify every checksum, the order of the log, every snapshot, and that the files are consistent with each other.
 
     Raises LookupError if there is nothing to verify, DataDirLocked if the node is running, or OSError.
@@ -52,15 +52,15 @@ def verify_data_dir(data_dir: Path) -> VerifyReport:
             f"{data_dir} contains neither voter files ({paths.raft_dir}) nor a follower snapshot ({follower})"
         )
     with paths.shared_lock():
-        report = VerifyReport()
+        report = DataDirIntegrityReport()
         if paths.raft_dir.is_dir():
-            _verify_voter(paths, report)
+            _verify_voter_journal_and_snapshots(paths, report)
         if follower.exists():
-            _verify_follower(follower, report)
+            _verify_follower_snapshot(follower, report)
         return report
 
 
-def _verify_follower(path: Path, report: VerifyReport) -> None:
+def _verify_follower_snapshot(path: Path, report: DataDirIntegrityReport) -> None:
     try:
         with path.open("rb") as source:
             report.follower_index = read(source)[0].index
@@ -70,7 +70,7 @@ def _verify_follower(path: Path, report: VerifyReport) -> None:
         )
 
 
-def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
+def _verify_voter_journal_and_snapshots(paths: DataDir, report: DataDirIntegrityReport) -> None:
     log = _verify_journal(paths, report)
     if log is None:
         return
@@ -106,7 +106,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
         report.damages += _replay_journal(machine, log, report.commit, paths)
 
 
-def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry] | None:
+def _verify_journal(paths: DataDir, report: DataDirIntegrityReport) -> dict[int, LogEntry] | None:
     """Verify the journal and return its entries by index, or None if it cannot be read."""
     if not paths.journal_file.exists():
         report.damages.append(f"the journal {paths.journal_file} is missing; {REPAIR_INSTRUCTIONS}")
@@ -153,12 +153,12 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
         report.last_term = log[report.last_index][2]
     report.damages += [
         f"in the journal {paths.journal_file}, {problem}; {REPAIR_INSTRUCTIONS}"
-        for problem in _check_terms(report, log)
+        for problem in _find_term_and_commit_index_errors(report, log)
     ]
     return log
 
 
-def _check_terms(report: VerifyReport, log: dict[int, LogEntry]) -> Iterator[str]:
+def _find_term_and_commit_index_errors(report: DataDirIntegrityReport, log: dict[int, LogEntry]) -> Iterator[str]:
     previous_term = 0
     for index, (_, _, term) in sorted(log.items()):
         if term < previous_term:

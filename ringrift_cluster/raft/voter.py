@@ -60,11 +60,11 @@ from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.proposals import Outcome, ProposalQueue
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER, VoterSyncObj, build_pysyncobj_settings
 from ringrift_cluster.raft.reads import PendingReads
-from ringrift_cluster.raft.snapshots import BackgroundTask, CompactionState, SnapshotDir, compact_if_due
+from ringrift_cluster.raft.snapshots import BackgroundTask, CompactionState, SnapshotDir, start_snapshot_if_due
 from ringrift_cluster.raft.voter_list import (
     apply_committed_configuration,
     apply_configuration,
-    configuration_from_state,
+    get_voter_configuration_from_state,
 )
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
@@ -133,7 +133,7 @@ class Voter:
         salt = rng.getrandbits(128)
         log_id = f"{salt:032x}"
         self.membership = Membership(
-            config.node_id, initial_voters, self.journal, log_id, configuration_from_state(self.machine.state)
+            config.node_id, initial_voters, self.journal, log_id, get_voter_configuration_from_state(self.machine.state)
         )
         self.buffer = EntryBuffer(config.limits.window_entries, config.limits.window_bytes, start=index)
         self.compaction = CompactionState(base=index)
@@ -211,7 +211,7 @@ class Voter:
 
     # Steps of a turn
 
-    def run_first_turn(self) -> None:
+    def run_first_loop_iteration(self) -> None:
         """Run one full turn before the first handshake, so that the log ID is durable before other voters record it."""
         self.append()
         self.sync_journal()
@@ -228,7 +228,7 @@ class Voter:
         return self.raft.applied < self.raft.commit
 
     @property
-    def has_pending_batch(self) -> bool:
+    def has_journal_batch_to_write(self) -> bool:
         """Whether the last `append` produced a batch to write."""
         return self._batch is not None
 
@@ -249,7 +249,7 @@ class Voter:
         self.reads.propose_read_barrier(now)
         if self.membership.is_admitted:
             self._append_or_forward_proposals(now)
-        self._batch = self.journal.take_write_batch() if self.journal.has_unwritten_changes else None
+        self._batch = self.journal.pop_unwritten_changes() if self.journal.has_unwritten_changes else None
         return committed
 
     def _is_idle_leader(self, now: float) -> bool:
@@ -272,7 +272,7 @@ class Voter:
             idle, level = self.journal.last_index == raft.commit, self.machine.state.cluster.feature_level
             while (entry := proposals.build_next_entry(raft.term, now, level, idle=idle)) is not None:
                 self.sync_obj.append(entry.data)
-                proposals.mark_appended(self.journal.last_index, entry)
+                proposals.mark_entry_appended(self.journal.last_index, entry)
             return
         leader = prevote.current_leader(self)
         if leader is not None and leader in self.connected_peers:
@@ -304,19 +304,19 @@ class Voter:
         if was_leader and raft.role != LEADER:
             prevote.reset_election_timeout(self)
         if not proposals.is_paused:
-            membership_change.advance_change(self, now)
+            membership_change.advance_membership_change(self, now)
         apply_committed_configuration(self)
         proposals.requeue_overwritten_entries(raft.applied)
-        leadership_transfer.poll_transfer(self, now)
+        leadership_transfer.advance_leadership_transfer(self, now)
         if self.reads.has_waiting_reads:
-            self.reads.run_ready_reads(self.machine, raft.applied, status.contact_age_s(self, now), now)
+            self.reads.run_ready_reads(self.machine, raft.applied, status.seconds_since_leader_contact(self, now), now)
         if now - self._expired_at >= EXPIRY_INTERVAL_S:
             self._expired_at = now
             proposals.fail_expired_proposals(now)
-        proposals.send_results()
+        proposals.send_forwarded_proposal_results()
         if not self.membership.cluster_id:
-            self.membership.learn_cluster_id_from_log(raft.commit)
-        compact_if_due(self, now)
+            self.membership.set_cluster_id_from_log(raft.commit)
+        start_snapshot_if_due(self, now)
         status.publish_status(self, now)
         if self._notified_index != raft.applied:
             self._notified_index = raft.applied
@@ -343,7 +343,7 @@ class Voter:
             self.counters.refusals["not_admitted"] += 1
             return
         if isinstance(message, AppendReply):
-            self.membership.mark_peer_admitted(peer)
+            self.membership.mark_peer_eligible_to_vote(peer)
         match message:
             case ForwardProposals():
                 self.proposals.on_forwarded_proposals(peer, message, self.clock(), leading=self.raft.role == LEADER)
@@ -387,12 +387,12 @@ class Voter:
 
     def _apply_entry(self, index: int, term: int, data: bytes) -> None:
         # Entries that this leader proposed are already decoded.
-        results = self.machine.apply(index, term, self.proposals.cached_decoded_entry(index, term) or data)
+        results = self.machine.apply(index, term, self.proposals.get_cached_decoded_entry(index, term) or data)
         self.counters.entries_applied += 1
         self.counters.commands_applied += len(results)
         self.compaction.applied_bytes += len(data)
         self.buffer.append(AppliedEntry(index, term, data, self.machine.chain))
-        self.proposals.complete_applied_entry(index, term, results)
+        self.proposals.complete_proposals_of_applied_entry(index, term, results)
 
     def replace_state(self, machine: StateMachine) -> None:
         """Replace the state machine with that of an installed snapshot."""
@@ -408,7 +408,7 @@ class Voter:
 
     # Rejecting commands and stopping
 
-    def refuse_commands(self, reason: str | None) -> None:
+    def set_command_rejection_reason(self, reason: str | None) -> None:
         """On the leader, reject commands with `reason` and try to transfer leadership. None accepts commands again.
 
         A voter that is not the leader must write the leader's entries anyway, so it keeps forwarding commands,
@@ -435,7 +435,7 @@ class Voter:
 
     def take_final_write_batch(self) -> JournalWriteBatch | None:
         """Return the changes left to write at a clean shutdown, usually just the commit index."""
-        return self.journal.take_write_batch()
+        return self.journal.pop_unwritten_changes()
 
 
 def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> StateMachine:
@@ -467,7 +467,7 @@ def load_state_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -
         )
     if is_empty or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
         journal.reset_to_snapshot(head.index, head.term)
-        journal.configurations.reset_to_snapshot(configuration_from_state(machine.state))
+        journal.configurations.reset_to_snapshot(get_voter_configuration_from_state(machine.state))
         journal.set_durable_metadata("cluster_id", head.cluster_id)
     elif head.index < journal.first_index:
         raise JournalDamaged(

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
 
-def configuration_from_state(state: State) -> VoterConfiguration:
+def get_voter_configuration_from_state(state: State) -> VoterConfiguration:
     """Return the configuration that has been applied to the state."""
     voter_list = state.voters
     return VoterConfiguration(voter_list.index, voter_list.voters, voter_list.request)
@@ -55,7 +55,7 @@ class ConfigurationHistory:
         """The configuration in effect: the latest one in the log, whether or not it is committed."""
         return self._configurations[-1]
 
-    def committed_and_later(self, commit: int) -> list[VoterConfiguration]:
+    def list_last_committed_and_newer(self, commit: int) -> list[VoterConfiguration]:
         """Return the last committed configuration and all later ones."""
         configurations = self._configurations
         if configurations[-1].index <= commit:
@@ -91,7 +91,7 @@ class ConfigurationHistory:
 
     def discard_before_index(self, first: int) -> None:
         """Discard the configurations below `first` after log compaction, except for the latest of them."""
-        self._configurations = self.committed_and_later(first - 1)
+        self._configurations = self.list_last_committed_and_newer(first - 1)
 
     def _notify_if_changed(self, previous: VoterConfiguration) -> None:
         if self.effective_configuration != previous:

@@ -80,7 +80,7 @@ class RaftReplica:
         """
         thread = self._thread
         future: asyncio.Future[A | ReplicaError] = asyncio.get_running_loop().create_future()
-        thread.enqueue_call(partial(operation, partial(thread.queue_result, future)))
+        thread.enqueue_call(partial(operation, partial(thread.defer_future_result, future)))
         result = await future
         if isinstance(result, ReplicaError):
             # Raise a copy, because several callers may share the same exception object.
@@ -135,7 +135,7 @@ class RaftReplica:
 
         def check_applied() -> None:
             if voter.status.applied >= index or voter.halted is not None:
-                self._thread.queue_result(reached, None)
+                self._thread.defer_future_result(reached, None)
 
         subscription_id = voter.buffer.subscribe(check_applied)
         try:
@@ -198,7 +198,9 @@ class RaftReplica:
     async def voter_states(self) -> list[VoterState]:
         """Return each voter's replication progress. Only the leader has complete data. Raises Halted."""
         voter = self._voter
-        return await self._run_on_consensus_thread(lambda done: done(membership_change.voter_replication_states(voter)))
+        return await self._run_on_consensus_thread(
+            lambda done: done(membership_change.list_voter_replication_progress(voter))
+        )
 
     @property
     def log_id(self) -> str:

@@ -119,7 +119,7 @@ class TunnelClient:
             for task in self._response_tasks:
                 task.cancel()
 
-    async def finish_responses(self) -> None:
+    async def wait_for_in_flight_responses(self) -> None:
         """Wait briefly for in-flight responses to finish before the node shuts down."""
         if self._response_tasks:
             await asyncio.wait(self._response_tasks, timeout=SHUTDOWN_GRACE_S)
@@ -158,7 +158,7 @@ class TunnelClient:
                     log.info("event=channel_open voter=%s", voter)
                 for payload in decoder.feed(data):
                     if payload:
-                        self._start_response(decode_request(payload), url)
+                        self._spawn_request_handler_task(decode_request(payload), url)
                 preferred_voter = self._choose_voter()
                 if preferred_voter != voter and preferred_voter == self._voters.source:
                     log.info("event=channel_moves voter=%s to=%s", voter, preferred_voter)
@@ -168,7 +168,7 @@ class TunnelClient:
             self.voter = ""
             await response.aclose()
 
-    def _start_response(self, request: TunnelRequest, url: str) -> None:
+    def _spawn_request_handler_task(self, request: TunnelRequest, url: str) -> None:
         in_flight = len(self._response_tasks)
         if in_flight >= 2 * MAX_OPEN_REQUESTS:
             log.warning("event=relayed_request_dropped path=%s open=%d", request.path, in_flight)

@@ -219,9 +219,9 @@ class TunnelServer:
         if pending is None or pending.response_future.done() or (node and node != pending.node):
             return False
         response_future = pending.response_future
-        chunks = _read_payloads(receive, token_valid)
+        chunks = _read_frame_payloads(receive, token_valid)
         try:
-            head = await _read_header(chunks, pending)
+            head = await _read_response_header(chunks, pending)
         except (NoTunnelResponse, BrokenFrame) as error:
             if not response_future.done():
                 response_future.set_exception(NoTunnelResponse(f"{pending.node} did not respond: {error}"))
@@ -237,7 +237,7 @@ class TunnelServer:
         return True
 
 
-async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> ResponseHead | None:
+async def _read_response_header(chunks: AsyncGenerator[bytes, None], pending: PendingResponse) -> ResponseHead | None:
     """Return the response header, skipping keepalives, or None if the caller has stopped waiting.
 
     Raises NoTunnelResponse or BrokenFrame.
@@ -251,7 +251,7 @@ async def _read_header(chunks: AsyncGenerator[bytes, None], pending: PendingResp
     raise BrokenFrame("the response ended before its header was received")
 
 
-async def _read_payloads(
+async def _read_frame_payloads(
     receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
 ) -> AsyncGenerator[bytes, None]:
     """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoTunnelResponse or BrokenFrame."""

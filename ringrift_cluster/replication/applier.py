@@ -7,10 +7,10 @@ import logging
 from collections.abc import Callable, Sequence
 
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
-from ringrift_cluster.replication.broadcast import ChangeSignal
+from ringrift_cluster.replication.broadcast import AsyncChangeNotifier
 from ringrift_cluster.replication.follower_snapshot import FollowerSnapshot, StoredSnapshot
 from ringrift_cluster.replication.options import FollowerConfig
-from ringrift_cluster.replication.protocol import OTHER_CLUSTER, ReplicatedEntry, SourceStatus
+from ringrift_cluster.replication.protocol import OTHER_CLUSTER, ReplicatedEntry, ReplicationSourceStatus
 from ringrift_cluster.replication.voter_client import LogPositionRefused, ReceivedBatch, VoterFailed
 from statemachine import replica as rp
 from statemachine.errors import Halt
@@ -40,7 +40,7 @@ class FollowerStateApplier:
         #: Index of the last applied log entry, which may be an entry without commands.
         self.applied = 0
         #: The status most recently reported by the replication source.
-        self.source: SourceStatus | None = None
+        self.source: ReplicationSourceStatus | None = None
         #: If set, the reason why the state can be neither read nor updated.
         self.halted: str | None = None
         #: If set, the reason why the state can still be read but no longer updated.
@@ -49,7 +49,7 @@ class FollowerStateApplier:
         #: The latest time at which the local state is known to have matched the leader's state.
         self._fresh_at: float | None = None
         self._divergences = 0
-        self._changes = ChangeSignal()
+        self._changes = AsyncChangeNotifier()
 
     @property
     def is_stopped(self) -> bool:
@@ -73,9 +73,9 @@ class FollowerStateApplier:
         if self.frozen is not None or self.machine is None:
             return self.frozen
         level = self.machine.state.cluster.feature_level
-        return self._upgrade_required_message(level) if level > SUPPORTED_FEATURE_LEVEL else None
+        return self._format_upgrade_required_message(level) if level > SUPPORTED_FEATURE_LEVEL else None
 
-    def _upgrade_required_message(self, level: int) -> str:
+    def _format_upgrade_required_message(self, level: int) -> str:
         return (
             f"the cluster is at feature level {level}, but {self.node_id} only supports level"
             f" {SUPPORTED_FEATURE_LEVEL}; install a newer release on this node"
@@ -178,7 +178,9 @@ class FollowerStateApplier:
         """Stop at an entry that cannot be applied. The state stays readable if the entry needs a newer release."""
         level = machine.state.cluster.feature_level
         if level > SUPPORTED_FEATURE_LEVEL:
-            self.frozen = f"{self._upgrade_required_message(level)}; replication is stopped at entry {machine.index}"
+            self.frozen = (
+                f"{self._format_upgrade_required_message(level)}; replication is stopped at entry {machine.index}"
+            )
         else:
             self.halted = f"{self.node_id} stopped at entry {machine.index}: {reason}"
         log.error("event=feed_stopped reason=%s", self.frozen or self.halted)

@@ -20,7 +20,12 @@ from typing import Any, Protocol
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
 from ringrift_cluster.replication import protocol
-from ringrift_cluster.replication.protocol import ReplicatedEntry, ReplicationSource, SourceStatus, StreamBatch
+from ringrift_cluster.replication.protocol import (
+    ReplicatedEntry,
+    ReplicationSource,
+    ReplicationSourceStatus,
+    StreamBatch,
+)
 from statemachine.replica import ReplicaStatus
 
 log = logging.getLogger(__name__)
@@ -38,7 +43,7 @@ _PAUSE_FACTOR = 4
 _MAX_ENTRIES_PER_READ = 1000
 
 
-class ChangeSignal:
+class AsyncChangeNotifier:
     """Lets tasks of one event loop wait for a condition without polling."""
 
     def __init__(self) -> None:
@@ -116,7 +121,7 @@ class LogBroadcaster:
         self._written_s = self._checked_s = clock()
         self._pause_s = 0.0
         self._writer: asyncio.Task[None] | None = None
-        self._changes = ChangeSignal()
+        self._changes = AsyncChangeNotifier()
         #: Whether entries have been applied since the writer task last read the log.
         self._has_new_entries = False
         self._subscription_id: int | None = None
@@ -174,7 +179,7 @@ class LogBroadcaster:
                 message, should_send = self.build_catch_up_message(stream)
                 if should_send:
                     continue
-                if self._may_join_broadcast(stream):
+                if self._is_caught_up_with_broadcast(stream):
                     await self._join_broadcast_group(stream)
                     continue
                 # The follower is ahead of this node or, briefly, of the broadcast group. If that persists, send a
@@ -193,11 +198,11 @@ class LogBroadcaster:
         if not self._broadcast_group:
             self._has_new_entries = False
         return await self._changes.wait_until(
-            lambda: self._closed or self._index != initial_index or self._may_join_broadcast(stream),
+            lambda: self._closed or self._index != initial_index or self._is_caught_up_with_broadcast(stream),
             self._keepalive_interval_s,
         )
 
-    def _may_join_broadcast(self, stream: FollowerStream) -> bool:
+    def _is_caught_up_with_broadcast(self, stream: FollowerStream) -> bool:
         if self._broadcast_group:
             return (stream.index, stream.chain) == (self._index, self._chain)
         return stream.index <= self._source.status().applied
@@ -211,12 +216,12 @@ class LogBroadcaster:
         self._broadcast_group[stream] = None
         if self._writer is None or self._writer.done():
             self._writer = asyncio.create_task(self._run_broadcast_loop(), name="feed-writer")
-            self._writer.add_done_callback(self._on_writer_done)
+            self._writer.add_done_callback(self._close_streams_if_writer_failed)
         return released
 
     # Broadcast group: serving all caught-up followers
 
-    def _on_writer_done(self, writer: asyncio.Task[None]) -> None:
+    def _close_streams_if_writer_failed(self, writer: asyncio.Task[None]) -> None:
         """Close all streams if the writer task failed unexpectedly. The followers then reconnect."""
         failure = None if writer.cancelled() else writer.exception()
         if failure is not None:
@@ -336,7 +341,7 @@ class LogBroadcaster:
     ) -> bytes:
         # `status` was read before the buffer, so the buffer contains every entry up to `status.applied`.
         complete = not self._source.applied_entries_after(index, 1)
-        source_status = SourceStatus(
+        source_status = ReplicationSourceStatus(
             cluster_id=status.cluster_id,
             node_id=status.node_id,
             leader_id=status.leader_id,

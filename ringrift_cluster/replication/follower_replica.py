@@ -81,7 +81,7 @@ class FollowerReplica:
         replica = cls(config, http, **options)
         replica._loop = asyncio.get_running_loop()
         await replica._load_snapshot()
-        replica._task = asyncio.create_task(replica._replicate(), name="feed")
+        replica._task = asyncio.create_task(replica._run_replication_loop(), name="feed")
         replica._task.add_done_callback(replica._on_replication_done)
         return replica
 
@@ -104,7 +104,7 @@ class FollowerReplica:
             self._update_voter_addresses()
             log.info("event=resumed index=%d cluster=%s", stored.index, stored.cluster_id)
 
-    async def _replicate(self) -> None:
+    async def _run_replication_loop(self) -> None:
         """Replicate until the state halts or freezes, switching to the next voter whenever the current one fails."""
         applier = self.applier
         while not applier.is_stopped:
@@ -156,7 +156,7 @@ class FollowerReplica:
         applier = self.applier
         applier.snapshot.download.parent.mkdir(parents=True, exist_ok=True)
         await self.voters.download_snapshot(applier.snapshot.download)
-        stored, machine = await applier.snapshot.install_download()
+        stored, machine = await applier.snapshot.verify_and_install_download()
         self._snapshot_untried = True
         self.snapshots_taken += 1
         if applier.cluster_id not in ("", stored.cluster_id):
@@ -238,9 +238,11 @@ class FollowerReplica:
         wait_s: float = 0.0,
     ) -> ReadResult[T]:
         """Run a short, side-effect-free query on the applied state. Raises Stale, NoLeader, Busy or Halted."""
-        return await self._run_on_replica_loop(lambda: self._read_when_consistent(query, consistency, at_least, wait_s))
+        return await self._run_on_replica_loop(
+            lambda: self._wait_for_consistency_and_read(query, consistency, at_least, wait_s)
+        )
 
-    async def _read_when_consistent(
+    async def _wait_for_consistency_and_read(
         self, query: Callable[[State], T], consistency: Consistency, at_least: int, wait_s: float
     ) -> ReadResult[T]:
         applier = self.applier
@@ -291,9 +293,9 @@ class FollowerReplica:
         so their leases must expire. A follower that is only read-only keeps sending heartbeats so that its running jobs
         are not lost. Also raises ReplicaError or Refused.
         """
-        return await self._run_on_replica_loop(lambda: self._record_heartbeat(beat, timeout_s))
+        return await self._run_on_replica_loop(lambda: self._send_heartbeat_unless_halted(beat, timeout_s))
 
-    async def _record_heartbeat(self, beat: Beat, timeout_s: float) -> int:
+    async def _send_heartbeat_unless_halted(self, beat: Beat, timeout_s: float) -> int:
         stop_reason = self.applier.halted or self.applier.frozen
         if stop_reason is not None:
             raise rp.Halted(stop_reason)

@@ -63,7 +63,7 @@ class FollowerSnapshot:
         self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
         return self._latest, machine
 
-    async def install_download(self) -> tuple[StoredSnapshot, StateMachine]:
+    async def verify_and_install_download(self) -> tuple[StoredSnapshot, StateMachine]:
         """Verify a completed download and install it as the local snapshot. Raises SnapshotDamaged or OSError."""
         head, machine = await asyncio.to_thread(load_snapshot, self.download)
         await self._wait_for_save()
@@ -89,20 +89,20 @@ class FollowerSnapshot:
         """Start writing a new snapshot if enough entries have been applied since the previous snapshot."""
         new_entries = machine.index - (self._latest.index if self._latest else 0)
         if new_entries >= self._every_entries and (self._saving is None or self._saving.done()):
-            self._start_saving(machine, cluster_id, voters)
+            self._start_background_save(machine, cluster_id, voters)
 
     async def save(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
         """Write a snapshot of the current state unless one already exists. On failure, `error` holds the reason."""
         await self._wait_for_save()
         if self.latest is None or self.latest.index < machine.index:
-            self._start_saving(machine, cluster_id, voters)
+            self._start_background_save(machine, cluster_id, voters)
             await self._wait_for_save()
 
     async def _wait_for_save(self) -> None:
         if self._saving is not None:
             await asyncio.shield(self._saving)
 
-    def _start_saving(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
+    def _start_background_save(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
         frozen = freeze_state(machine)
         head = build_header(frozen, cluster_id, voters)
         self._saving = asyncio.create_task(

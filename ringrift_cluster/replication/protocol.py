@@ -18,7 +18,7 @@ from statemachine.state import State
 T = TypeVar("T")
 
 
-class SnapshotPath(Protocol):
+class SnapshotFileProtocol(Protocol):
     """A complete snapshot file."""
 
     @property
@@ -37,7 +37,7 @@ class ReplicationSource(Protocol):
         """
         ...
 
-    async def snapshot_file(self, max_behind: int = 5_000) -> SnapshotPath:
+    async def snapshot_file(self, max_behind: int = 5_000) -> SnapshotFileProtocol:
         """Return a snapshot file that is at most `max_behind` entries old. Raises ReplicaError.
 
         The file remains available for the duration of a download.
@@ -86,7 +86,7 @@ class ReplicatedEntry(Struct, frozen=True, array_like=True):
     chain: Chain
 
 
-class SourceStatus(Struct, frozen=True):
+class ReplicationSourceStatus(Struct, frozen=True):
     """The status of the replication source immediately before it read the entries of a message.
 
     `index` is the last entry of the message, and `chain` is the state digest after that entry. After applying the
@@ -111,7 +111,7 @@ class SourceStatus(Struct, frozen=True):
 class StreamBatch(Struct, frozen=True, array_like=True):
     """One message of the replication stream. A message without entries is a keepalive with the source's status."""
 
-    source: SourceStatus
+    source: ReplicationSourceStatus
     frames: list[ReplicatedEntry]
 
 

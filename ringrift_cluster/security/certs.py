@@ -74,7 +74,7 @@ def node_identity_from_uris(uris: Sequence[str]) -> tuple[str, bool] | None:
     return identities[0] if len(identities) == 1 else None
 
 
-def make_authority(name: str, now: dt.datetime, days: int) -> KeyPair:
+def create_ca_key_pair(name: str, now: dt.datetime, days: int) -> KeyPair:
     """Create a CA that can sign node certificates but not intermediate CAs."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -91,12 +91,12 @@ def _make_ca_certificate_builder(
     )
 
 
-def make_browser_authority(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> bytes:
+def create_browser_ca_certificate(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> bytes:
     """Return a name-constrained copy of the CA certificate (PEM) that is valid only for `hosts`.
 
     A browser that imports this certificate trusts node certificates for these hosts, but not for any other site.
     """
-    issuer, signer = load_authority(authority)
+    issuer, signer = load_ca_certificate_and_key(authority)
     days = (issuer.not_valid_after_utc - now).days
     # X.509 does not restrict a name type that has no constraint, so `LOOPBACK_HOSTS` ensures that both DNS names and
     # IPs are listed.
@@ -110,8 +110,8 @@ def make_browser_authority(authority: KeyPair, hosts: Sequence[str], now: dt.dat
     return cert.public_bytes(serialization.Encoding.PEM)
 
 
-def hosts_not_permitted(browser_authority: bytes, hosts: Sequence[str]) -> list[str]:
-    """Return the hosts that a certificate from `make_browser_authority` does not list. Raises CertificateError.
+def find_hosts_missing_from_browser_ca(browser_authority: bytes, hosts: Sequence[str]) -> list[str]:
+    """Return the hosts that a certificate from `create_browser_ca_certificate` does not list. Raises CertificateError.
 
     If any name in a certificate is not permitted, browsers reject it for all of its names (RFC 5280, 4.2.1.10).
     """
@@ -131,7 +131,7 @@ def _build_name_constraint(host: str) -> x509.GeneralName:
 
 def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], now: dt.datetime, days: int) -> KeyPair:
     """Generate a key and issue a certificate for a node. Raises CertificateError."""
-    issuer, signer = load_authority(authority)
+    issuer, signer = load_ca_certificate_and_key(authority)
     key = ec.generate_private_key(ec.SECP256R1())
     uri = (_VOTER if voter else _NODE) + quote(node_id, safe="")
     names = [
@@ -153,17 +153,17 @@ def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], n
     return _encode_key_pair(cert, key)
 
 
-def load_authority(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def load_ca_certificate_and_key(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Load a CA's certificate and key. Raises CertificateError if the certificate is not a CA's or the key differs."""
     issuer, signer = _load_certificate(pair.cert), _load_key(pair.key)
-    if not _is_authority(issuer):
+    if not _is_ca_certificate(issuer):
         raise CertificateError("ca.crt is not a CA certificate; restore the original CA certificate")
     if signer.public_key() != issuer.public_key():
         raise CertificateError("the CA key does not match the CA certificate")
     return issuer, signer
 
 
-def _is_authority(cert: x509.Certificate) -> bool:
+def _is_ca_certificate(cert: x509.Certificate) -> bool:
     return any(isinstance(e.value, x509.BasicConstraints) and e.value.ca for e in cert.extensions)
 
 
@@ -183,7 +183,7 @@ def read_certificate(cert: bytes, now: dt.datetime) -> CertificateInfo:
         issuer=certificate.issuer.rfc4514_string(),
         node_id=node[0] if node else "",
         voter=node is not None and node[1],
-        authority=_is_authority(certificate),
+        authority=_is_ca_certificate(certificate),
         hosts=tuple(names),
         not_before=certificate.not_valid_before_utc.isoformat(),
         not_after=certificate.not_valid_after_utc.isoformat(),
@@ -359,14 +359,14 @@ def read_revocations(text: bytes, authorities: bytes) -> RevocationLists:
                 continue
             certificates.update((crl.issuer.rfc4514_string(), f"{entry.serial_number:x}") for entry in crl)
             key = signer.fingerprint(hashes.SHA256())
-            numbers[key] = max(numbers.get(key, 0), _crl_number(crl))
+            numbers[key] = max(numbers.get(key, 0), _get_crl_number(crl))
         except ValueError as error:
             raise CertificateError(f"the file contains a corrupt certificate revocation list ({error})") from error
     fingerprints = frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted)
     return RevocationLists(frozenset(certificates), numbers, fingerprints, foreign=not numbers)
 
 
-def empty_revocations(authorities: bytes) -> RevocationLists:
+def make_empty_revocation_lists(authorities: bytes) -> RevocationLists:
     """Return an empty `RevocationLists`, for a node that has no CRL file."""
     trusted = x509.load_pem_x509_certificates(authorities)
     return RevocationLists(trusted=frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted))
@@ -379,7 +379,7 @@ def revoke_certificates(
 
     Raises CertificateError.
     """
-    issuer, signer = load_authority(authority)
+    issuer, signer = load_ca_certificate_and_key(authority)
     entries: dict[int, x509.RevokedCertificate] = {}
     number = 0
     if before is not None:
@@ -389,7 +389,7 @@ def revoke_certificates(
             raise CertificateError("the file does not contain a certificate revocation list") from error
         if not _is_crl_signed_by(previous_crl, issuer):
             raise CertificateError("the revocation list was not signed by this CA")
-        number = _crl_number(previous_crl)
+        number = _get_crl_number(previous_crl)
         entries = {entry.serial_number: entry for entry in previous_crl}
     for serial in serials:
         if serial not in entries:
@@ -410,7 +410,7 @@ def revoke_certificates(
     return builder.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
-def revoked_serial_numbers(text: bytes) -> frozenset[int]:
+def parse_revoked_serial_numbers(text: bytes) -> frozenset[int]:
     """Return the serial numbers in a CRL (PEM). Raises CertificateError."""
     try:
         return frozenset(entry.serial_number for entry in x509.load_pem_x509_crl(text))
@@ -423,6 +423,6 @@ def _is_crl_signed_by(crl: x509.CertificateRevocationList, signer: x509.Certific
     return crl.issuer == signer.subject and crl.is_signature_valid(key)  # type: ignore[arg-type]
 
 
-def _crl_number(crl: x509.CertificateRevocationList) -> int:
+def _get_crl_number(crl: x509.CertificateRevocationList) -> int:
     numbers = [e.value.crl_number for e in crl.extensions if isinstance(e.value, x509.CRLNumber)]
     return numbers[0] if numbers else 0

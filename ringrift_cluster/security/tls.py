@@ -56,13 +56,13 @@ class TlsFiles:
 
 
 @dataclass(slots=True)
-class _SharedRevocations:
+class _SharedRevocationListHolder:
     """A mutable reference to the current revocations, shared by all TLS contexts of a node."""
 
     revocations: certs.RevocationLists
 
 
-class _RevocationCheck:
+class _RevocationCheckMixin:
     """A mixin for SSLObject and SSLSocket that fails the connection if the remote certificate is revoked."""
 
     _checked_revocations: certs.RevocationLists | None = None
@@ -93,19 +93,22 @@ class _RevocationCheck:
 
     def _raise_if_revoked(self) -> None:
         if self._checked_revocations is not None and self._is_revoked():
-            log.warning('event=tls_ended peer=%s reason="its certificate is revoked"', (peer_identity(self) or "?")[0])  # type: ignore[arg-type]
-            raise _RevokedError("the remote certificate is revoked")
+            log.warning(
+                'event=tls_ended peer=%s reason="its certificate is revoked"',
+                (get_peer_identity_from_certificate(self) or "?")[0],  # type: ignore[arg-type]
+            )
+            raise _CertificateRevokedError("the remote certificate is revoked")
 
 
-class _RevokedError(ConnectionError, anyio.BrokenResourceError):
+class _CertificateRevokedError(ConnectionError, anyio.BrokenResourceError):
     """An error that asyncio, blocking clients and httpx all treat as a broken connection."""
 
 
-class _CheckedSSLObject(_RevocationCheck, ssl.SSLObject):
+class _RevocationCheckingSSLObject(_RevocationCheckMixin, ssl.SSLObject):
     """An SSLObject with revocation checks, used by asyncio."""
 
 
-class _CheckedSSLSocket(_RevocationCheck, ssl.SSLSocket):
+class _RevocationCheckingSSLSocket(_RevocationCheckMixin, ssl.SSLSocket):
     """An SSLSocket with revocation checks, used by blocking clients. `recv` is covered because it calls `read`."""
 
     def send(self, *args: Any) -> int:
@@ -114,19 +117,19 @@ class _CheckedSSLSocket(_RevocationCheck, ssl.SSLSocket):
 
 
 class _RevocationCheckingContext(ssl.SSLContext):
-    sslobject_class = _CheckedSSLObject
-    sslsocket_class = _CheckedSSLSocket
-    current: _SharedRevocations
+    sslobject_class = _RevocationCheckingSSLObject
+    sslsocket_class = _RevocationCheckingSSLSocket
+    current: _SharedRevocationListHolder
 
     @classmethod
-    def create(cls, protocol: int, current: _SharedRevocations) -> _RevocationCheckingContext:
+    def create(cls, protocol: int, current: _SharedRevocationListHolder) -> _RevocationCheckingContext:
         context = cls(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.current = current
         return context
 
 
-def peer_identity(peer: ssl.SSLObject | ssl.SSLSocket | None) -> tuple[str, bool] | None:
+def get_peer_identity_from_certificate(peer: ssl.SSLObject | ssl.SSLSocket | None) -> tuple[str, bool] | None:
     """Return (node ID, is voter) from the remote certificate of a connection, or None."""
     certificate = peer.getpeercert() if peer is not None else None
     names = certificate.get("subjectAltName", ()) if certificate else ()
@@ -135,16 +138,16 @@ def peer_identity(peer: ssl.SSLObject | ssl.SSLSocket | None) -> tuple[str, bool
 
 def client_context(ca: Path) -> ssl.SSLContext:
     """Create a TLS context for HTTP clients of the cluster. The revocation list is read once. Raises TlsError."""
-    return _make_client_context(ca, _SharedRevocations(_read_revocations(ca)))
+    return _make_client_context(ca, _SharedRevocationListHolder(_read_revocations(ca)))
 
 
-class ReloadableContext(ssl.SSLContext):
+class ReloadableSSLContext(ssl.SSLContext):
     """Delegates each new connection to a replaceable context. Updating a context in place would keep its old CAs."""
 
     delegate: ssl.SSLContext
 
     @classmethod
-    def wrap_context(cls, delegate: ssl.SSLContext) -> ReloadableContext:
+    def from_ssl_context(cls, delegate: ssl.SSLContext) -> ReloadableSSLContext:
         wrapper = cls(delegate.protocol)
         wrapper.delegate = delegate
         return wrapper
@@ -162,19 +165,19 @@ class NodeTlsContexts:
     def __init__(self, files: TlsFiles) -> None:
         """Load the TLS files. Raises TlsError."""
         self.files = files
-        self._current = _SharedRevocations(_read_revocations(files.ca))
-        self.http_client = ReloadableContext.wrap_context(_make_client_context(files.ca, self._current))
-        self.http_server: ReloadableContext | None = None
+        self._current = _SharedRevocationListHolder(_read_revocations(files.ca))
+        self.http_client = ReloadableSSLContext.from_ssl_context(_make_client_context(files.ca, self._current))
+        self.http_server: ReloadableSSLContext | None = None
         self.certificate: CertificateInfo | None = None
         self._raft_contexts: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
-        self._loaded_signature = self._file_stat_signature()
+        self._loaded_signature = self._stat_tls_files()
         self._rejected_signature = self._loaded_signature
         #: The current problem with the TLS files, or empty.
         self._problem = ""
         if files.cert is not None:
             self._raft_contexts = self._make_raft_contexts()
             self.certificate = self._read_certificate_info()
-            self.http_server = ReloadableContext.wrap_context(self._make_server_context())
+            self.http_server = ReloadableSSLContext.from_ssl_context(self._make_server_context())
             self._warn_if_expiring()
         self._problem = self._describe_revocation_problem()
 
@@ -183,7 +186,7 @@ class NodeTlsContexts:
         """A message about a problem with the TLS files or an upcoming certificate expiry, or an empty string."""
         if self._problem or self.certificate is None:
             return self._problem
-        return expiry_warning(self.files.cert, self.certificate, dt.datetime.now(dt.UTC))
+        return build_certificate_expiry_warning(self.files.cert, self.certificate, dt.datetime.now(dt.UTC))
 
     # The consensus thread uses the next two contexts, so they are replaced together atomically.
 
@@ -209,12 +212,12 @@ class NodeTlsContexts:
         """Reload the files whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(RELOAD_INTERVAL_S)
-            if await asyncio.to_thread(self._file_stat_signature) != self._loaded_signature:
+            if await asyncio.to_thread(self._stat_tls_files) != self._loaded_signature:
                 self.refresh()
 
     def refresh(self) -> None:
         """Reload the files, or keep the current contexts if the files are invalid. Call this on the HTTP event loop."""
-        signature = self._file_stat_signature()
+        signature = self._stat_tls_files()
         try:
             # Build all contexts before replacing any, so that no context has a mismatched certificate and key.
             revocations = _read_revocations(self.files.ca)
@@ -242,7 +245,7 @@ class NodeTlsContexts:
         log.info("event=tls_renewed until=%s", certificate.not_after if certificate else "-")
         self._warn_if_expiring()
 
-    def _file_stat_signature(self) -> tuple[tuple[int, int, int], ...]:
+    def _stat_tls_files(self) -> tuple[tuple[int, int, int], ...]:
         file_stats = []
         for path in (self.files.ca, self.files.cert, self.files.key, revocation_list_path(self.files.ca)):
             try:
@@ -255,7 +258,7 @@ class NodeTlsContexts:
     def _make_raft_contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         server = _RevocationCheckingContext.create(ssl.PROTOCOL_TLS_SERVER, self._current)
         client = _RevocationCheckingContext.create(ssl.PROTOCOL_TLS_CLIENT, self._current)
-        # Voters are identified by the URI in the certificate (see `peer_identity`), not by host name.
+        # Voters are identified by a URI (see `get_peer_identity_from_certificate`), not by host name.
         client.check_hostname = False
         for context in (server, client):
             context.verify_mode = ssl.CERT_REQUIRED
@@ -311,13 +314,15 @@ class NodeTlsContexts:
         """Return a non-fatal problem with the loaded files that replacing them would fix, or an empty string."""
         cert = self.files.cert
         if self._current.revocations.foreign:
-            return _untrusted_crl_message(self.files.ca)
+            return _format_untrusted_crl_message(self.files.ca)
         if self.certificate is None or not self._current.revocations.is_revoked(self.certificate):
             return ""
         return f"the certificate {cert} is revoked, so other nodes reject it; renew it (ringrift-node certs renew)"
 
     def _warn_if_expiring(self) -> None:
-        if self.certificate is not None and expiry_warning(self.files.cert, self.certificate, dt.datetime.now(dt.UTC)):
+        if self.certificate is not None and build_certificate_expiry_warning(
+            self.files.cert, self.certificate, dt.datetime.now(dt.UTC)
+        ):
             log.warning(
                 'event=tls_ends_soon cert=%s days=%d detail="renew it with ringrift-node certs renew"',
                 self.files.cert,
@@ -325,7 +330,7 @@ class NodeTlsContexts:
             )
 
 
-def expiry_warning(cert: Path | None, certificate: CertificateInfo, now: dt.datetime) -> str:
+def build_certificate_expiry_warning(cert: Path | None, certificate: CertificateInfo, now: dt.datetime) -> str:
     """Return a warning if the certificate expires within 21 days and is in the last third of its validity period."""
     valid_from, expires_at = map(dt.datetime.fromisoformat, (certificate.not_before, certificate.not_after))
     if expires_at - now >= min(dt.timedelta(days=WARNING_DAYS), (expires_at - valid_from) / 3):
@@ -336,14 +341,14 @@ def expiry_warning(cert: Path | None, certificate: CertificateInfo, now: dt.date
     )
 
 
-def _untrusted_crl_message(ca: Path) -> str:
+def _format_untrusted_crl_message(ca: Path) -> str:
     return (
         f"{revocation_list_path(ca)} contains no revocation list signed by a CA in {ca}, so no certificate is treated"
         " as revoked; remove the file, or replace it with a list signed by such a CA"
     )
 
 
-def _make_client_context(ca: Path, current: _SharedRevocations) -> ssl.SSLContext:
+def _make_client_context(ca: Path, current: _SharedRevocationListHolder) -> ssl.SSLContext:
     context = _RevocationCheckingContext.create(ssl.PROTOCOL_TLS_CLIENT, current)
     _load_ca(context, ca)
     return context
@@ -357,10 +362,10 @@ def _read_revocations(ca: Path) -> certs.RevocationLists:
         try:
             text = path.read_bytes()
         except FileNotFoundError:
-            return certs.empty_revocations(authorities)
+            return certs.make_empty_revocation_lists(authorities)
         revocations = certs.read_revocations(text, authorities)
         if revocations.foreign:
-            log.warning("event=tls_list_foreign detail=%s", _untrusted_crl_message(ca))
+            log.warning("event=tls_list_foreign detail=%s", _format_untrusted_crl_message(ca))
         return revocations
     except OSError as error:
         file_error = diagnose_error(path, error)
@@ -368,10 +373,10 @@ def _read_revocations(ca: Path) -> certs.RevocationLists:
     except CertificateError as error:
         raise TlsError(f"{path}: {error}") from error
     except ValueError as error:
-        raise _missing_ca_error(ca) from error
+        raise _build_missing_ca_error(ca) from error
 
 
-def _missing_ca_error(ca: Path) -> TlsError:
+def _build_missing_ca_error(ca: Path) -> TlsError:
     return TlsError(f"{ca} does not contain a PEM CA certificate{explain_invalid_pem(ca.read_bytes())}")
 
 
@@ -379,6 +384,6 @@ def _load_ca(context: ssl.SSLContext, ca: Path) -> None:
     try:
         context.load_verify_locations(cafile=ca)
     except ssl.SSLError as error:
-        raise _missing_ca_error(ca) from error
+        raise _build_missing_ca_error(ca) from error
     except OSError as error:
         raise TlsError(f"{ca} cannot be read ({diagnose_error(ca, error)})") from error

@@ -34,7 +34,7 @@ def test_a_node_gets_its_own_interpreter_and_the_pinned_libraries(tmp_path: Path
         pins = (Path(__file__).parents[2] / "constraints.txt").read_text().lower()
         assert {line for line in frozen.splitlines() if not line.startswith("ringrift")} <= set(pins.splitlines())
 
-        release = wheel.build_from_running_code("99.0")
+        release = wheel.build_wheel_from_running_code("99.0")
         (tmp_path / release.filename).write_bytes(release.data)
         print(operator.run("fleet", "update", "--to", str(tmp_path / release.filename), "--restart"))
         assert (node / "current").resolve().name == release.release

@@ -11,7 +11,7 @@ import zipfile
 from pathlib import Path
 
 from ringrift_cluster.fleet import wheel
-from ringrift_cluster.fleet.libraries import describe_requirements
+from ringrift_cluster.fleet.libraries import read_wheel_requirements
 
 
 def lend_libraries(node: Path) -> None:
@@ -20,5 +20,5 @@ def lend_libraries(node: Path) -> None:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env], check=True)
     (site,) = env.glob("lib/python3*/site-packages")
     (site / "tests.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-    with zipfile.ZipFile(io.BytesIO(wheel.build_from_running_code().data)) as archive:
-        (env / "installed.json").write_text(json.dumps({**describe_requirements(archive), "extras": ""}))
+    with zipfile.ZipFile(io.BytesIO(wheel.build_wheel_from_running_code().data)) as archive:
+        (env / "installed.json").write_text(json.dumps({**read_wheel_requirements(archive), "extras": ""}))

@@ -8,8 +8,8 @@ from pathlib import Path
 from ringrift_cluster.security.certs import (
     KeyPair,
     RevocationReason,
+    create_ca_key_pair,
     issue,
-    make_authority,
     read_certificate,
     revoke_certificates,
 )
@@ -22,7 +22,7 @@ class Authority:
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
-        self.pair = make_authority("test", dt.datetime.now(dt.UTC), 30)
+        self.pair = create_ca_key_pair("test", dt.datetime.now(dt.UTC), 30)
         self.ca = directory / "ca.crt"
         self.ca.write_bytes(self.pair.cert)
 

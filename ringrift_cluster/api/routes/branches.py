@@ -71,7 +71,9 @@ async def list_branches(call: CurrentCall, query: Query[BranchFilter]) -> Branch
     families = {
         entry.parent: entry for entry in await read_state_per_key(call, lambda _: parents, snapshot_family, query)
     }
-    pools = {parent: call.services.ratings.get_branch_rating_pool(family.table) for parent, family in families.items()}
+    pools = {
+        parent: call.services.ratings.get_combined_branch_ratings(family.table) for parent, family in families.items()
+    }
     views = [
         await asyncio.to_thread(_build_branch_view, families[entry.parent], entry, pools[entry.parent])
         for entry in groups

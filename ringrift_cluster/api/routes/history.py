@@ -14,7 +14,7 @@ from ringrift_cluster.api.forward import ForwardedRequest, forward_request, to_s
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.reads import split_commas
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.monitoring.history_metrics import counter_series_name, cumulative_game_counters
+from ringrift_cluster.monitoring.history_metrics import get_counter_name_for_rate, read_cumulative_game_counts
 from ringrift_cluster.monitoring.history_store import MINUTE_S
 from ringrift_cluster.protocol.history import WEEK_S, History, HistoryQuery
 from ringrift_cluster.protocol.problems import Problem
@@ -48,7 +48,7 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
     first = begin - begin % step
     try:
         series = await asyncio.to_thread(store.read_series, split_commas(query.series), first, end, step, MAX_VALUES)
-        counters = {counter_series_name(name): name for name in series if counter_series_name(name) != name}
+        counters = {get_counter_name_for_rate(name): name for name in series if get_counter_name_for_rate(name) != name}
         before, after = [await asyncio.to_thread(store.read_counters_at, counters, minute) for minute in (begin, end)]
     except OverflowError as error:
         raise Problem(Code.INVALID, f"{error}; use a larger `step` or request fewer series") from None
@@ -58,7 +58,7 @@ async def get_metric_history(call: CurrentCall, query: Query[HistoryQuery]) -> H
         # The last sample may be a minute old, so prefer the current totals. Fall back to the sample if the replica has
         # stopped.
         with suppress(ReplicaError):
-            current_totals = (await call.services.replica.read(cumulative_game_counters)).value
+            current_totals = (await call.services.replica.read(read_cumulative_game_counts)).value
             after = {name: current_totals[rate] for name, rate in counters.items() if rate in current_totals}
     counts = {counters[name]: after[name] - before[name] for name in before.keys() & after.keys()}
     return History(first * MINUTE_S, step * MINUTE_S, series, call.services.trends(), counts)

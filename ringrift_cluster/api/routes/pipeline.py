@@ -9,7 +9,7 @@ from fastapi import APIRouter
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.diagnostics.pipeline import describe_too_small_gate_cap, explain_idle_stage
+from ringrift_cluster.diagnostics.pipeline import build_low_gating_game_limit_warning, explain_idle_stage
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
@@ -71,6 +71,6 @@ def _build_stage_view(state: State, key: str, config: GameConfig, name: str, rea
     if name == "evaluation" and (failed := next(iter_candidates_with_failed_evaluation(state, key, MAX_MODELS), None)):
         failure_reason = failed.reason.partition("\n")[0][:300]
         summary += f"; the last gating match of {failed.digest[:12]} failed and will be retried later: {failure_reason}"
-    if name == "evaluation" and (warning := describe_too_small_gate_cap(state, key, config)):
+    if name == "evaluation" and (warning := build_low_gating_game_limit_warning(state, key, config)):
         summary += f"; {warning}"
     return StageView(name, running, pending, summary, starting)

@@ -23,27 +23,27 @@ from ringrift_cluster.fleet.certificate_files import (
     DEFAULT_AUTHORITY_NAME,
     ISSUED_DIRECTORY,
     CertificateFile,
+    create_ca_files,
     get_browser_certificate_path,
     get_certificate_and_key_paths,
     issue_node_certificate,
-    make_authority_files,
     read_certificate_files,
     read_key_pair,
     read_revocation_list,
     read_revoked_serials,
     reject_existing_key_pair,
     utc_now,
-    write_browser_certificate,
+    write_browser_ca_certificate,
     write_files,
 )
 from ringrift_cluster.security.certs import (
     LOOPBACK_HOSTS,
     CertificateError,
     RevocationReason,
-    hosts_not_permitted,
+    find_hosts_missing_from_browser_ca,
+    parse_revoked_serial_numbers,
     read_certificate,
     revoke_certificates,
-    revoked_serial_numbers,
 )
 
 app = Group(help="Manage the cluster's certificate authority (CA).")
@@ -70,7 +70,7 @@ def create_certificate_authority(
     as_json: Json = False,
 ) -> None:
     """Create a certificate authority. Copy ca.crt to every node and client. Do not distribute ca.key."""
-    emit([make_authority_files(directory, name, days)], as_json, _format_certificate_table)
+    emit([create_ca_files(directory, name, days)], as_json, _format_certificate_table)
 
 
 @app.command("issue")
@@ -122,7 +122,7 @@ def renew_certificate_for_browsers(directory: Directory = Path("certs"), as_json
     It is valid only for the hosts in certificates that are neither expired nor revoked. Import it into your browser
     again afterwards.
     """
-    written = write_browser_certificate(directory, read_key_pair(directory, AUTHORITY_FILE_STEM))
+    written = write_browser_ca_certificate(directory, read_key_pair(directory, AUTHORITY_FILE_STEM))
     lines = [
         f"{written.file} is valid for {' '.join(written.hosts)}",
         "import it into your browser as a certificate authority, replacing the old one",
@@ -133,7 +133,7 @@ def renew_certificate_for_browsers(directory: Directory = Path("certs"), as_json
 def _warn_if_browsers_refuse(directory: Path, hosts: Sequence[str]) -> None:
     path = get_browser_certificate_path(directory)
     with suppress(OSError, CertificateError):
-        if missing := hosts_not_permitted(path.read_bytes(), hosts):
+        if missing := find_hosts_missing_from_browser_ca(path.read_bytes(), hosts):
             click.echo(
                 f"ringrift-node: {path} does not cover {' '.join(missing)}, so browsers will refuse this certificate; "
                 f"run `ringrift-node certs browser --dir {shlex.quote(str(directory))}` and import the file again.",
@@ -176,8 +176,8 @@ def revoke_by_node_or_serial(
     old_crl = read_revocation_list(path)
     try:
         new_crl = revoke_certificates(authority, old_crl, [int(serial, 16) for serial in selected], reason, utc_now())
-        revoked_serials = revoked_serial_numbers(new_crl)
-        previously_revoked = frozenset() if old_crl is None else revoked_serial_numbers(old_crl)
+        revoked_serials = parse_revoked_serial_numbers(new_crl)
+        previously_revoked = frozenset() if old_crl is None else parse_revoked_serial_numbers(old_crl)
         added = [serial for serial in selected if int(serial, 16) not in previously_revoked]
     except CertificateError as error:
         raise fail(f"{path}: {error}.", EXIT_USAGE) from error

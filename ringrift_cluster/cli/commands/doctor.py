@@ -52,14 +52,16 @@ def _examine_machine(file: Path | None, flags: dict[str, object], python: str | 
     import asyncio
 
     from ringrift_cluster.config.members import SettingsError
-    from ringrift_cluster.node.doctor.reports import examine_machine
+    from ringrift_cluster.node.doctor.reports import run_local_machine_diagnostics
     from ringrift_cluster.security.tls import TlsError
 
     interpreter = "" if python is None else shutil.which(os.path.expanduser(python))  # noqa: PTH111
     if interpreter is None:
         raise fail(f"--python {python!r} is not an executable file; use a path such as .venv/bin/python.", EXIT_USAGE)
     try:
-        return asyncio.run(examine_machine(flags, file, interpreter and str(Path(interpreter).absolute())))
+        return asyncio.run(
+            run_local_machine_diagnostics(flags, file, interpreter and str(Path(interpreter).absolute()))
+        )
     except (SettingsError, TlsError) as error:
         raise fail(str(error), EXIT_USAGE) from error
 

@@ -28,7 +28,7 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.raft.errors import RaftError
 
 if TYPE_CHECKING:
-    from ringrift_cluster.raft.verify import VerifyReport
+    from ringrift_cluster.raft.verify import DataDirIntegrityReport
 
 raft_app = Group(help="Verify and recover the Raft files of a stopped node.")
 DataDir = Annotated[Path, Option("--data-dir", help="The data directory of a stopped node.")]
@@ -56,7 +56,7 @@ def verify_files(data_dir: DataDir, as_json: Json = False) -> None:
         raise Exit(EXIT_REFUSED)
 
 
-def format_integrity_report(value: VerifyReport) -> Iterable[Printable]:
+def format_integrity_report(value: DataDirIntegrityReport) -> Iterable[Printable]:
     if value.node_id or value.entries:
         yield f"voter {value.node_id or '?'} of cluster {value.cluster_id or '?'}, term {value.term}"
         yield (

@@ -14,7 +14,7 @@ from ringrift_cluster.fleet.certificate_files import (
     read_key_pair,
     read_revoked_serials,
     utc_now,
-    write_browser_certificate,
+    write_browser_ca_certificate,
 )
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
@@ -28,8 +28,8 @@ from ringrift_cluster.security.certs import (
     CertificateError,
     CertificateInfo,
     KeyPair,
-    hosts_not_permitted,
-    load_authority,
+    find_hosts_missing_from_browser_ca,
+    load_ca_certificate_and_key,
     read_certificate,
 )
 from ringrift_cluster.security.trust import revocation_list_path
@@ -50,7 +50,7 @@ def read_authority_key_pair(cluster_files: OwnCluster, key_file: Path | None) ->
     path = key_file.expanduser() if key_file else cluster_files.certs / "ca.key"
     try:
         authority = KeyPair(cluster_files.ca.read_bytes(), path.read_bytes())
-        load_authority(authority)
+        load_ca_certificate_and_key(authority)
     except (OSError, CertificateError) as error:
         raise InvalidFleetInputError(
             f"cannot issue certificates with {path}: {_describe_read_error(error)}; pass the key of {cluster_files.ca} "
@@ -89,8 +89,8 @@ def renew_certificates(
         )
     fleet, is_current = fetch_inventory_or_saved_copy(cluster)
     targets = select_named_or_all_machines(hosts, fleet)
-    runner.check_reinstalled_names(targets, fleet if is_current else None)
-    targets = runner.trust_host_keys(targets)
+    runner.validate_forget_host_key_options(targets, fleet if is_current else None)
+    targets = runner.confirm_unknown_host_keys(targets)
     revoked_serials = read_revoked_serials(cluster_files.certs)
     revocation_files = _read_revocation_list_if_present(cluster_files.ca)
 
@@ -98,7 +98,7 @@ def renew_certificates(
         installation = await shell.send_request("inspect")
         if not installation["installed"] and not hosts:
             return
-        if installation["installed"] and not trusts_authority(installation["authority"], authority.cert):
+        if installation["installed"] and not ca_bundle_contains_certificate(installation["authority"], authority.cert):
             raise MachineFailed(f"the node does not trust {cluster_files.ca}, so its files were not changed")
         files = dict(revocation_files)
         if installation["has_certificate"]:
@@ -126,7 +126,7 @@ def renew_certificates(
     return len(succeeded) == len(targets)
 
 
-def trusts_authority(bundle: str, certificate: bytes) -> bool:
+def ca_bundle_contains_certificate(bundle: str, certificate: bytes) -> bool:
     """Check whether a node's CA file contains one of the CA certificates in `certificate`."""
     blocks = "".join(certificate.decode(errors="replace").split()).split("-----")
     return any(len(block) > 100 and block in "".join(bundle.split()) for block in blocks)
@@ -151,9 +151,9 @@ def renew_browser_certificate(reporter: FleetReporter, cluster_files: OwnCluster
     previous_certificate = b""
     with suppress(OSError):
         previous_certificate = cluster_files.browser_ca.read_bytes()
-    certificate = write_browser_certificate(cluster_files.certs, authority)
+    certificate = write_browser_ca_certificate(cluster_files.certs, authority)
     try:
-        new_hosts = hosts_not_permitted(previous_certificate, certificate.hosts)
+        new_hosts = find_hosts_missing_from_browser_ca(previous_certificate, certificate.hosts)
     except CertificateError:
         new_hosts = certificate.hosts
     if new_hosts:

@@ -22,9 +22,9 @@ from ringrift_cluster.config.members import SettingsError, parse_voter_list
 from ringrift_cluster.fleet.certificate_files import (
     AUTHORITY_FILE_STEM,
     VOTER_DAYS,
+    create_ca_files,
     get_certificate_and_key_paths,
     issue_node_certificate,
-    make_authority_files,
     read_key_pair,
     utc_now,
     write_files,
@@ -37,10 +37,10 @@ from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import save_inventory
 from ringrift_cluster.fleet.ssh import build_ssh_target
 from ringrift_cluster.fleet.token_files import create_operator_token
-from ringrift_cluster.fleet.workflows.install import install_nodes, record_in_inventory, require_wheel
+from ringrift_cluster.fleet.workflows.install import get_wheel_or_raise, install_nodes, record_in_inventory
 from ringrift_cluster.fleet.workflows.voter_lists import split_voter_entries
 from ringrift_cluster.protocol.fleet import MachineView
-from ringrift_cluster.security.certs import make_browser_authority
+from ringrift_cluster.security.certs import create_browser_ca_certificate
 from ringrift_cluster.security.secret_text import generate_secret
 
 
@@ -78,17 +78,17 @@ def plan_new_cluster(
     extras: str,
 ) -> NewClusterPlan:
     """Choose the voter list. `voter_addresses` is the value of `--cluster`. Raises InvalidFleetInputError."""
-    runner.reject_unused_reinstalled_names([target.name for target in targets])
+    runner.reject_unused_forget_host_key_options([target.name for target in targets])
     try:
         hosts = {target.name: resolve_host_name(build_ssh_target(target.machine, runner.access)) for target in targets}
         voter_entries = build_initial_voter_list(hosts, split_voter_entries(voter_addresses), settings)
-        _reject_different_cluster(cluster_files, voter_entries)
+        _reject_directory_of_other_cluster(cluster_files, voter_entries)
     except (ValueError, SettingsError, OSError) as error:
         raise InvalidFleetInputError.from_error(error) from error
     return NewClusterPlan(cluster_files, targets, voter_entries, settings, extras)
 
 
-def _reject_different_cluster(cluster_files: OwnCluster, voter_entries: tuple[str, ...]) -> None:
+def _reject_directory_of_other_cluster(cluster_files: OwnCluster, voter_entries: tuple[str, ...]) -> None:
     """Raise ValueError if the operator's directory already belongs to a cluster with different voters."""
     if not cluster_files.voters.exists():
         return
@@ -117,7 +117,7 @@ def deploy_new_cluster(
     pending = [target for target in plan.targets if target.name not in inventory]
     installed: dict[str, InstallResult] = {}
     if pending:
-        pending = runner.trust_host_keys(pending)
+        pending = runner.confirm_unknown_host_keys(pending)
         installed = _install_voters(runner, plan, pending)
         _require_ready_majority(plan, len(existing_names) + len(installed))
         cluster_files.save_api_addresses(f"https://{member.address}" for member in parse_voter_list(plan.voter_entries))
@@ -183,7 +183,7 @@ def _install_voters(
     is_resuming = cluster_files.voters.exists()
     if not is_resuming:
         _create_cluster_credentials(cluster_files, plan.voter_entries)
-    wheel = require_wheel("")
+    wheel = get_wheel_or_raise("")
     specs = {}
     for target in targets:
         files = _read_voter_credentials(cluster_files, target.name)
@@ -205,14 +205,14 @@ def _create_cluster_credentials(cluster_files: OwnCluster, voter_entries: tuple[
     """Create the CA, a certificate for each voter, and the root token."""
     cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not cluster_files.ca.exists():
-        make_authority_files(cluster_files.certs)
+        create_ca_files(cluster_files.certs)
     if not cluster_files.root_token.exists():
         write_files((cluster_files.root_token, generate_secret().encode(), 0o600))
     members = parse_voter_list(voter_entries)
     for member in members:
         issue_node_certificate(cluster_files.certs, member.id, True, (member.host,), VOTER_DAYS)
     authority = read_key_pair(cluster_files.certs, AUTHORITY_FILE_STEM)
-    browser_certificate = make_browser_authority(authority, [member.host for member in members], utc_now())
+    browser_certificate = create_browser_ca_certificate(authority, [member.host for member in members], utc_now())
     write_files((cluster_files.browser_ca, browser_certificate, 0o644))
 
 

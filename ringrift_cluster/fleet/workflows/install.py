@@ -10,7 +10,7 @@ from msgspec import structs
 from ringrift_cluster.client import Client
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
 from ringrift_cluster.fleet.install import InstallResult, InstallSpec, install_node
-from ringrift_cluster.fleet.inventory import restrict_to_feature_level
+from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
 from ringrift_cluster.fleet.machines import NamedMachine
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.ssh import SshMachineConnection
@@ -23,7 +23,7 @@ from statemachine.feature_levels import MACHINE_INVENTORY
 INVENTORY_RETRY_S = 15.0
 
 
-def require_wheel(source: str) -> Wheel:
+def get_wheel_or_raise(source: str) -> Wheel:
     """Return the wheel for a --to value. Raises InvalidFleetInputError if none is available."""
     try:
         return find_or_build_wheel(source)
@@ -77,10 +77,10 @@ def record_in_inventory(
         entry = inventory.get(target.name)
         if entry is None or entry.machine != machine:
             changes.append(MachineChange(target.name, machine, entry.version if entry else 0))
-    _apply_changes_with_retries(client, changes)
+    _update_inventory_with_retries(client, changes)
 
 
-def _apply_changes_with_retries(client: Client, changes: list[MachineChange]) -> None:
+def _update_inventory_with_retries(client: Client, changes: list[MachineChange]) -> None:
     # A new cluster accepts machine records only after its leader has raised the feature level.
     deadline = time.monotonic() + INVENTORY_RETRY_S
     while changes:
@@ -88,7 +88,7 @@ def _apply_changes_with_retries(client: Client, changes: list[MachineChange]) ->
         compatible = [
             MachineChange(
                 change.name,
-                change.machine and restrict_to_feature_level(change.machine, level),
+                change.machine and drop_fields_above_feature_level(change.machine, level),
                 change.expected_version,
             )
             for change in changes

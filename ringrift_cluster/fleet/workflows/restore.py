@@ -1,7 +1,7 @@
 """Rebuilds a cluster from a backup over SSH.
 
-`begin_restore` restores the backup on one voter and can be repeated. `UnfinishedRestore.finish` then adds the other
-nodes, and cannot be repeated, because a voter is running by then.
+`begin_restore` restores the backup on one voter and can be repeated. `ClusterRestoreInProgress.finish` then adds the
+other nodes, and cannot be repeated, because a voter is running by then.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any
 from ringrift_cluster.client import Client
 from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.config.members import Member, parse_member
-from ringrift_cluster.fleet.certificate_files import make_authority_files, write_files
+from ringrift_cluster.fleet.certificate_files import create_ca_files, write_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import OperationAbortedError
 from ringrift_cluster.fleet.install import InstallResult, InstallSpec, wait_until_node_ready
@@ -58,7 +58,7 @@ class RestoredClusterSummary:
     unchecked: list[str]
 
 
-class UnfinishedRestore:
+class ClusterRestoreInProgress:
     """A restore whose first voter is running."""
 
     def __init__(self, installer: VoterInstaller, plan: RestorePlan, first_result: InstallResult) -> None:
@@ -129,13 +129,13 @@ def begin_restore(
     backup_path: Path,
     backup_name: str,
     ca_key: Path | None,
-) -> UnfinishedRestore:
+) -> ClusterRestoreInProgress:
     """Restore a verified, uncompressed backup on the first voter and start that voter. Raises FleetError."""
     if spec.keeps_release:
-        _require_recent_releases(plan)
+        _abort_if_node_release_is_too_old(plan)
     if not cluster_files.ca.exists() and ca_key is None:
         cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        make_authority_files(cluster_files.certs)
+        create_ca_files(cluster_files.certs)
         runner.reporter.report_notice(f"created a new CA, because {cluster_files.ca} does not exist")
     authority = read_authority_key_pair(cluster_files, ca_key)
     root_token = _find_or_create_root_token(runner, cluster_files, plan)
@@ -144,10 +144,10 @@ def begin_restore(
     first_voter, member = plan.voters[0]
     runner.report_machine_result(first_voter.name, f"restored {backup_name}", restored=backup_name)
     save_voter_list(cluster_files, [format_member_entry(member)])
-    return UnfinishedRestore(installer, plan, result)
+    return ClusterRestoreInProgress(installer, plan, result)
 
 
-def _require_recent_releases(plan: RestorePlan) -> None:
+def _abort_if_node_release_is_too_old(plan: RestorePlan) -> None:
     """Abort if a node would start with a release that deletes the files that are newer than the backup."""
     names = [*(target.name for target, _ in plan.voters), *(target.name for target in plan.followers)]
     outdated = [name for name in names if re.match(r"0\.[0-3]\.", plan.installations[name]["release"])]

@@ -19,7 +19,7 @@ from ringrift_cluster.fleet.on_machine import read_optional_text
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import read_saved_inventory
 from ringrift_cluster.fleet.ssh import build_ssh_target
-from ringrift_cluster.fleet.workflows.certificates import trusts_authority
+from ringrift_cluster.fleet.workflows.certificates import ca_bundle_contains_certificate
 from ringrift_cluster.fleet.workflows.voter_lists import (
     format_member_entry,
     parse_configured_voters,
@@ -77,14 +77,16 @@ def plan_restore(
     members = _choose_voter_addresses(runner, new_voters, fleet, old_voters, voter_addresses, settings)
     new_names = [target.name for target in new_voters]
     other_machines = [other for other in list_managed_machines(fleet) if other.name not in new_names]
-    runner.check_reinstalled_names([*new_voters, *other_machines], None)
-    all_machines = runner.trust_host_keys([*new_voters, *other_machines])
+    runner.validate_forget_host_key_options([*new_voters, *other_machines], None)
+    all_machines = runner.confirm_unknown_host_keys([*new_voters, *other_machines])
     new_voters = all_machines[: len(new_voters)]
     installations = runner.broadcast_request(all_machines, "inspect")
 
     ca = cluster_files.ca.read_bytes() if cluster_files.ca.exists() else b""
     known_voters = {*old_voters, *members.values()}
-    usable_names = {name for name in installations if not _is_of_other_cluster(installations[name], ca, known_voters)}
+    usable_names = {
+        name for name in installations if not _belongs_to_other_cluster(installations[name], ca, known_voters)
+    }
     usable = [target for target in all_machines if target.name in usable_names]
     installed = [target for target in usable if installations[target.name]["installed"]]
     _require_old_cluster_down(runner, cluster_files, old_voters, installed, installations)
@@ -117,12 +119,12 @@ def plan_restore(
     )
 
 
-def _is_of_other_cluster(installation: Mapping[str, Any], ca: bytes, known_voters: set[Member]) -> bool:
+def _belongs_to_other_cluster(installation: Mapping[str, Any], ca: bytes, known_voters: set[Member]) -> bool:
     """Check whether a node belongs to another cluster. Without the CA, the voter list has to identify it."""
     if not installation["installed"]:
         return False
     if ca:
-        return not trusts_authority(installation["authority"], ca)
+        return not ca_bundle_contains_certificate(installation["authority"], ca)
     return known_voters.isdisjoint(parse_configured_voters([installation]))
 
 

@@ -23,7 +23,7 @@ def start_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[s
     fleet, is_current = fetch_inventory_or_saved_copy(cluster)
     if hosts:
         targets = resolve_machine_arguments(hosts, fleet)
-        runner.check_reinstalled_names(targets, fleet if is_current else None)
+        runner.validate_forget_host_key_options(targets, fleet if is_current else None)
         return _start_and_wait_until_ready(runner, targets, ready_s)
     if not fleet.machines:
         raise InvalidFleetInputError(
@@ -31,7 +31,7 @@ def start_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[s
             "b=USER@ADDRESS`, and then run `ringrift-node fleet start` for the other nodes."
         )
     if is_current:
-        runner.check_reinstalled_names(list_managed_machines(fleet), fleet)
+        runner.validate_forget_host_key_options(list_managed_machines(fleet), fleet)
     voter_names = {view.name for view in fleet.machines if view.votes}
     voters = [target for target in list_managed_machines(fleet) if target.name in voter_names]
     voters_are_ready = _start_and_wait_until_ready(runner, voters, ready_s)
@@ -40,14 +40,14 @@ def start_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[s
     followers = [target for target in list_managed_machines(fleet) if target.name not in voter_names]
     if not is_current:
         # The followers were not known earlier. The voters already run, so an unknown name only causes a warning.
-        runner.check_reinstalled_names([*voters, *followers], None)
+        runner.validate_forget_host_key_options([*voters, *followers], None)
     followers_are_ready = _start_and_wait_until_ready(runner, followers, ready_s)
     return voters_are_ready and followers_are_ready
 
 
 def _start_and_wait_until_ready(runner: MachineRunner, targets: Sequence[NamedMachine], ready_s: float) -> bool:
     """Start all nodes before waiting for any, because no node is ready without a quorum. Return whether all are."""
-    targets = runner.trust_host_keys(targets)
+    targets = runner.confirm_unknown_host_keys(targets)
     responses = runner.broadcast_request(targets, "start")
 
     async def wait_and_report(name: str, shell: SshMachineConnection) -> None:
@@ -64,8 +64,8 @@ def stop_nodes(cluster: ClusterAccess, runner: MachineRunner, hosts: Sequence[st
     """Stop the named nodes, or all nodes. Return whether all of them have stopped."""
     fleet, is_current = fetch_inventory_or_saved_copy(cluster)
     targets = select_named_or_all_machines(hosts, fleet)
-    runner.check_reinstalled_names(targets, fleet if is_current else None)
-    targets = runner.trust_host_keys(targets)
+    runner.validate_forget_host_key_options(targets, fleet if is_current else None)
+    targets = runner.confirm_unknown_host_keys(targets)
 
     async def stop_node(name: str, shell: SshMachineConnection) -> None:
         installation = await shell.send_request("inspect")

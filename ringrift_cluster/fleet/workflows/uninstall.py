@@ -18,7 +18,7 @@ from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine_argume
 from ringrift_cluster.fleet.maintenance import find_responding_voters
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, read_saved_inventory
-from ringrift_cluster.fleet.workflows.certificates import trusts_authority
+from ringrift_cluster.fleet.workflows.certificates import ca_bundle_contains_certificate
 from ringrift_cluster.fleet.workflows.voter_lists import fetch_voter_entries, parse_configured_voters
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.fleet import MachineChange, MachineView
@@ -39,12 +39,12 @@ def uninstall_node(cluster: ClusterAccess, runner: MachineRunner, host: str, *, 
     client = cluster.client
     fleet = fetch_inventory(cluster, client)
     targets = resolve_machine_arguments([host], fleet)
-    runner.check_reinstalled_names(targets, fleet)
-    (target,) = runner.trust_host_keys(targets)
+    runner.validate_forget_host_key_options(targets, fleet)
+    (target,) = runner.confirm_unknown_host_keys(targets)
     entry = next((view for view in fleet.machines if view.name == target.name), None)
     installation = _inspect_installation(runner, target)
     node = installation["node_id"]
-    view = _fetch_node_view(client, node)
+    view = _fetch_node_details(client, node)
     name_is_reused = _is_node_alive(view) if entry is None else not target.has_same_ssh_address(entry.machine)
     if name_is_reused and not installation["installed"]:
         # Only the data of an earlier node is left here, and the name now belongs to another machine.
@@ -66,8 +66,8 @@ def uninstall_node_offline(cluster: ClusterAccess, runner: MachineRunner, host: 
     """Delete a node of a cluster that has been shut down, unless one of its voters responds."""
     fleet = read_saved_inventory(cluster.saved_cluster)
     targets = resolve_machine_arguments([host], fleet)
-    runner.check_reinstalled_names(targets, None)
-    (target,) = runner.trust_host_keys(targets)
+    runner.validate_forget_host_key_options(targets, None)
+    (target,) = runner.confirm_unknown_host_keys(targets)
     installation = _inspect_installation(runner, target)
     if _is_any_voter_running(runner, target, installation):
         raise OperationAbortedError(
@@ -109,7 +109,7 @@ def _require_member_of_cluster(
     """Abort unless the cluster's records of this name describe this installation."""
     voters = {*map(parse_member, fetch_voter_entries(cluster.client))}
     ca = cluster.ca_certificate_path
-    has_our_ca = ca is not None and trusts_authority(installation["authority"], ca.read_bytes())
+    has_our_ca = ca is not None and ca_bundle_contains_certificate(installation["authority"], ca.read_bytes())
     has_our_voter = not voters.isdisjoint(parse_configured_voters([installation]))
     if installation["installed"] and not (has_our_ca or has_our_voter):
         raise OperationAbortedError(
@@ -129,7 +129,7 @@ def _require_member_of_cluster(
         )
 
 
-def _fetch_node_view(client: Client, node: str) -> PeerView | None:
+def _fetch_node_details(client: Client, node: str) -> PeerView | None:
     try:
         return client.peer(node, View(consistency=Consistency.LINEARIZABLE))
     except NotFound:
@@ -162,7 +162,7 @@ def describe_possible_data_loss(node: str, view: PeerView | None) -> str:
 def _retire_node(client: Client, runner: MachineRunner, target: NamedMachine, node: str, *, drain: bool) -> None:
     """Drain, stop and retire a node. Abort if it is a voter, or if work or data would be lost."""
     report_progress = runner.make_progress_callback(target.name)
-    view = _fetch_node_view(client, node)
+    view = _fetch_node_details(client, node)
     if any(row.node_id == node for row in client.voters().voters):
         raise OperationAbortedError(
             f"{node} is a voter; run `ringrift-node fleet replace-voter {node} NEW` or `ringrift-node voters remove "
@@ -175,7 +175,7 @@ def _retire_node(client: Client, runner: MachineRunner, target: NamedMachine, no
     if drain and view is not None:
         _wait_until_drained(client, node, report_progress)
     # A job may have started before the drain.
-    if loss := describe_possible_data_loss(node, _fetch_node_view(client, node)):
+    if loss := describe_possible_data_loss(node, _fetch_node_details(client, node)):
         raise OperationAbortedError(f"{loss}. {node} remains drained, and nothing was deleted.")
     runner.send_request_or_abort(target, "stop", f"{node} remains drained, and nothing was deleted.")
     if _is_node_alive(view):
@@ -204,7 +204,7 @@ def _wait_until_not_alive(client: Client, node: str) -> PeerView | None:
     """Return the cluster's view of a stopped node once the cluster no longer lists it as alive."""
     deadline = time.monotonic() + STOPPED_TIMEOUT_S
     while True:
-        view = _fetch_node_view(client, node)
+        view = _fetch_node_details(client, node)
         if not _is_node_alive(view):
             return view
         if time.monotonic() > deadline:

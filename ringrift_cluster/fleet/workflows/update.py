@@ -33,7 +33,7 @@ def update_nodes(
         wheel=wheel,
         nodes={view.name: view.node_id or view.name for view in fleet.machines},
         cluster=AsyncClusterRequester(client),
-        connect=runner.make_connector(runner.trust_host_keys(targets)),
+        connect=runner.make_ssh_connect_function(runner.confirm_unknown_host_keys(targets)),
         files=files,
         restart=restart,
         max_parallel=runner.max_parallel,

@@ -37,11 +37,11 @@ from ringrift_cluster.fleet.saved_inventory import fetch_inventory
 from ringrift_cluster.fleet.ssh import MachineFailed, build_ssh_target
 from ringrift_cluster.fleet.update_order import UP_TO_DATE_STATE
 from ringrift_cluster.fleet.workflows.certificates import (
+    ca_bundle_contains_certificate,
     read_authority_key_pair,
     read_ca_and_revocation_list,
     renew_browser_certificate,
     require_cluster_directory,
-    trusts_authority,
 )
 from ringrift_cluster.fleet.workflows.cluster_requests import is_token_rejected
 from ringrift_cluster.fleet.workflows.install import install_nodes, record_in_inventory
@@ -167,7 +167,7 @@ def add_or_replace_voter(
     fleet = fetch_inventory(cluster, client)
     voters = client.voters()
     (target,) = resolve_machine_arguments([new], fleet)
-    runner.check_reinstalled_names([target], fleet)
+    runner.validate_forget_host_key_options([target], fleet)
     known_nodes = [*(view.name for view in fleet.machines), *fleet.unknown]
     if obstacle := find_voter_change_obstacle(voters, old, target.name, known_nodes):
         raise OperationAbortedError(f"{obstacle}.")
@@ -176,9 +176,9 @@ def add_or_replace_voter(
     is_rebuild = target.name == old
 
     if is_rebuild or target.name not in members:
-        (target,) = runner.trust_host_keys([target])
+        (target,) = runner.confirm_unknown_host_keys([target])
         installation = runner.send_request_or_abort(target, "inspect", "no voter was changed.")
-        _require_suitable_machine(target, installation, cluster_files, fleet)
+        _reject_machine_with_conflicting_node(target, installation, cluster_files, fleet)
         member = _choose_voter_address(runner, target, address, {**installation, **spec.settings}, members, fleet)
         root_token = _find_root_token(cluster, runner, cluster_files, fleet, old)
         if is_rebuild and old in members:
@@ -222,11 +222,13 @@ def _remove_voter(client: Client, runner: MachineRunner, name: str) -> None:
     runner.report_machine_result(name, "is no longer a voter", voter=False)
 
 
-def _require_suitable_machine(
+def _reject_machine_with_conflicting_node(
     target: NamedMachine, installation: Mapping[str, Any], cluster_files: OwnCluster, fleet: Fleet
 ) -> None:
     """Abort if the machine has another cluster's node, or its name belongs to a running node."""
-    if installation["installed"] and not trusts_authority(installation["authority"], cluster_files.ca.read_bytes()):
+    if installation["installed"] and not ca_bundle_contains_certificate(
+        installation["authority"], cluster_files.ca.read_bytes()
+    ):
         raise OperationAbortedError(
             f"{installation['folder']} contains a node of another cluster; choose another machine or --dir."
         )

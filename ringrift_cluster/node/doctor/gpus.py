@@ -60,7 +60,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     if not gpus:
         return [DoctorCheck("gpu", CheckStatus.SKIPPED, "the node offers no NVIDIA GPU")]
     checks = [
-        DoctorCheck("gpu", CheckStatus.FAILED, f"{_gpu_label(gpu)}: {gpu.fault}", _gpu_fault_remedy(gpu))
+        DoctorCheck("gpu", CheckStatus.FAILED, f"{_gpu_label(gpu)}: {gpu.fault}", _suggest_fix_for_gpu_fault(gpu))
         for gpu in gpus
         if gpu.fault
     ]
@@ -91,7 +91,7 @@ def _gpu_label(gpu: Gpu) -> str:
     return f"{gpu.name} ({gpu.uuid})" if gpu.name else gpu.uuid
 
 
-def _gpu_fault_remedy(gpu: Gpu) -> str:
+def _suggest_fix_for_gpu_fault(gpu: Gpu) -> str:
     return "correct the gpus setting or CUDA_VISIBLE_DEVICES" if gpu.fault.startswith("grant:") else DRIVER_FIX
 
 
@@ -108,7 +108,9 @@ def _evaluate_torch_probes(
     driver_cuda = _driver_cuda_version(facts)
     driver = f"driver {facts.gpu_driver} (CUDA {driver_cuda})"
     for gpu, result in results:
-        install = _torch_install_advice(driver_cuda, capabilities, facts.platform.partition("-")[2], result.python)
+        install = _suggest_torch_install_command(
+            driver_cuda, capabilities, facts.platform.partition("-")[2], result.python
+        )
         torch = f"torch {result.version} (CUDA {result.cuda})"
         failure = f"{_gpu_label(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
         if result.computed:
@@ -143,7 +145,9 @@ def _driver_cuda_version(facts: PeerFacts) -> str:
     return facts.cuda or str(max(supported, default=min(torch_builds.MINIMUM_DRIVER) - 1))
 
 
-def _torch_install_advice(driver_cuda: str, capabilities: Sequence[Capability], architecture: str, python: str) -> str:
+def _suggest_torch_install_command(
+    driver_cuda: str, capabilities: Sequence[Capability], architecture: str, python: str
+) -> str:
     try:
         return f"run `{torch_builds.choose_build(driver_cuda, capabilities, architecture).install_command(python)}`"
     except torch_builds.NoTorchBuildError as error:

@@ -36,7 +36,7 @@ class VoterAddress:
 
 async def check_network(http: httpx.AsyncClient, voters: Sequence[VoterAddress]) -> list[DoctorCheck]:
     """Check the clock and the connection to each of the other voters."""
-    results = await asyncio.gather(*(_check_voter(http, voter) for voter in voters))
+    results = await asyncio.gather(*(_check_voter_connectivity(http, voter) for voter in voters))
     clock = check_clock([offset_s for _, offset_s in results if offset_s is not None])
     connections = [check for check, _ in results]
     return [clock, *(connections or [DoctorCheck("voters", CheckStatus.SKIPPED, "no other voter is configured")])]
@@ -54,16 +54,18 @@ def check_clock(offsets_s: Sequence[float]) -> DoctorCheck:
     return DoctorCheck("clock", status, detail, CLOCK_FIX)
 
 
-async def _check_voter(http: httpx.AsyncClient, voter: VoterAddress) -> tuple[DoctorCheck, float | None]:
+async def _check_voter_connectivity(http: httpx.AsyncClient, voter: VoterAddress) -> tuple[DoctorCheck, float | None]:
     """Return the check result for one voter and, if it responded, how many seconds the local clock is ahead of it."""
     for url in voter.urls:
-        check, offset_s = await _check_http(http, voter.node_id, url)
+        check, offset_s = await _check_voter_http_connection(http, voter.node_id, url)
         if check.status is CheckStatus.OK:
             return await _check_raft_port(voter) or check, offset_s
     return check, offset_s
 
 
-async def _check_http(http: httpx.AsyncClient, voter: str, url: str) -> tuple[DoctorCheck, float | None]:
+async def _check_voter_http_connection(
+    http: httpx.AsyncClient, voter: str, url: str
+) -> tuple[DoctorCheck, float | None]:
     def failed(problem: str, fix: str) -> tuple[DoctorCheck, None]:
         return DoctorCheck("voters", CheckStatus.FAILED, f"{voter} at {url} {problem}", fix), None
 

@@ -53,26 +53,26 @@ class NodeDiagnosticsRunner:
         """Run all checks for this node or one of its SSH hosts."""
         async with self._lock:
             if node_id == self._config.node_id:
-                checks = await self._examine_node()
+                checks = await self._run_local_node_checks()
             else:
-                checks = await self._examine_ssh_host(node_id)
+                checks = await self._run_ssh_host_checks(node_id)
         return DoctorReport.from_checks(node_id, checks)
 
-    async def _examine_node(self) -> list[DoctorCheck]:
+    async def _run_local_node_checks(self) -> list[DoctorCheck]:
         local, is_voter = self._agents.local, self._replica.status().votes
         if local.agent is None:
             fix = "fix the other failures in this report; the node's log has details"
             job_checks = [DoctorCheck("job", CheckStatus.FAILED, local.status().not_ready, fix)]
         else:
-            job_checks = await _check_agent(local.agent)
+            job_checks = await _check_agent_can_run_jobs(local.agent)
         return [
             jobs.check_interpreter(),
             *job_checks,
             *await asyncio.to_thread(_check_storage, self._config, self._config.data_dir, is_voter),
-            *await check_network(self._http, self._other_voter_addresses(is_voter)),
+            *await check_network(self._http, self._list_other_voter_addresses(is_voter)),
         ]
 
-    def _other_voter_addresses(self, is_voter: bool) -> list[VoterAddress]:
+    def _list_other_voter_addresses(self, is_voter: bool) -> list[VoterAddress]:
         """List the other voters, each with its URL from the cluster state and its URL from this node's settings."""
         state = self._replica.live_state()
         raft = {voter.node: voter.raft for voter in state.voters.voters} if state and is_voter else {}
@@ -82,7 +82,7 @@ class NodeDiagnosticsRunner:
             for name, url in sorted(voter_urls(self._replica, self._config.voters).items())
         ]
 
-    async def _examine_ssh_host(self, name: str) -> list[DoctorCheck]:
+    async def _run_ssh_host_checks(self, name: str) -> list[DoctorCheck]:
         host = self._agents.gateway.hosts.get(name)
         agent = host.agent if host is not None else None
         if agent is None or not agent.resources.driver.is_reachable() or not agent.status().joined:
@@ -91,19 +91,21 @@ class NodeDiagnosticsRunner:
             fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
             return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
         space = disk.check_free_space(agent.resources.driver.measure_disk_space()[0], self._agents.disk_floor, name)
-        return [*await _check_agent(agent), space]
+        return [*await _check_agent_can_run_jobs(agent), space]
 
 
-async def _check_agent(agent: Agent) -> list[DoctorCheck]:
+async def _check_agent_can_run_jobs(agent: Agent) -> list[DoctorCheck]:
     facts = agent.heartbeat.facts
     if not facts.cpu_slots and not facts.gpus:
         return [
             DoctorCheck(name, CheckStatus.SKIPPED, "the node offers no slots and no GPUs") for name in ("job", "gpu")
         ]
-    return await _check_jobs(agent.self_check.run_check_now(), agent.self_check.probes, facts)
+    return await _check_test_job_and_gpus(agent.self_check.run_check_now(), agent.self_check.probes, facts)
 
 
-async def _check_jobs(test_job: Awaitable[str], probes: ProbeRunner, facts: PeerFacts) -> list[DoctorCheck]:
+async def _check_test_job_and_gpus(
+    test_job: Awaitable[str], probes: ProbeRunner, facts: PeerFacts
+) -> list[DoctorCheck]:
     job = await jobs.check_test_job(test_job, probes.env_file)
     return [job, *await gpus.check_gpus(facts, probes if job.status is CheckStatus.OK else None)]
 
@@ -119,7 +121,9 @@ def _check_storage(config: Settings, directory: Path, is_voter: bool) -> list[Do
     return [space, *disk.check_file_system(directory, is_voter=is_voter)]
 
 
-async def examine_machine(flags: Mapping[str, object], file: Path | None = None, python: str = "") -> DoctorReport:
+async def run_local_machine_diagnostics(
+    flags: Mapping[str, object], file: Path | None = None, python: str = ""
+) -> DoctorReport:
     """Run all checks in this process, without leaving any files behind. Raises SettingsError and TlsError.
 
     Settings are loaded as for `serve`, but `cluster` is optional. `python` is the interpreter for the test job and the
@@ -147,14 +151,14 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
     async with httpx.AsyncClient(verify=verify, trust_env=False) as http:
         checks = [
             jobs.check_interpreter(),
-            *await _check_local_jobs(config, directory, python),
+            *await _check_machine_can_run_jobs(config, directory, python),
             *_check_storage(config, directory, is_voter),
             *await check_network(http, voters),
         ]
     return DoctorReport.from_checks(node_id, checks)
 
 
-async def _check_local_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
+async def _check_machine_can_run_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
     granted = AllowedGpuScanner(NvmlScanner(), GpuAllowlist.from_setting_and_environment(config.gpus, os.environ))
     with contextlib.closing(TimeLimitedScanner(granted)) as scanner:
         scan = scanner.scan()
@@ -169,4 +173,4 @@ async def _check_local_jobs(config: Settings, directory: Path, python: str) -> l
     with scratch as name, ThreadPoolExecutor(2) as threads:
         driver = LocalDriver(Path(name), threads, threads)
         probes = ProbeRunner(driver, Path(name), env_file=config.program_env_file, python=python)
-        return await _check_jobs(run_test_job(probes), probes, facts)
+        return await _check_test_job_and_gpus(run_test_job(probes), probes, facts)

@@ -37,7 +37,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.connections.limits import ConnectionTracker
-from ringrift_cluster.node.lifecycle import LoopMonitor
+from ringrift_cluster.node.lifecycle import BlockedLoopDetector
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.security.tls import NodeTlsContexts
 from statemachine.old_names import MOVED
@@ -62,7 +62,7 @@ async def answers(directory: Path, *paths: str) -> list[str]:
 
         sealed = NodeTlsContexts(Authority(directory / "pki").issue("a")).metrics()
         gateway = Gateway.metrics(SimpleNamespace(hosts={}))  # type: ignore[arg-type]
-        own = {**voter.counters.metrics(), **LocalAgent(voter, hire).metrics(), **LoopMonitor(None).metrics()}
+        own = {**voter.counters.metrics(), **LocalAgent(voter, hire).metrics(), **BlockedLoopDetector(None).metrics()}
         scaling = Autoscaler.metrics(SimpleNamespace(decision=None))  # type: ignore[arg-type]
         own |= {**sealed, **ConnectionTracker().metrics(), **gateway, **scaling}
     services = Services(

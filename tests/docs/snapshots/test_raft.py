@@ -71,5 +71,5 @@ def test_missing_leader(caplog: pytest.LogCaptureFixture, snapshot: SnapshotAsse
     for heard in (("c",), ("b", "c")):
         replica = MemoryReplica("c")
         replica.override_status(role="voter", leader_id=None, voters_heard=heard)
-        QuorumOutageLogger(0.0).log_lasting_changes(replica.status(), OUTAGE_LOG_DELAY_S + 1)
+        QuorumOutageLogger(0.0).log_outages_and_recoveries(replica.status(), OUTAGE_LOG_DELAY_S + 1)
     assert "\n".join(caplog.messages) == snapshot

@@ -15,10 +15,10 @@ import pytest
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.node.ephemeral import job_start_cutoff_ms
-from ringrift_cluster.security.certs import make_authority
+from ringrift_cluster.security.certs import create_ca_key_pair
 from ringrift_cluster.security.join_value import JoinValue, decode_join_value
 
-CA = make_authority("test", datetime.now(UTC), 30)
+CA = create_ca_key_pair("test", datetime.now(UTC), 30)
 VALUE = JoinValue({"v1": "127.0.0.1:8770", "v2": "[::1]:9000"}, CA.cert.decode(), "rrt_" + "s" * 43)
 CLUSTER = "v1=127.0.0.1:8770"
 

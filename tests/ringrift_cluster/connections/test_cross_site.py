@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.server import create_http_server
-from ringrift_cluster.connections.cross_site import NodeHostNames, accepted_host_names, request_rejection_reason
+from ringrift_cluster.connections.cross_site import NodeHostNames, accepted_host_names, find_request_rejection_reason
 from ringrift_cluster.connections.limits import ConnectionTracker
 from ringrift_cluster.relay.server import TunnelServer
 from statemachine.commands.cluster import ConfigureVoters
@@ -32,7 +32,9 @@ OPENED = "sec-fetch-mode: navigate"
 
 def judge(*lines: str, method: str = "GET", names: NodeHostNames = NAMES) -> str:
     pairs = [line.split(": ", 1) for line in lines]
-    return request_rejection_reason(method.encode(), [(name.encode(), value.encode()) for name, value in pairs], names)
+    return find_request_rejection_reason(
+        method.encode(), [(name.encode(), value.encode()) for name, value in pairs], names
+    )
 
 
 @pytest.mark.parametrize(

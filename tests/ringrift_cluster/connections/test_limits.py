@@ -19,7 +19,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.connections import limits as module
-from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_to_open_file_limit
+from ringrift_cluster.connections.limits import ConnectionLimits, ConnectionTracker, fit_connections_to_open_file_limit
 from statemachine.commands.work import AddWork
 from tests.support.memory_replica import MemoryReplica
 from tests.support.waiting import wait_until_async
@@ -414,5 +414,5 @@ def test_connections_stay_within_their_cap_and_within_the_open_files(
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", system.getrlimit)
     monkeypatch.setattr(resource, "setrlimit", system.setrlimit)
-    assert fit_to_open_file_limit(ConnectionLimits()).connections == connections
+    assert fit_connections_to_open_file_limit(ConnectionLimits()).connections == connections
     assert system.soft == files

@@ -205,8 +205,8 @@ def test_a_price_is_read_as_people_write_it(written, cents):
 def test_a_fraction_of_a_cent_is_exact_from_level_4_and_rounded_up_below():
     machine = host("price_per_hour: 0.0042").machines["a"]
     assert (machine.cents, machine.price_per_hour) == (None, "0.0042")
-    assert inventory.restrict_to_feature_level(machine, 4) == machine
-    rounded = inventory.restrict_to_feature_level(machine, 3)
+    assert inventory.drop_fields_above_feature_level(machine, 4) == machine
+    rounded = inventory.drop_fields_above_feature_level(machine, 3)
     assert (rounded.cents, bool(rounded.price_per_hour)) == (1, False)
 
 

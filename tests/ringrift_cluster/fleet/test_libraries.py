@@ -128,7 +128,7 @@ def test_an_old_driver_or_a_small_disk_is_reported_before_any_change(
 
 
 def test_a_release_carries_the_tested_versions() -> None:
-    with zipfile.ZipFile(io.BytesIO(wheel.build_from_running_code().data)) as archive:
+    with zipfile.ZipFile(io.BytesIO(wheel.build_wheel_from_running_code().data)) as archive:
         assert archive.read(PINS_FILE) == (Path(__file__).parents[3] / "constraints.txt").read_bytes()
 
 

@@ -123,13 +123,13 @@ def test_a_former_voter_that_listens_on_all_interfaces_keeps_its_address(node: N
 
 def test_an_installed_release_is_repacked_as_its_wheel(node: NodeMaintenanceHandler) -> None:
     with pytest.raises(ServiceFailed, match="--to"):
-        node._repack_release("1")
+        node._build_wheel_from_installed_release("1")
     site_packages, record = node.folder / "releases/1/lib/python3.11/site-packages", "p-1.0+x.dist-info/RECORD"
     (site_packages / record).parent.mkdir(parents=True)
     (site_packages / record).write_text(f"p.py,sha256=0,0\n{record},,\n")
     for name in ("p.py", "libraries.pth"):
         (site_packages / name).touch()
-    name, data = node._repack_release("1")
+    name, data = node._build_wheel_from_installed_release("1")
     assert (name, zipfile.ZipFile(io.BytesIO(data)).namelist()) == ("p-1.0+x-py3-none-any.whl", ["p.py", record])
 
 

@@ -19,7 +19,7 @@ from ringrift_cluster.fleet.wheel import Wheel, WheelUnavailable
 from tests.support.libraries import lend_libraries
 from tests.support.messages import mentions, raises_with
 
-wheel_of = cache(wheel.build_from_running_code)
+wheel_of = cache(wheel.build_wheel_from_running_code)
 
 
 @pytest.fixture
@@ -182,9 +182,9 @@ def test_a_wheel_is_found_by_its_name_or_refused(tmp_path: Path) -> None:
     made = wheel_of("1.0")
     path = tmp_path / made.filename
     path.write_bytes(made.data)
-    assert wheel.find_or_build_wheel(str(path)) == made == wheel.build_from_running_code("1.0")
+    assert wheel.find_or_build_wheel(str(path)) == made == wheel.build_wheel_from_running_code("1.0")
     for what in ("other.whl", str(tmp_path / "gone" / made.filename)):
         with raises_with(WheelUnavailable, what):
             wheel.find_or_build_wheel(what)
     with pytest.raises(WheelUnavailable, match="nonsense"):
-        wheel.build_from_commit("nonsense", tmp_path)
+        wheel.build_wheel_from_commit("nonsense", tmp_path)

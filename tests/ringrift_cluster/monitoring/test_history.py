@@ -17,7 +17,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.monitoring import trends
 from ringrift_cluster.monitoring.history_metrics import collect_state_metrics
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
-from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, mean_per_interval
+from ringrift_cluster.monitoring.history_store import RETENTION_MIN, HistoryStore, compute_mean_per_interval
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork
@@ -38,11 +38,11 @@ def store(tmp_path: Path) -> HistoryStore:
 
 
 def test_a_value_counts_until_the_next_one_and_a_long_silence_is_a_gap() -> None:
-    assert mean_per_interval([(0, 4.0), (2, 8.0)], 0, 4, 1) == [4, 4, 8, 8]
-    assert mean_per_interval([(0, 4.0), (2, 8.0)], 0, 4, 4) == [6]
-    assert mean_per_interval([(0, 1.0), (20, 3.0)], 0, 30, 10) == [1, None, 3]
-    assert mean_per_interval([(-5, 1.0)], 0, 10, 5) == [1, None]
-    assert mean_per_interval([], 0, 0, 5) == []
+    assert compute_mean_per_interval([(0, 4.0), (2, 8.0)], 0, 4, 1) == [4, 4, 8, 8]
+    assert compute_mean_per_interval([(0, 4.0), (2, 8.0)], 0, 4, 4) == [6]
+    assert compute_mean_per_interval([(0, 1.0), (20, 3.0)], 0, 30, 10) == [1, None, 3]
+    assert compute_mean_per_interval([(-5, 1.0)], 0, 10, 5) == [1, None]
+    assert compute_mean_per_interval([], 0, 0, 5) == []
 
 
 def test_unchanged_values_use_little_storage(store: HistoryStore, tmp_path: Path) -> None:

@@ -44,7 +44,7 @@ def network(monkeypatch: pytest.MonkeyPatch) -> Network:
         return process.NodeExitResult(0, restart=False)
 
     monkeypatch.setattr(socket.socket, "bind", bind)
-    monkeypatch.setattr(process, "_run_across_role_changes", serve)
+    monkeypatch.setattr(process, "_run_node_restarting_on_role_change", serve)
     monkeypatch.setattr(address_wait, "RETRY_INTERVAL_S", 0.001)
     return simulated
 
@@ -54,7 +54,7 @@ def start(data_dir: Path, bind: str = "127.0.0.1") -> process.NodeExitResult:
     config.copy_with_assigned_port = lambda port: config
     hangup_handler = signal.getsignal(signal.SIGHUP)
     try:
-        return process._run_or_wait_for_address(config)
+        return process._run_node_or_wait_for_bind_address(config)
     finally:
         signal.signal(signal.SIGHUP, hangup_handler)
 
@@ -76,7 +76,7 @@ def test_a_late_raft_address_is_waited_for(network: Network, tmp_path: Path, mon
         raise PortTaken("no address") from network.error
 
     start(tmp_path)
-    monkeypatch.setattr(process, "_run_across_role_changes", serve)
+    monkeypatch.setattr(process, "_run_node_restarting_on_role_change", serve)
     assert start(tmp_path).restart
     assert network.failures == 0
 

@@ -52,7 +52,7 @@ async def test_node_with_an_exchanged_token_learns_of_new_voters() -> None:
     url = "http://10.0.0.5:8770"
     assert shown(one, f"{url}/peers") != "Bearer own"
     replica.commit_commands(ConfigureVoters((VoterInfo("e", "10.0.0.5:8771", url),), ""))
-    assert await one._ensure_token(replica) is True
+    assert await one._register_token_if_not_valid(replica) is True
     assert shown(one, f"{url}/peers") == "Bearer own"
     assert not replica.machine.state.tokens, "it has a token and draws none"
 
@@ -63,15 +63,15 @@ async def test_a_node_with_the_configured_token_keeps_a_token_of_its_own() -> No
         CreateToken("node:n", Scope.NODE, hashlib.sha256(b"of the process before").hexdigest(), "n")
     )
     one = NodeAuth("n", "root", None, ["https://x:1"])
-    assert await one._ensure_token(replica) is False
-    assert await one._ensure_token(replica) is True
+    assert await one._register_token_if_not_valid(replica) is False
+    assert await one._register_token_if_not_valid(replica) is True
     first = shown(one, "https://x:1/")
     assert first is not None
     row = replica.machine.state.index.tokens[hashlib.sha256(first.split()[1].encode()).hexdigest()]
     assert (row.name, row.scope, row.peer) == ("node:n", Scope.NODE, "n")
     replica.commit_commands(RevokeToken("node:n"))
-    assert await one._ensure_token(replica) is False
-    assert await one._ensure_token(replica) is True
+    assert await one._register_token_if_not_valid(replica) is False
+    assert await one._register_token_if_not_valid(replica) is True
     assert shown(one, "https://x:1/") not in (None, first)
     assert not one.used_join_token
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
-from ringrift_cluster.node.leadership import record_elections
+from ringrift_cluster.node.leadership import record_won_elections_forever
 from statemachine.queries import events_after
 from statemachine.replica import Busy, OutcomeUnknown
 from tests.support.memory_replica import MemoryReplica
@@ -25,7 +25,7 @@ async def test_each_term_that_a_voter_leads_is_noted_once(monkeypatch, caplog) -
         for _ in range(10):
             await asyncio.sleep(0)
 
-    task = asyncio.create_task(record_elections(replica))
+    task = asyncio.create_task(record_won_elections_forever(replica))
     await turns()
     assert elections(replica) == [("a", "1")]
     replica.override_status(term=2, role="voter", leader_id="b")

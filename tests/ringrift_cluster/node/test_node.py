@@ -282,7 +282,7 @@ def test_a_log_that_cannot_be_set_aside_ends_the_node_with_a_sentence(
         socket.socket() as listener,
         pytest.raises(SetupError, match=build_mention_pattern(one.config.data_dir, DiskError(errno.EROFS, Path(), ""))),
     ):
-        asyncio.run(process._run_across_role_changes(one.config, listener))
+        asyncio.run(process._run_node_restarting_on_role_change(one.config, listener))
 
 
 def test_a_second_signal_while_leaving_ends_the_node_at_once(tmp_path: Path) -> None:

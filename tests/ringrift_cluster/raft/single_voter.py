@@ -30,7 +30,7 @@ from ringrift_cluster.raft.messages import (
     Vote,
 )
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming, VoterConfig
-from ringrift_cluster.raft.pysyncobj_adapter import SyncObjState, build_pysyncobj_settings
+from ringrift_cluster.raft.pysyncobj_adapter import SyncObjStateAccessor, build_pysyncobj_settings
 from ringrift_cluster.raft.snapshots import SnapshotDir
 from ringrift_cluster.raft.voter import Voter
 from statemachine.entries import encode_entry
@@ -93,7 +93,7 @@ class SingleVoter:
             clock=self.time,
             rng=self._rng,
         )
-        self.node.run_first_turn()
+        self.node.run_first_loop_iteration()
         if join:
             for peer in self.node.membership.other_voters:
                 self.exchange_handshake(peer)
@@ -101,7 +101,7 @@ class SingleVoter:
         self.sent.clear()
 
     @property
-    def raft(self) -> SyncObjState:
+    def raft(self) -> SyncObjStateAccessor:
         return self.node.raft
 
     def exchange_handshake(self, peer: str, *, log_id: str = "", cluster_id: str = "", configured: int = 0) -> None:
@@ -193,7 +193,7 @@ class UnpatchedSyncObj(pysyncobj_adapter.private_syncobj.SyncObj):
         super().__init__(
             self.nodes["a"], [self.nodes["b"], self.nodes["c"]], conf=conf, nodeClass=Node, transport=self.wire
         )
-        self.raft = SyncObjState(self)
+        self.raft = SyncObjStateAccessor(self)
         for peer in ("b", "c"):
             self.wire._onNodeConnected(self.nodes[peer])
 

@@ -16,9 +16,9 @@ import pytest
 
 from ringrift_cluster.connections.listener import (
     MAX_PENDING,
-    PendingConnection,
-    PendingConnections,
-    connection_limit_key,
+    UnauthenticatedConnection,
+    UnauthenticatedConnections,
+    get_per_host_limit_key,
 )
 from ringrift_cluster.raft import transport
 from ringrift_cluster.security.tls import NodeTlsContexts
@@ -28,24 +28,24 @@ from tests.ringrift_cluster.raft.test_transport import run
 from tests.support.waiting import wait_until_async
 
 
-def connection(origin: str, *, greeted: bool = False) -> PendingConnection:
-    return PendingConnection(origin, lambda: None, greeted)
+def connection(origin: str, *, greeted: bool = False) -> UnauthenticatedConnection:
+    return UnauthenticatedConnection(origin, lambda: None, greeted)
 
 
 class TestPendingConnections:
     def test_no_connection_is_evicted_below_the_limit(self):
-        pending = PendingConnections(3)
+        pending = UnauthenticatedConnections(3)
         assert [pending.add(connection("x")) for _ in range(3)] == [None] * 3
 
     def test_silent_ones_are_closed_before_those_that_named_a_voter(self):
-        pending = PendingConnections(2)
+        pending = UnauthenticatedConnections(2)
         voter, silent = connection("x", greeted=True), connection("y")
         pending.add(voter)
         pending.add(silent)
         assert pending.add(connection("z")) is silent
 
     def test_an_address_that_voters_come_from_keeps_its_place(self):
-        pending = PendingConnections(2)
+        pending = UnauthenticatedConnections(2)
         known = connection("v")
         pending.add(known)
         pending.mark_authenticated(known, "b")
@@ -55,7 +55,7 @@ class TestPendingConnections:
         assert pending.add(connection("z")) is other
 
     def test_oldest_connection_of_the_busiest_host_is_evicted_first(self):
-        pending = PendingConnections(4)
+        pending = UnauthenticatedConnections(4)
         alone = connection("x")
         crowd = [connection("y") for _ in range(3)]
         for one in (alone, *crowd):
@@ -65,20 +65,20 @@ class TestPendingConnections:
         assert len(pending) == 4
 
     def test_new_connection_is_not_evicted_before_it_can_identify_itself(self):
-        pending = PendingConnections(1)
+        pending = UnauthenticatedConnections(1)
         first, second = connection("x", greeted=True), connection("y")
         pending.add(first)
         assert pending.add(second) is first
 
     def test_an_ipv6_network_counts_as_one_host(self):
         assert (
-            connection_limit_key("2001:db8::1")
-            == connection_limit_key("2001:db8::ffff:1")
-            != connection_limit_key("2001:db8:0:1::1")
+            get_per_host_limit_key("2001:db8::1")
+            == get_per_host_limit_key("2001:db8::ffff:1")
+            != get_per_host_limit_key("2001:db8:0:1::1")
         )
-        assert connection_limit_key("::ffff:10.0.0.1") == "10.0.0.1"
-        assert connection_limit_key("fe80::1%eth0") == connection_limit_key("fe80::2%eth0")
-        assert connection_limit_key("a name") == "a name"
+        assert get_per_host_limit_key("::ffff:10.0.0.1") == "10.0.0.1"
+        assert get_per_host_limit_key("fe80::1%eth0") == get_per_host_limit_key("fe80::2%eth0")
+        assert get_per_host_limit_key("a name") == "a name"
 
 
 def shake(one: socket.socket, context: ssl.SSLContext) -> None:

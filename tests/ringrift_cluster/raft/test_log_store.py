@@ -101,10 +101,10 @@ def test_a_journal_hands_out_each_change_once(path):
     journal.add(*entries(5, 5, 2)[0])
     journal.drop_entries_before(3)
     assert journal.has_unwritten_changes
-    batch = journal.take_write_batch()
+    batch = journal.pop_unwritten_changes()
     assert batch is not None
     store.write(batch)
-    assert journal.take_write_batch() is None
+    assert journal.pop_unwritten_changes() is None
     assert not journal.has_unwritten_changes
     store.close()
     assert indexes(path) == [3, 4, 5]

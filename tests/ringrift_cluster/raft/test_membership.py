@@ -129,7 +129,7 @@ class TestGreetings:
 
     def test_another_cluster_is_refused(self, tmp_path):
         voter = SingleVoter(tmp_path)
-        voter.node.membership.learn_cluster_id("x1")
+        voter.node.membership.store_cluster_id("x1")
         assert voter.node.membership.accept_or_reject_peer(hello("b", cluster="x2")).reason == "other_cluster"
         assert not voter.node.membership.accept_or_reject_peer(hello("b", cluster="x1")).reason
 

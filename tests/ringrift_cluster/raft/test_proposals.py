@@ -6,7 +6,7 @@ import pytest
 
 from ringrift_cluster.raft.messages import AppendEntries, ForwardedResults, ForwardProposals, ForwardResult
 from ringrift_cluster.raft.options import RaftLimits
-from ringrift_cluster.raft.status import status_with_current_age
+from ringrift_cluster.raft.status import get_status_with_updated_contact_age
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Halt
 from statemachine.machine import HANDLERS, StateMachine
@@ -197,31 +197,31 @@ class TestOutcomes:
         voter = SingleVoter(tmp_path)
         voter.win_election()
         answers = []
-        voter.node.refuse_commands("2 MiB free")
+        voter.node.set_command_rejection_reason("2 MiB free")
         voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         assert isinstance(answers[0], Busy)
         assert voter.node.proposals.is_paused
-        voter.node.refuse_commands(None)
+        voter.node.set_command_rejection_reason(None)
         voter.node.submit([encode_add_work("w")], 5.0, answers.append)
         assert len(answers) == 1
         voter.node.proposals.is_paused = False
-        voter.node.refuse_commands("1 MiB free")
+        voter.node.set_command_rejection_reason("1 MiB free")
         assert voter.node.proposals.is_paused, "a disk that fills up again is a reason of its own"
 
     def test_the_cluster_clock_stands_still_while_the_only_voter_refuses_heartbeats(self, tmp_path):
         voter = SingleVoter(tmp_path)
         voter.win_election()
-        voter.node.refuse_commands("2 MiB free")
+        voter.node.set_command_rejection_reason("2 MiB free")
         proposals, now = voter.node.proposals, voter.node.clock() + 3_600
         proposals.is_paused = False
         assert proposals.build_next_entry(1, now, 1, idle=True) is None
-        voter.node.refuse_commands(None)
+        voter.node.set_command_rejection_reason(None)
         assert proposals.build_next_entry(1, now, 1, idle=True) is not None
 
     def test_follower_with_a_full_disk_still_forwards_commands(self, tmp_path):
         voter = SingleVoter(tmp_path)
         voter.follow_leader(term=1, last=2)
-        voter.node.refuse_commands("2 MiB free")
+        voter.node.set_command_rejection_reason("2 MiB free")
         voter.node.submit([encode_add_work("w")], 5.0, [].append)
         voter.run_turn()
         assert len(voter.take_sent(ForwardProposals)) == 1
@@ -345,8 +345,8 @@ def test_leader_contact_age_grows_while_a_turn_is_blocked(tmp_path):
     voter = SingleVoter(tmp_path)
     voter.receive_from("b", AppendEntries(1, 0, 0, 0, []))
     voter.run_turn()
-    fresh = status_with_current_age(voter.node)
+    fresh = get_status_with_updated_contact_age(voter.node)
     assert fresh is voter.node.status
     voter.time.now += 60.0
     assert voter.node.status.contact_age_ms == fresh.contact_age_ms
-    assert status_with_current_age(voter.node).contact_age_ms >= fresh.contact_age_ms + 60_000
+    assert get_status_with_updated_contact_age(voter.node).contact_age_ms >= fresh.contact_age_ms + 60_000

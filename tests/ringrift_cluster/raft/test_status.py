@@ -24,21 +24,21 @@ def test_quorum_loss_and_recovery_are_each_logged_once(caplog: pytest.LogCapture
     replica, log = MemoryReplica("c"), QuorumOutageLogger(0.0)
     replica.override_status(role="voter", leader_id=None, voters_heard=("c",))
     for second in range(60):
-        log.log_lasting_changes(replica.status(), float(second))
+        log.log_outages_and_recoveries(replica.status(), float(second))
     ((level, sentence),) = said(caplog)
     assert level == "ERROR"
     assert sentence.startswith("event=no_leader voter=c term=1 detail=")
     assert mentions(sentence, 2, 3, "a, b")
     replica.override_status(leader_id="a", term=2)
-    log.log_lasting_changes(replica.status(), 60.0)
-    log.log_lasting_changes(replica.status(), 61.0)
+    log.log_outages_and_recoveries(replica.status(), 60.0)
+    log.log_outages_and_recoveries(replica.status(), 61.0)
     assert said(caplog) == [("WARNING", "event=leader_found voter=c leader=a term=2 after_s=60.0")]
 
 
 def test_failed_election_is_distinguished_from_quorum_loss(caplog: pytest.LogCaptureFixture) -> None:
     replica, log = MemoryReplica("c"), QuorumOutageLogger(0.0)
     replica.override_status(role="candidate", leader_id=None, voters_heard=("b", "c"))
-    log.log_lasting_changes(replica.status(), LATE_S)
+    log.log_outages_and_recoveries(replica.status(), LATE_S)
     ((_, message),) = said(caplog)
     assert message.startswith("event=no_leader ")
     assert mentions(message, "b, c")
@@ -48,7 +48,7 @@ def test_brief_failover_is_not_reported_as_a_problem(caplog: pytest.LogCaptureFi
     replica, log = MemoryReplica("c"), QuorumOutageLogger(0.0)
     for second in range(40):
         replica.override_status(role="voter", leader_id=None if second % 4 else "a", voters_heard=("a", "c"))
-        log.log_lasting_changes(replica.status(), float(second))
+        log.log_outages_and_recoveries(replica.status(), float(second))
     assert said(caplog) == []
 
 
@@ -56,15 +56,15 @@ def test_leader_logs_an_unreachable_voter(caplog: pytest.LogCaptureFixture) -> N
     replica, log = MemoryReplica("a"), QuorumOutageLogger(0.0)
     for second in range(20):
         replica.override_status(voters_heard=("a", "b"))
-        log.log_lasting_changes(replica.status(), float(second))
+        log.log_outages_and_recoveries(replica.status(), float(second))
     assert said(caplog) == [("WARNING", "event=voter_silent voter=c heard=2 of=3")]
     replica.override_status(voters_heard=("a", "b", "c"))
-    log.log_lasting_changes(replica.status(), 20.0)
+    log.log_outages_and_recoveries(replica.status(), 20.0)
     assert said(caplog) == [("WARNING", "event=voter_heard voter=c after_s=20.0")]
 
 
 def test_joining_node_does_not_report_a_missing_leader(caplog: pytest.LogCaptureFixture) -> None:
     replica, log = MemoryReplica("d"), QuorumOutageLogger(0.0)
     replica.override_status(role="learner", leader_id=None)
-    log.log_lasting_changes(replica.status(), LATE_S)
+    log.log_outages_and_recoveries(replica.status(), LATE_S)
     assert said(caplog) == []

@@ -18,9 +18,9 @@ import pytest
 from ringrift_cluster.security.certs import (
     CertificateError,
     KeyPair,
+    create_browser_ca_certificate,
+    create_ca_key_pair,
     issue,
-    make_authority,
-    make_browser_authority,
     node_identity_from_uris,
     read_certificate,
 )
@@ -28,9 +28,9 @@ from ringrift_cluster.security.tls import (
     NodeTlsContexts,
     TlsError,
     TlsFiles,
+    build_certificate_expiry_warning,
     client_context,
-    expiry_warning,
-    peer_identity,
+    get_peer_identity_from_certificate,
 )
 from tests.support.pki import Authority
 
@@ -49,7 +49,7 @@ def authority(tmp_path: Path) -> Authority:
     ("node_id", "voter"), [("v1", True), ("gpu-1", False), ("10.0.0.1:8770", True), ("a/b@c+d", False)]
 )
 def test_a_certificate_names_its_node_its_role_and_its_hosts(node_id: str, voter: bool) -> None:
-    root = make_authority("root", NOW, 100)
+    root = create_ca_key_pair("root", NOW, 100)
     made = issue(root, node_id, voter, ("db.example.org", "10.0.0.1", "[fd00::1]"), NOW, 30)
     said = read_certificate(made.cert, NOW)
     assert (said.node_id, said.voter, said.authority, said.days_left) == (node_id, voter, False, 30)
@@ -65,7 +65,7 @@ def test_a_certificate_that_names_two_nodes_names_none() -> None:
 
 
 def test_invalid_certificate_requests_give_a_clear_error() -> None:
-    root, other = make_authority("root", NOW, 9), make_authority("other", NOW, 9)
+    root, other = create_ca_key_pair("root", NOW, 9), create_ca_key_pair("other", NOW, 9)
     for authority, host, said in (
         (root, "no host\u00e4", "no host\u00e4"),
         (KeyPair(root.cert, other.key), "h", "key"),
@@ -113,9 +113,9 @@ def test_in_a_browser_the_authority_vouches_for_the_voters_alone(
     tmp_path: Path, hosts: tuple[str, ...], host: str, trusted: bool
 ) -> None:
     now = dt.datetime.now(dt.UTC)
-    root = make_authority("root", now, 100)
+    root = create_ca_key_pair("root", now, 100)
     server = issue(root, "a", True, (host,), now, 30)
-    assert shakes_hands(make_browser_authority(root, hosts, now), server, host, tmp_path) is trusted
+    assert shakes_hands(create_browser_ca_certificate(root, hosts, now), server, host, tmp_path) is trusted
     assert shakes_hands(root.cert, server, host, tmp_path), "nodes take it in any case"
 
 
@@ -211,7 +211,7 @@ async def test_a_new_certificate_serves_new_connections_and_old_ones_go_on(autho
         tls.refresh()
         new = await opened(port, client)
         assert serial(old[1]) != serial(new[1])
-        assert peer_identity(new[1].get_extra_info("ssl_object")) == ("v1", True)
+        assert get_peer_identity_from_certificate(new[1].get_extra_info("ssl_object")) == ("v1", True)
         assert await answers(*old)
         assert await answers(*new)
         for _, writer in (old, new):
@@ -324,17 +324,21 @@ def test_expiring_certificate_causes_a_warning(authority: Authority, caplog: pyt
 
 
 def test_running_node_warns_three_weeks_before_certificate_expiry() -> None:
-    facts = read_certificate(issue(make_authority("root", NOW, 100), "v1", True, (), NOW, 90).cert, NOW)
+    facts = read_certificate(issue(create_ca_key_pair("root", NOW, 100), "v1", True, (), NOW, 90).cert, NOW)
     cert, day = Path("v1.crt"), dt.timedelta(days=1)
-    assert expiry_warning(cert, facts, NOW + 69 * day) == ""
+    assert build_certificate_expiry_warning(cert, facts, NOW + 69 * day) == ""
     for days in (70, 89, 91):
-        assert re.search(r"v1\.crt.*2030-04-01", expiry_warning(cert, facts, NOW + days * day))
+        assert re.search(r"v1\.crt.*2030-04-01", build_certificate_expiry_warning(cert, facts, NOW + days * day))
 
 
 def test_short_lived_certificate_warns_in_its_last_third() -> None:
-    facts = read_certificate(issue(make_authority("root", NOW, 100), "v1", True, (), NOW, 9).cert, NOW)
+    facts = read_certificate(issue(create_ca_key_pair("root", NOW, 100), "v1", True, (), NOW, 9).cert, NOW)
     day = dt.timedelta(days=1)
-    assert [bool(expiry_warning(Path("v1.crt"), facts, NOW + days * day)) for days in (0, 5, 7)] == [False, False, True]
+    assert [bool(build_certificate_expiry_warning(Path("v1.crt"), facts, NOW + days * day)) for days in (0, 5, 7)] == [
+        False,
+        False,
+        True,
+    ]
 
 
 # --- revoked certificates ---------------------------------------------------------------------------

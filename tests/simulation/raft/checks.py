@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
-from ringrift_cluster.raft.status import contact_age_s
+from ringrift_cluster.raft.status import seconds_since_leader_contact
 from statemachine.machine import StateMachine
 from tests.simulation.raft.follower import Follower
 from tests.simulation.raft.job_checks import JobChecks
@@ -108,7 +108,7 @@ class InvariantChecks:
             if node.raft.commit > voter.commit_seen:
                 self._check_durable_on_majority(voter, node.raft.commit)
             # The status dates from the last turn, and the leader may have stepped down since.
-            if node.raft.role == LEADER and contact_age_s(node, voter.clock()) >= HEALTHY_S:
+            if node.raft.role == LEADER and seconds_since_leader_contact(node, voter.clock()) >= HEALTHY_S:
                 voter.unhealthy_at = self.world.now
         elif voter.role == "leader":
             self.world.log(f"{voter.name} no longer leads, term {status.term}, at {status.applied}")

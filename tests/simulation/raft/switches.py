@@ -66,7 +66,7 @@ def disable_corrections(names: Sequence[str]) -> Iterator[None]:
 
 def _append_whole(voter: Voter, peer: str, append: AppendEntries) -> None:
     """Pass every append unchanged to pysyncobj, which truncates the log after the append's previous entry."""
-    if not guard.accept_leader(voter, peer, append.term):
+    if not guard.accept_leader_unless_stale(voter, peer, append.term):
         return
     voter.journal.committed = 0
     message = {
@@ -108,8 +108,8 @@ _on_append = guard.on_append_entries
 def _back_off_by_one(voter: Voter, peer: str, append: AppendEntries) -> None:
     """Reject an append with the index just before the mismatched entry."""
     if append.term >= voter.raft.term and not guard.log_contains_entry(voter, append.prev_index, append.prev_term):
-        if guard.accept_leader(voter, peer, append.term):
-            guard.deliver_heartbeat(voter, peer, append.term, voter.raft.commit)
+        if guard.accept_leader_unless_stale(voter, peer, append.term):
+            guard.pass_heartbeat_to_pysyncobj(voter, peer, append.term, voter.raft.commit)
             guard.send_append_reply(voter, peer, min(append.prev_index, voter.journal.last_index + 1), success=False)
         return
     _on_append(voter, peer, append)
@@ -135,7 +135,7 @@ _on_offer = guard.on_snapshot_offer
 def _commit_on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
     """Advance the commit index to an offered snapshot before it is installed, regardless of the local entries."""
     if offer.term >= voter.raft.term:
-        guard.deliver_heartbeat(voter, peer, offer.term, min(offer.index, voter.journal.last_index))
+        guard.pass_heartbeat_to_pysyncobj(voter, peer, offer.term, min(offer.index, voter.journal.last_index))
     _on_offer(voter, peer, offer)
 
 
@@ -147,15 +147,15 @@ def _install_always(voter: Voter, file: SnapshotFile, head: SnapshotHeader, mach
     voter.snapshots.rename_into_place(file)
     voter.snapshot_downloader.discard_download()
     voter.journal.reset_to_snapshot(file.index, file.term)
-    voter.membership.learn_cluster_id(head.cluster_id)
+    voter.membership.store_cluster_id(head.cluster_id)
     voter.replace_state(machine)
     if voter.raft.leader_id is not None and voter.raft.leader_id != voter.node_id:
         guard.send_append_reply(voter, voter.raft.leader_id, file.index + 1, success=True)
 
 
 def _offer_always(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
-    if guard.accept_leader(voter, peer, offer.term):
-        guard.deliver_heartbeat(voter, peer, offer.term, voter.raft.commit)
+    if guard.accept_leader_unless_stale(voter, peer, offer.term):
+        guard.pass_heartbeat_to_pysyncobj(voter, peer, offer.term, voter.raft.commit)
         voter.snapshot_downloader.start_download(peer, offer, voter.clock())
 
 
@@ -175,7 +175,7 @@ def _start_election_without_prevote(voter: Voter, now: float) -> bool:
     if voter.raft.role == LEADER or voter.raft.election_deadline >= now:
         return False
     voter.election.leader_missed = True
-    if prevote.may_campaign(voter):
+    if prevote.is_eligible_candidate(voter):
         return True
     prevote.reset_election_timeout(voter)
     return False
@@ -296,7 +296,7 @@ SWITCHES: dict[str, Switch] = {
     "G14": Switch(
         "a voter is its name, not its log",
         [
-            (Membership, "_record_matches_own_log", _match_record_by_name),
+            (Membership, "_voter_record_has_own_log_id", _match_record_by_name),
             (Membership, "_choose_handshake_response", _accept_peer_by_name),
         ],
         ("return_empty",),

@@ -30,7 +30,7 @@ class VirtualThread:
             raise Halted("this voter has stopped")
         self._machine.call(lambda node: call())
 
-    def queue_result(self, future: asyncio.Future[Any], value: object) -> None:
+    def defer_future_result(self, future: asyncio.Future[Any], value: object) -> None:
         future.get_loop().call_soon(resolve_futures, [(future, value)])
 
     def status(self) -> ReplicaStatus:

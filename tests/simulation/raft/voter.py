@@ -157,7 +157,7 @@ class VoterMachine:
                 f"{self.name} starts with the list of voters of entry {by}, its log has one at {self.disk.list_at}"
             )
         try:
-            self.node.run_first_turn()
+            self.node.run_first_loop_iteration()
         except VoterRemoved:
             # The voter crashed after learning of its removal but before leaving.
             self._leave()
@@ -273,7 +273,7 @@ class VoterMachine:
         if life != self.life or self.node is None:
             return
         low = f"{self.name} has too little free space" if self.disk.low else None
-        self.call(lambda node: node.refuse_commands(low))
+        self.call(lambda node: node.set_command_rejection_reason(low))
         self._world.schedule_after(SPACE_CHECK_S, lambda: self._check_space(life))
 
     def wake(self) -> None:
@@ -334,7 +334,7 @@ class VoterMachine:
         if committed:
             # A leader may commit and apply acknowledged entries before its next write.
             self._watch(self)
-        if dirty or self.node.has_pending_batch:
+        if dirty or self.node.has_journal_batch_to_write:
             self._busy = True
             self._world.schedule_after(
                 self._world.draw_uniform(*self.disk.fsync_s), lambda: self._on_fsync_finished(life, durable)

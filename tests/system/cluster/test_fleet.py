@@ -203,7 +203,7 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
         argv=("{python}", str(WORKLOAD), "--games", "{games}", "--seconds", "{seconds}", "--name", "{work}"),
         require_outputs=("games",),
     )
-    new = wheel.build_from_running_code(f"{ringrift_cluster.__version__}+next")
+    new = wheel.build_wheel_from_running_code(f"{ringrift_cluster.__version__}+next")
     path = operator.folder / new.filename
     path.write_bytes(new.data)
     with operator.client() as client:

@@ -22,7 +22,7 @@ import ringrift_cluster
 from ringrift_cluster.client import NewWork
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.fleet.certificate_files import read_key_pair
-from ringrift_cluster.security.certs import hosts_not_permitted, issue
+from ringrift_cluster.security.certs import find_hosts_missing_from_browser_ca, issue
 from tests.support.libraries import lend_libraries
 from tests.support.node_processes import free_ports
 from tests.support.selection import UNSUPPORTED
@@ -108,7 +108,7 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lifecycle]:
 
 
 def test_install_keeps_the_release_and_replaces_a_revoked_token(operator: Lifecycle) -> None:
-    newer = wheel.build_from_running_code(f"{ringrift_cluster.__version__}+next")
+    newer = wheel.build_wheel_from_running_code(f"{ringrift_cluster.__version__}+next")
     (operator.folder / newer.filename).write_bytes(newer.data)
     operator.run("fleet", "install", "gpu-1", "--to", str(operator.folder / newer.filename))
     pid = operator.pid("gpu-1")
@@ -154,7 +154,7 @@ def test_a_lost_voter_is_replaced_and_another_is_rebuilt(operator: Lifecycle) ->
     operator.run(*replacement)
     operator.wait_for("abd", "gpu-1")
     assert {operator.listed_voters(name) for name in ("a", "b", "d", "gpu-1")} == {"abd"}
-    assert not hosts_not_permitted(operator.own.browser_ca.read_bytes(), ["127.0.0.4"])
+    assert not find_hosts_missing_from_browser_ca(operator.own.browser_ca.read_bytes(), ["127.0.0.4"])
     processes = operator.processes()
     operator.run(*replacement)
     assert operator.processes() == processes

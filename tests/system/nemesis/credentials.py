@@ -6,7 +6,7 @@ import datetime as dt
 import ssl
 from pathlib import Path
 
-from ringrift_cluster.security.certs import issue, make_authority
+from ringrift_cluster.security.certs import create_ca_key_pair, issue
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.security.tls import client_context
 from tests.support.node_processes import NodeProcess
@@ -21,7 +21,7 @@ class Credentials:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._born = dt.datetime.now(dt.UTC) - dt.timedelta(days=DAYS_EACH_WAY)
-        self._authority = make_authority("nemesis", self._born, 2 * DAYS_EACH_WAY)
+        self._authority = create_ca_key_pair("nemesis", self._born, 2 * DAYS_EACH_WAY)
         self._ca = self._write("ca.crt", self._authority.cert)
         self._root_file = self._secret("root")
         self._join_file = self._secret("join")

@@ -88,7 +88,9 @@ def import_hosts_file(
         raise fail(f"{file} cannot be imported: {describe_read_error(error)}", EXIT_USAGE) from error
     existing = {view.name: view for view in call.client.fleet().machines}
     level = max(call.client.feature_level().level, MACHINE_INVENTORY)
-    machines = {name: inventory.restrict_to_feature_level(machine, level) for name, machine in parsed.machines.items()}
+    machines = {
+        name: inventory.drop_fields_above_feature_level(machine, level) for name, machine in parsed.machines.items()
+    }
     changes = inventory.compute_import_changes(existing, machines, file.name)
     # If a host's entry cannot be parsed, keep its existing inventory record.
     changes = [entry for entry in changes if entry.change.name not in parsed.unreadable]

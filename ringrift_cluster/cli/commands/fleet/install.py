@@ -17,7 +17,7 @@ from ringrift_cluster.fleet.machines import NamedMachine, reject_duplicate_names
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory, save_inventory
 from ringrift_cluster.fleet.workflows.cluster_requests import JoinTokenIssuer
-from ringrift_cluster.fleet.workflows.install import install_nodes, record_in_inventory, require_wheel
+from ringrift_cluster.fleet.workflows.install import get_wheel_or_raise, install_nodes, record_in_inventory
 from ringrift_cluster.fleet.workflows.voter_lists import fetch_voter_entries, split_voter_entries
 from ringrift_cluster.protocol.fleet import Fleet
 
@@ -34,7 +34,7 @@ def run_install_command(
     files: list[str],
 ) -> None:
     """Install nodes and print each result. Exit with code 1 if any node is not ready."""
-    wheel = require_wheel(to)
+    wheel = get_wheel_or_raise(to)
     voters = split_voter_entries(voter_addresses)
     if voters and _is_default_api(call.api):
         # The default address may belong to a different cluster than the one being created.
@@ -45,7 +45,7 @@ def run_install_command(
         try:
             targets = [resolve_machine(text, fleet) for text in hosts]
             reject_duplicate_names(targets)
-            runner.reject_unused_reinstalled_names([target.name for target in targets])
+            runner.reject_unused_forget_host_key_options([target.name for target in targets])
             overrides = parse_node_settings(settings, validate=not to)
             specs = {}
             for target in targets:
@@ -54,7 +54,7 @@ def run_install_command(
             _reject_loopback_voters(voters, targets)
         except (ValueError, SettingsError, OSError) as error:
             raise InvalidFleetInputError.from_error(error) from error
-        targets = runner.trust_host_keys(targets)
+        targets = runner.confirm_unknown_host_keys(targets)
         uses_tokens = call.token is not None or call.token_file_path is not None
         join_tokens = JoinTokenIssuer(call, client) if uses_tokens else None
         installed = install_nodes(runner, targets, specs, join_tokens)

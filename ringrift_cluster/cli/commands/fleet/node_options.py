@@ -19,7 +19,7 @@ from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.on_machine import format_toml_value
 from ringrift_cluster.fleet.workflows.certificates import read_ca_and_revocation_list
-from ringrift_cluster.fleet.workflows.install import require_wheel
+from ringrift_cluster.fleet.workflows.install import get_wheel_or_raise
 
 #: Settings that an installation writes for every node.
 REQUIRED_SETTINGS = ("node_id", "cluster", "data_dir")
@@ -81,4 +81,4 @@ def build_voter_spec(to: str, extra: str, settings: Sequence[str]) -> InstallSpe
         overrides = parse_node_settings(settings, validate=not to)
     except (ValueError, SettingsError) as error:
         raise InvalidFleetInputError.from_error(error) from error
-    return InstallSpec(require_wheel(to), (), extra, overrides, keeps_release=not to)
+    return InstallSpec(get_wheel_or_raise(to), (), extra, overrides, keeps_release=not to)

@@ -15,7 +15,7 @@ from ringrift_cluster.fleet.saved_inventory import fetch_inventory
 from ringrift_cluster.fleet.update import SUCCESSFUL_OUTCOMES, MachineUpdateResult, UpdateOutcome, count_outcomes
 from ringrift_cluster.fleet.update_order import RolloutOrder, find_unknown_machine_names, plan_rolling_update
 from ringrift_cluster.fleet.wheel import Wheel
-from ringrift_cluster.fleet.workflows.install import require_wheel
+from ringrift_cluster.fleet.workflows.install import get_wheel_or_raise
 from ringrift_cluster.fleet.workflows.update import update_nodes
 
 
@@ -39,13 +39,13 @@ def run_update_command(
     ready_s: float,
 ) -> None:
     """Update nodes and print each result. Exit with code 1 if a machine that was not skipped lacks the release."""
-    wheel = require_wheel(to)
+    wheel = get_wheel_or_raise(to)
     fleet = fetch_inventory(call, call.client)
     leader = call.client.leader().leader_id
     if unknown := find_unknown_machine_names(fleet, [*only, *skip]):
         raise fail(f"unknown machine {unknown[0]!r}; see `ringrift-node fleet list`.", EXIT_USAGE)
     order = plan_rolling_update(fleet, leader, only, skip)
-    runner.reject_unused_reinstalled_names([*order.followers, *order.voters])
+    runner.reject_unused_forget_host_key_options([*order.followers, *order.voters])
     if dry_run:
         runner.reporter.report_result(order, "\n".join(_format_update_plan(order, wheel)))
         return

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.defaults import OwnCluster
-from ringrift_cluster.fleet.certificate_files import make_authority_files
+from ringrift_cluster.fleet.certificate_files import create_ca_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
 from ringrift_cluster.fleet.ssh import MachineFailed, SshAccessOptions, SshMachineConnection
@@ -93,7 +93,7 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
     monkeypatch.setattr("ringrift_cluster.fleet.workflows.install.find_or_build_wheel", lambda source: WHEEL)
     with serve_app(create_app(build_services(voter, {}, token="root-token-of-this-cluster"))) as url:
         cluster_files = OwnCluster.for_current_user()
-        make_authority_files(cluster_files.certs)
+        create_ca_files(cluster_files.certs)
         cluster_files.token.write_text("root-token-of-this-cluster")
         cluster_files.save_api_addresses([url])
         yield fleet

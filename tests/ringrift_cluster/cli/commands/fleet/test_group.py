@@ -19,7 +19,7 @@ from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.fleet.node_options import read_setting_files
 from ringrift_cluster.cli.commands.fleet.options import SshOptions
-from ringrift_cluster.fleet.inventory import restrict_to_feature_level
+from ringrift_cluster.fleet.inventory import drop_fields_above_feature_level
 from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine
 from ringrift_cluster.fleet.ssh import SshAccessOptions
 from ringrift_cluster.fleet.update import MachineUpdateResult, UpdateOutcome
@@ -188,7 +188,7 @@ def test_a_new_host_key_is_shown_and_kept_once_somebody_trusts_it(
     monkeypatch.setattr("click.confirm", confirm)
     machines = {"a": Machine(address="new"), "b": Machine(address="old", host_key="pinned")}
     runner = SshOptions(accept_new=accept_new).build_runner(as_json=False)
-    targets = runner.trust_host_keys([NamedMachine(name, machine) for name, machine in machines.items()])
+    targets = runner.confirm_unknown_host_keys([NamedMachine(name, machine) for name, machine in machines.items()])
     found = {target.name: target.machine for target in targets}
     assert found == {"a": Machine(address="new", host_key=key if kept else ""), "b": machines["b"]}
     said = capsys.readouterr().err
@@ -219,8 +219,8 @@ def test_a_machine_is_named_by_its_name_or_by_where_it_is(text, name, address, p
 
 def test_a_cluster_of_an_earlier_level_is_told_no_more_of_a_machine_than_it_can_keep():
     machine = Machine(address="10.0.0.1", jump="door", folder="/data/nodes")
-    assert restrict_to_feature_level(machine, 2) == Machine(address="10.0.0.1")
-    assert restrict_to_feature_level(machine, 3) == machine
+    assert drop_fields_above_feature_level(machine, 2) == Machine(address="10.0.0.1")
+    assert drop_fields_above_feature_level(machine, 3) == machine
 
 
 def test_unknown_machine_name_gets_a_usage_hint():

@@ -25,7 +25,7 @@ from ringrift_cluster.cli.commands.fleet.options import SshOptions
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.fleet import maintenance, saved_inventory
-from ringrift_cluster.fleet.certificate_files import issue_node_certificate, make_authority_files
+from ringrift_cluster.fleet.certificate_files import create_ca_files, issue_node_certificate
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.machines import NamedMachine, resolve_machine, resolve_machine_arguments
 from ringrift_cluster.fleet.maintenance import NodeMaintenanceHandler
@@ -67,7 +67,7 @@ class Site:
         self.requests: list[tuple[str, str]] = []
         self.ports = dict(zip("abc", ports, strict=True))
         self.cluster = [f"{name}=127.0.0.1:{port}/{index}" for index, (name, port) in enumerate(self.ports.items(), 1)]
-        make_authority_files(self.own.certs, "test", 3650)
+        create_ca_files(self.own.certs, "test", 3650)
         self.own.token.write_text(ROOT_TOKEN)
         self.own.save_api_addresses([url])
         voters = [
@@ -364,10 +364,10 @@ def test_a_restore_exchanges_the_root_token_only_with_voters(site: Site) -> None
 def test_a_follower_at_the_address_of_an_old_voter_is_not_a_voter(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 30.0)
     port = int(site.url.rpartition(":")[2])
-    assert maintenance.may_be_voter("127.0.0.1", port)
+    assert maintenance.may_be_running_voter("127.0.0.1", port)
     monkeypatch.setattr(site.voter, "reported_status", site.voter.reported_status)
     site.voter.override_status(role="follower")
-    assert not maintenance.may_be_voter("127.0.0.1", port)
+    assert not maintenance.may_be_running_voter("127.0.0.1", port)
 
 
 @pytest.mark.parametrize(
@@ -461,5 +461,5 @@ def test_the_host_key_of_a_name_applies_only_to_its_old_machine() -> None:
     (same,) = resolve_machine_arguments(["a"], fleet)
     (moved,) = resolve_machine_arguments(["a=me@127.0.0.2"], fleet)
     assert (same.machine.host_key, moved.machine.host_key) == ("key", "")
-    (reinstalled,) = SshOptions(forget_host_key=["a"]).build_runner(as_json=False).trust_host_keys([same])
+    (reinstalled,) = SshOptions(forget_host_key=["a"]).build_runner(as_json=False).confirm_unknown_host_keys([same])
     assert reinstalled.machine.host_key == ""
