@@ -30,9 +30,9 @@ from msgspec.structs import replace
 
 from executors.agent.artifacts.replication import SshHostStorage
 from executors.agent.artifacts.service import StorageService
-from executors.agent.clones import check_data_directory
+from executors.agent.clones import guard_against_cloned_data_directory
 from executors.agent.concurrency import run_until_first_done
-from executors.agent.departure import NodeShutdownCoordinator, require_ephemeral_support
+from executors.agent.departure import NodeShutdownCoordinator, require_ephemeral_node_support
 from executors.agent.events import AgentEvents
 from executors.agent.heartbeat_sender import AgentRefused, HeartbeatSender, SendHeartbeat
 from executors.agent.node_facts import NodeFactsCollector
@@ -42,8 +42,8 @@ from executors.agent.reconcile import (
     JobAction,
     JobStartLimiter,
     LocalJobPhase,
+    build_agent_cluster_view,
     plan_job_actions,
-    read_agent_view,
 )
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runners import JobRunnerRegistry
@@ -137,9 +137,9 @@ class Agent:
     def _subscribe_to_events(self) -> None:
         self.events.checkpoint_saved.subscribe(self.departure.on_checkpoint_saved)
         self.events.gpus_freed.subscribe(self.runners.record_gpus_freed)
-        self.events.program_failed.subscribe(self._report_program_status)
+        self.events.program_failed.subscribe(self._add_program_status_to_heartbeat)
         if isinstance(self.storage, SshHostStorage):
-            self.events.files_registered.subscribe(self.storage.queue_registered_files)
+            self.events.files_registered.subscribe(self.storage.queue_files_for_gateway)
 
     # --- Lifecycle ---
 
@@ -155,7 +155,7 @@ class Agent:
                 await self.resources.run_in_disk_pool(self.resources.store.projects.load_completed_builds)
             self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.departure.find_not_ready_reason())
             self.heartbeat.incarnation = self.resources.state_db.next_incarnation(self._clock.wall_ms())
-            await run_until_first_done(check_data_directory(self.resources), self._halt.wait())
+            await run_until_first_done(guard_against_cloned_data_directory(self.resources), self._halt.wait())
             if self._halt.is_set():
                 return
             await self.runners.reattach_to_jobs()
@@ -232,10 +232,10 @@ class Agent:
 
     async def _join_cluster_and_run_tasks(self) -> None:
         if self.options.ephemeral:
-            await require_ephemeral_support(self.resources)
+            await require_ephemeral_node_support(self.resources)
         await self.heartbeat.join_cluster()
         await self._kill_leftover_processes()
-        self._start_limits.record_assignments_read()
+        self._start_limits.record_cluster_view_refresh()
         await run_until_first_done(
             self._watch_cluster_state(),
             self._run_self_check_and_reconcile_loop(),
@@ -295,12 +295,14 @@ class Agent:
     async def _reconcile_once(self) -> None:
         """Run one reconciliation pass: read the assignments, plan and perform actions, and log them in one line."""
         try:
-            view, index = await self._replica.read_with_index(partial(read_agent_view, peer=self.resources.peer))
+            view, index = await self._replica.read_with_index(
+                partial(build_agent_cluster_view, peer=self.resources.peer)
+            )
         except ReplicaError as error:
             log.info("event=pass_skipped error=%s", error)
             return
         is_stale = index < self._index
-        if is_stale and not self._start_limits.stale_view_reason():
+        if is_stale and not self._start_limits.describe_stale_cluster_view():
             return
         if view.incarnation is None or view.incarnation != self.heartbeat.incarnation:
             if view.incarnation is not None and view.incarnation > self.heartbeat.incarnation:
@@ -311,7 +313,7 @@ class Agent:
         assigned = {(a.job.job, a.job.fence): a for a in view.assignments}
         if not is_stale:
             self._index = index
-            self._start_limits.record_assignments_read()
+            self._start_limits.record_cluster_view_refresh()
             if view.timing != self.runtime.timing:
                 self.runtime.timing = view.timing
                 self.heartbeat.reschedule_next_heartbeat()
@@ -347,7 +349,7 @@ class Agent:
             await asyncio.sleep(self.options.upkeep_every_s)
             facts = await self.node.collect_facts(self.runners.job_ids_by_gpu())
             self.heartbeat.load = self.node.load
-            self._check_idle_gpus()
+            self._update_gpu_idle_times()
             secrets_error = await self.resources.run_in_disk_pool(
                 secrets_file.describe_secrets_file_error, self.options.program_env_file
             )
@@ -363,10 +365,10 @@ class Agent:
                 facts,
                 not_ready=not_ready_reason
                 or self.self_check.not_ready_reason
-                or self._start_limits.stale_view_reason(),
+                or self._start_limits.describe_stale_cluster_view(),
             )
             if (state := self._replica.live_state()) is not None:
-                self.runtime.program_failures.unblock_versions_with_new_sources(state)
+                self.runtime.program_failures.allow_refetch_from_new_sources(state)
                 await self.resources.run_in_disk_pool(
                     self.runtime.program_failures.clear_resolved_failures, state.templates()
                 )
@@ -375,7 +377,7 @@ class Agent:
             await self.node.drain_suspect_gpus_and_delete_old_files(self.logs, active_jobs)
             self.events.reconcile_requested.set()
 
-    def _check_idle_gpus(self) -> None:
+    def _update_gpu_idle_times(self) -> None:
         running = {
             runner.job.job: runner.job.gpus for runner in self.runners.values() if runner.phase is LocalJobPhase.RUNNING
         }
@@ -396,7 +398,7 @@ class Agent:
                 last_repair_s = self._clock.boot_s()
                 await self.resources.run_in_disk_pool(next, repair_steps)
 
-    def _report_program_status(self) -> None:
+    def _add_program_status_to_heartbeat(self) -> None:
         self.heartbeat.update_facts(self.heartbeat.facts, self._build_program_status())
 
     def _build_program_status(self) -> dict[str, str]:

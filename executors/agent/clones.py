@@ -27,7 +27,7 @@ class AgentRefused(Exception):  # noqa: N818
     """The cluster rejected this process under its node ID. The message explains what to do."""
 
 
-async def wait_for_predecessor(resources: NodeResources) -> None:
+async def wait_until_node_id_is_free(resources: NodeResources) -> None:
     """Wait until no live node has this node's ID. Raises AgentRefused if such a node sends another heartbeat."""
 
     def read_peer_and_heartbeat_interval(state: State) -> tuple[Peer | None, int]:
@@ -59,7 +59,7 @@ async def wait_for_predecessor(resources: NodeResources) -> None:
         await asyncio.sleep(min(POLL_S, heartbeat_ms / 1000))
 
 
-async def check_data_directory(resources: NodeResources) -> None:
+async def guard_against_cloned_data_directory(resources: NodeResources) -> None:
     """If the data directory is a copy, wait until the original node is no longer alive. Raises AgentRefused.
 
     The state machine recognizes another machine by its boot ID, but containers and processes on one host share a boot
@@ -67,15 +67,15 @@ async def check_data_directory(resources: NodeResources) -> None:
     processes as its own.
     """
     record = resources.data_dir / LOCATION_FILE
-    recorded, actual = await resources.run_in_disk_pool(_read_recorded_and_actual_locations, record)
+    recorded, actual = await resources.run_in_disk_pool(_read_recorded_and_actual_data_dir, record)
     if recorded == actual:
         return
     if recorded or resources.options.ephemeral:  # An ephemeral node with an empty disk may be a duplicate too.
-        await wait_for_predecessor(resources)
+        await wait_until_node_id_is_free(resources)
     await resources.run_in_disk_pool(record.write_bytes, actual)
 
 
-def _read_recorded_and_actual_locations(record: Path) -> tuple[bytes, bytes]:
+def _read_recorded_and_actual_data_dir(record: Path) -> tuple[bytes, bytes]:
     """Return the recorded location of the data directory (empty if there is none) and the actual one."""
     status = record.parent.stat()
     recorded = record.read_bytes() if record.exists() else b""

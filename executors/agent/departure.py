@@ -47,7 +47,7 @@ RETRY_S = 0.2
 LEVEL_WAIT_S = 10.0
 
 
-async def require_ephemeral_support(resources: NodeResources) -> None:
+async def require_ephemeral_node_support(resources: NodeResources) -> None:
     """Raise AgentRefused unless the cluster's feature level supports ephemeral nodes."""
     required, deadline_s = EPHEMERAL_NODES, None
     while (level := resources.replica.feature_level) < required:
@@ -168,7 +168,7 @@ class NodeShutdownCoordinator:
         unfinished = ["some results or files were not uploaded", "the cluster did not confirm that the node left"]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(start_s + within_s * UPLOADS_BY):
-                await self._upload_last_copies()
+                await self._upload_unreplicated_files()
                 unfinished.pop(0)
         # Leaving requeues the node's work items immediately, which is safe only if their processes have ended.
         if not any(runner.is_alive for runner in runners.values()):
@@ -187,7 +187,7 @@ class NodeShutdownCoordinator:
         self._heartbeat.update_facts(replace(self._heartbeat.facts, not_ready=STOPPING))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                await self._heartbeat.wait_until_acknowledged()
+                await self._heartbeat.wait_until_node_facts_acknowledged()
                 return True
         return False
 
@@ -199,7 +199,7 @@ class NodeShutdownCoordinator:
         pending = (row for row in rows if row.digest not in self._uploaded)
         return sorted(pending, key=lambda row: (last_copies.copy_priority(row.kind), -row.created_at_ms))
 
-    async def _upload_last_copies(self) -> None:
+    async def _upload_unreplicated_files(self) -> None:
         """Upload files until every job is reported and no file exists only on this node."""
         while True:
             are_jobs_reported = not self._runners.tasks

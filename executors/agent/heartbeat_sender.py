@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 from executors.agent.clones import AgentRefused as AgentRefused
-from executors.agent.clones import wait_for_predecessor
+from executors.agent.clones import wait_until_node_id_is_free
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
@@ -88,7 +88,7 @@ class HeartbeatSender:
         """Interrupt the current sleep, which was computed from a heartbeat interval that no longer applies."""
         self._wakeup.set()
 
-    async def wait_until_acknowledged(self) -> None:
+    async def wait_until_node_facts_acknowledged(self) -> None:
         """Wait until the cluster has acknowledged the current node facts."""
         async with self._sent:
             await self._sent.wait_for(lambda: self.facts == self._facts_sent)
@@ -122,7 +122,7 @@ class HeartbeatSender:
                     return
                 if result.code == Code.CONFLICT:
                     # After a reboot or a move, the previous process still counts as alive for a while.
-                    await wait_for_predecessor(resources)
+                    await wait_until_node_id_is_free(resources)
                 elif result.code == Code.LIMIT:
                     log.warning("event=join_refused peer=%s detail=%s", resources.peer, result.detail)
                 else:

@@ -136,13 +136,13 @@ class NodeFactsCollector:
         not_ready = self._low_disk.partition(":")[0]
         self._measure_load()
         step = max(self._base.disk_bytes // 50, host.GIB)
-        self._disk_free_bytes = health.round_to_step(
-            self._disk_free_bytes, floor.headroom_bytes(disks[0]), step, up=False
+        self._disk_free_bytes = health.round_with_hysteresis(
+            self._disk_free_bytes, floor.compute_free_bytes_above_threshold(disks[0]), step, up=False
         )
         return replace(
             self._base,
             gpus=tuple(
-                self._add_fault_if_memory_not_freed(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus
+                self._mark_gpu_faulty_if_memory_not_freed(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus
             ),
             gpu_driver=self._scan.driver,
             cuda=self._scan.cuda,
@@ -178,12 +178,12 @@ class NodeFactsCollector:
             step = max(self._base.ram_bytes // 20, 1)
             previous_load = self.load or MachineLoad(0, 0)
             self.load = MachineLoad(
-                health.round_to_step(previous_load.cpu_busy_percent, cpu_percent, CPU_STEP_PERCENT),
-                health.round_to_step(previous_load.ram_free_bytes, load.ram_free_bytes, step, up=False),
+                health.round_with_hysteresis(previous_load.cpu_busy_percent, cpu_percent, CPU_STEP_PERCENT),
+                health.round_with_hysteresis(previous_load.ram_free_bytes, load.ram_free_bytes, step, up=False),
             )
 
-    def _add_fault_if_memory_not_freed(self, gpu: Gpu) -> Gpu:
-        if gpu.fault or not self._is_memory_overdue(gpu.uuid):
+    def _mark_gpu_faulty_if_memory_not_freed(self, gpu: Gpu) -> Gpu:
+        if gpu.fault or not self._is_gpu_memory_release_overdue(gpu.uuid):
             return gpu
         return replace(gpu, fault="memory: GPU memory of a finished job has not been freed")
 
@@ -244,11 +244,11 @@ class NodeFactsCollector:
         # A finished job's processes do not outlive the timeout, so any that remain were started by others during the
         # job.
         foreign_pids = self._foreign_programs.update_external_pids(
-            uuid, reading, busy and not self._is_memory_overdue(uuid)
+            uuid, reading, busy and not self._is_gpu_memory_release_overdue(uuid)
         )
         return health.compute_external_gpu_memory(reading, lambda pid: pid not in foreign_pids, busy)
 
-    def _is_memory_overdue(self, uuid: str) -> bool:
+    def _is_gpu_memory_release_overdue(self, uuid: str) -> bool:
         """Return whether a GPU still has memory in use that a finished job should have freed by now."""
         return uuid in self._overdue and uuid in self._settling
 
@@ -281,7 +281,9 @@ class NodeFactsCollector:
                 delete_stale_checkpoints, resources.data_dir, work_ids, options.checkpoint_retention_s
             )
             if resources.store.projects is not None:
-                await resources.store.projects.delete_unused(0.0 if self._low_disk else options.checkpoint_retention_s)
+                await resources.store.projects.delete_unused_builds(
+                    0.0 if self._low_disk else options.checkpoint_retention_s
+                )
         except (ReplicaError, OSError) as error:
             log.warning("event=maintenance_waits error=%s", error)
             return

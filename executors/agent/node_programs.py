@@ -73,12 +73,12 @@ class ProgramFailureTracker:
 
     def record_fetch_failure(self, packed: ResolvedInput) -> None:
         """Record that a code version could not be fetched from any of its sources."""
-        self._failed_sources[packed.digest] = _list_nodes_with_archive(packed)
+        self._failed_sources[packed.digest] = _list_nodes_serving_code_archive(packed)
 
-    def unblock_versions_with_new_sources(self, state: State) -> None:
+    def allow_refetch_from_new_sources(self, state: State) -> None:
         """Cancel the retry delay of each code version that has gained a source since its fetch failed."""
         for digest, previous_sources in list(self._failed_sources.items()):
-            current_sources = _list_nodes_with_archive(queries.resolve_input(state, "", digest))
+            current_sources = _list_nodes_serving_code_archive(queries.resolve_input(state, "", digest))
             self._failed_sources[digest] = current_sources
             if current_sources - previous_sources:
                 del self._failed_sources[digest]
@@ -100,5 +100,5 @@ class ProgramFailureTracker:
                 self._program_failures.pop(name, None)
 
 
-def _list_nodes_with_archive(packed: ResolvedInput) -> set[str]:
+def _list_nodes_serving_code_archive(packed: ResolvedInput) -> set[str]:
     return {node for node, _ in (*packed.holders, *packed.store_nodes)}

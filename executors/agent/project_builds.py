@@ -114,7 +114,7 @@ class ProjectBuildCache:
         build_task = self._build_tasks.get(name)
         if build_task is None:
             build_task = self._build_tasks[name] = asyncio.create_task(
-                self._fetch_and_build_tree(name, version, fetch, python), name=f"build of {name}"
+                self._fetch_and_build_code_version(name, version, fetch, python), name=f"build of {name}"
             )
             build_task.add_done_callback(partial(self._on_build_done, name))
         return await asyncio.shield(build_task)
@@ -124,7 +124,7 @@ class ProjectBuildCache:
         if not build_task.cancelled() and (error := build_task.exception()) is not None:
             log.warning("event=project_not_built version=%s error=%s", name, error)
 
-    async def _fetch_and_build_tree(
+    async def _fetch_and_build_code_version(
         self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]], python: str
     ) -> Path:
         folder = self._root / name
@@ -137,7 +137,9 @@ class ProjectBuildCache:
                 try:
                     await run_in_thread_pool(self._disk, packed_tree.unpack, packed, folder / "tree")
                     await self._run_build_command(folder, version, python)
-                    self._ready[name] = await run_in_thread_pool(self._disk, _validate_and_mark_ready, folder, version)
+                    self._ready[name] = await run_in_thread_pool(
+                        self._disk, _validate_build_and_mark_ready, folder, version
+                    )
                 except (BuildFailed, TreeArchiveError, OSError):
                     # Keep the build log until the next attempt.
                     await run_in_thread_pool(self._disk, remove_tree, folder / "tree")
@@ -173,7 +175,7 @@ class ProjectBuildCache:
         exit_task = asyncio.ensure_future(shim_client.wait_for_shim_exit(process, self._boot_id))
         try:
             while not exit_task.done():
-                abort_reason = await run_in_thread_pool(self._disk, self._find_abort_reason, deadline_s)
+                abort_reason = await run_in_thread_pool(self._disk, self._find_reason_to_abort_build, deadline_s)
                 if abort_reason:
                     break
                 await run_in_thread_pool(self._disk, shim_client.renew_lease, build_dir, clock.boot_s() + LEASE_S)
@@ -195,7 +197,7 @@ class ProjectBuildCache:
                     stderr = stderr.replace(value, f"${name}")
             raise BuildFailed(stderr.strip() or "the build was killed")
 
-    def _find_abort_reason(self, deadline_s: float) -> str:
+    def _find_reason_to_abort_build(self, deadline_s: float) -> str:
         """Return the reason to abort a build (timeout or low disk space), or an empty string. Blocking."""
         if self._clock.boot_s() >= deadline_s:
             return f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
@@ -211,7 +213,7 @@ class ProjectBuildCache:
             process_control.kill_leftover_processes(build_dir, self._boot_id)
         remove_tree(folder)
 
-    async def delete_unused(self, unused_s: float = 0.0) -> int:
+    async def delete_unused_builds(self, unused_s: float = 0.0) -> int:
         """Delete the versions that no job has used for `unused_s` seconds, and return how many were deleted."""
         if not self._root.exists():
             return 0
@@ -242,7 +244,7 @@ class ProjectBuildCache:
         await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
-def _validate_and_mark_ready(folder: Path, version: ProjectVersion) -> CompletedBuildMarker:
+def _validate_build_and_mark_ready(folder: Path, version: ProjectVersion) -> CompletedBuildMarker:
     """Validate a build, measure its size and write its `ready` file. Blocking. Raises BuildFailed and OSError."""
     tree = folder / "tree"
     if version.python and not os.access(tree / version.python, os.X_OK):

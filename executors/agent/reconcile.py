@@ -240,7 +240,7 @@ class AgentClusterView:
     drained_gpus: frozenset[str] = frozenset()
 
 
-def read_agent_view(state: State, peer: str) -> AgentClusterView:
+def build_agent_cluster_view(state: State, peer: str) -> AgentClusterView:
     """Return a node's view of the cluster state. This query blocks log application, so it must be short and pure."""
     node = state.peers.get(peer)
     if node is None:
@@ -264,14 +264,14 @@ class JobStartLimiter:
         self._allowed_at_s = 0.0
         self._seen_s = 0.0
 
-    def record_assignments_read(self) -> None:
+    def record_cluster_view_refresh(self) -> None:
         """Record that a reconciliation pass has just read this node's assignments."""
         self._seen_s = self._resources.clock.boot_s()
 
     def record_job_start(self) -> None:
         self._allowance -= 1
 
-    def stale_view_reason(self) -> str:
+    def describe_stale_cluster_view(self) -> str:
         """Return why this node would not see new assignments and so should receive none, or an empty string."""
         resources = self._resources
         limit_s = max(STALE_VIEW_S, 3 * self._runtime.timing.heartbeat_ms / 1000)
@@ -298,7 +298,7 @@ class JobStartLimiter:
             starts=int(self._allowance),
             new_jobs=resources.driver.count_free_job_slots(),
             pause_reason=wait_reason,
-            refusal_reason=facts.not_ready or self.stale_view_reason(),
+            refusal_reason=facts.not_ready or self.describe_stale_cluster_view(),
             unsettled_gpus=unsettled,
             no_restart_reason=view.closed_reason,
             closed_gpus=view.drained_gpus | {gpu.uuid for gpu in facts.gpus if gpu.fault},

@@ -137,7 +137,7 @@ def open_node_resources(
         state_db=state_db,
         driver=driver,
         start_pool=start_pool,
-        cpus=host.cores_for_jobs(options.reserve_cpus),
+        cpus=host.list_cpu_cores_for_jobs(options.reserve_cpus),
         owned_http_client=owned_http_client,
     )
 
@@ -148,6 +148,6 @@ def _open_state_db(data_dir: Path, identity: NodeIdentity, blobs: BlobStore) -> 
     if identity.cluster_id:
         if not identity.store_peer:
             # `set_cluster` overwrites the only record of which cluster an earlier release stored its files for.
-            StoreOwnership(blobs).record_owner_before_join(state_db.cluster_id, identity.cluster_id)
+            StoreOwnership(blobs).record_owner_before_joining_cluster(state_db.cluster_id, identity.cluster_id)
         state_db.set_cluster(identity.cluster_id)
     return state_db

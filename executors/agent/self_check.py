@@ -52,7 +52,7 @@ class SelfCheck:
     async def run_first_check(self, facts: PeerFacts) -> None:
         """Run the first check, unless the node offers neither slots nor GPUs and therefore runs no jobs."""
         self._is_enabled = self._resources.options.self_check_every_s > 0 and bool(facts.cpu_slots or facts.gpus)
-        await self._check_if_due()
+        await self._run_self_check_if_due()
 
     async def run(self) -> None:
         """Repeat the check while it fails, and after a job has failed, until cancelled."""
@@ -60,9 +60,9 @@ class SelfCheck:
             await asyncio.Future()
         while True:
             await asyncio.sleep(self._resources.options.self_check_every_s)
-            await self._check_if_due()
+            await self._run_self_check_if_due()
 
-    async def _check_if_due(self) -> None:
+    async def _run_self_check_if_due(self) -> None:
         if self._is_enabled and (self.not_ready_reason or self._failed_jobs != self._runtime.failed_jobs):
             try:
                 await self.run_check_now()

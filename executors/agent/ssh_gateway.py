@@ -122,10 +122,10 @@ class Gateway:
         """Apply the host settings until cancelled. Jobs then keep running, and the next run reattaches to them."""
         if self._ssh_options.known_hosts is not None:
             with contextlib.suppress(OSError):  # The error is reported when a host is connected.
-                for warning in known_hosts.skipped_line_warnings(self._ssh_options.known_hosts):
+                for warning in known_hosts.list_warnings_for_skipped_lines(self._ssh_options.known_hosts):
                     log.warning("event=known_hosts_line_skipped detail=%s", warning)
         with ThreadPoolExecutor(4, "hosts-disk") as disk:
-            limits = self._create_shared_limits(disk)
+            limits = self._create_shared_ssh_limits(disk)
             try:
                 while True:
                     if self._cluster_id():
@@ -139,7 +139,7 @@ class Gateway:
             finally:
                 await self._stop_host_tasks(list(self.hosts))
 
-    def _create_shared_limits(self, disk: Executor) -> SshLimits:
+    def _create_shared_ssh_limits(self, disk: Executor) -> SshLimits:
         return SshLimits(
             clock=host.HostClock(),
             disk=disk,
@@ -147,7 +147,7 @@ class Gateway:
             transfers=asyncio.Semaphore(self._ssh_options.transfers),
             backoff=PeerBackoff(time.monotonic, random.Random()),
             limiter=RateLimiter(self._options.transfer_bytes_per_s),
-            count_free_job_slots=self._remaining_job_slots,
+            count_free_job_slots=self._count_free_job_slots,
             checkpoint_retention_s=self._options.checkpoint_retention_s,
             poll_interval_s=self._poll_interval_s,
         )
@@ -214,7 +214,7 @@ class Gateway:
             return False
         return not any(runner.phase in ACTIVE_PHASES for runner in agent.runners.values())
 
-    def _remaining_job_slots(self) -> int:
+    def _count_free_job_slots(self) -> int:
         """Return how many more jobs may start across all hosts."""
         if not self._ssh_options.jobs:
             return 1_000_000

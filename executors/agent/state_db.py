@@ -54,7 +54,7 @@ class StateDbError(Exception):
 
 
 @contextmanager
-def tolerate_write_failure(job: str, fence: int) -> Iterator[None]:
+def suppress_state_db_errors(job: str, fence: int) -> Iterator[None]:
     """Log a StateDbError instead of raising it. Use this for records that only save work after a restart."""
     try:
         yield
@@ -156,7 +156,7 @@ class StateDb:
         self._execute_write("insert or replace into meta values ('incarnation', ?)", incarnation)
         return incarnation
 
-    def record_start_intent(
+    def record_job_before_start(
         self, job: str, fence: int, assignment: bytes, folder: str, boot_id: str, at_s: float
     ) -> None:
         """Record a job before it starts, so that the next node process can find its processes if this one dies.

@@ -60,7 +60,7 @@ def list_seat_assignments(players: int) -> list[str]:
     return [*single_seat, *swapped]
 
 
-def draw_unused_opening(
+def pick_random_unused_opening(
     query_engine: QueryEngine, random: Random, used_openings: set[tuple[str, ...]]
 ) -> tuple[str, ...]:
     """Return a random opening that this match has not used yet. Raises MatchError if none can be found."""
@@ -151,7 +151,7 @@ def main(arguments: Sequence[str], folder: Path) -> None:
                 raise MatchError(f"player {name} cannot play: {error}") from error
         query_engine = partial(_query_engine, programs)
         while len(groups) < options.groups:
-            opening_moves = draw_unused_opening(query_engine, random, used_openings)
+            opening_moves = pick_random_unused_opening(query_engine, random, used_openings)
             groups.append([play_game_to_end(query_engine, seating, opening_moves) for seating in seats])
             print(f"{len(groups) * len(seats)} of {options.groups * len(seats)} games", flush=True)  # noqa: T201
     except MatchStopped:

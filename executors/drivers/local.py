@@ -69,7 +69,7 @@ class LocalDriver:
         self, folder: Path, order: ShimJobSpec, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
         def check_and_start_shim() -> ProcessIdentity:
-            process_control.require_program(order.argv, order.cwd, order.env)
+            process_control.require_program_installed(order.argv, order.cwd, order.env)
             return shim_client.start_shim(folder, order, lease_ends_at_s, self.boot_id, secrets)
 
         return await run_in_thread_pool(self._starts, check_and_start_shim)

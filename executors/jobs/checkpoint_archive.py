@@ -72,7 +72,7 @@ def _build_tar_headers(directory: Path, links: bool) -> Iterator[tarfile.TarInfo
     for path in list_files_and_links(directory):
         member = tarfile.TarInfo(str(path.relative_to(directory)))
         target = Path(os.path.realpath(path))
-        if links and path.is_symlink() and _is_within(target, directory) and path.exists():
+        if links and path.is_symlink() and _is_path_inside_directory(target, directory) and path.exists():
             # Store a relative link. An absolute link would point into an earlier job's directory, or be broken on
             # another node.
             member.type, member.linkname = tarfile.SYMTYPE, os.path.relpath(target, path.parent)
@@ -109,7 +109,7 @@ def unpack(packed: Path, directory: Path, digest: str) -> None:
         raise BadCheckpoint(str(error)) from error
 
 
-def _is_within(path: Path, directory: Path) -> bool:
+def _is_path_inside_directory(path: Path, directory: Path) -> bool:
     return directory in (path, *path.parents)
 
 
@@ -131,7 +131,7 @@ def find_truncated_file(directory: Path) -> Path | None:
         return path if file.read(len(ZIP_MAGIC)) == ZIP_MAGIC and not zipfile.is_zipfile(file) else None
 
 
-def is_directory_up_to_date(directory: Path, digest: str) -> bool:
+def is_directory_as_new_as_archive(directory: Path, digest: str) -> bool:
     """Return whether a directory is at least as new as the archive `digest` and was not left partially written."""
     try:
         return (directory / SAVED_DIGEST_FILE).read_text() == digest and find_truncated_file(directory) is None

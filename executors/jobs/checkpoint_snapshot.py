@@ -49,13 +49,13 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
         if before in ("", previous):
             return CheckpointSnapshot(before)
         time.sleep(QUIET_PERIOD_S)  # A program does not announce that its save is complete.
-        _require_finished_save(directory)
-        _require_unchanged(directory, before)  # Avoid copying a directory that changes constantly.
+        _raise_if_save_in_progress(directory)
+        _raise_if_directory_changed(directory, before)  # Avoid copying a directory that changes constantly.
         target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.
         with target.open("wb") as file:
             checkpoint_archive.pack(directory, file, comment=work)
             size_bytes = file.tell()
-        _require_unchanged(directory, before)
+        _raise_if_directory_changed(directory, before)
         if size_bytes > checkpoint_archive.MAX_BYTES:
             raise BadCheckpoint(
                 f"the checkpoint has {size_bytes} bytes, but the limit is {checkpoint_archive.MAX_BYTES}"
@@ -76,12 +76,12 @@ def compute_directory_fingerprint(directory: Path) -> str:
     return hashlib.sha256(ascii(states).encode()).hexdigest() if states else ""
 
 
-def _require_unchanged(directory: Path, before: str) -> None:
+def _raise_if_directory_changed(directory: Path, before: str) -> None:
     if compute_directory_fingerprint(directory) != before:
         raise BadCheckpoint(CHANGED_MESSAGE)
 
 
-def _require_finished_save(directory: Path) -> None:
+def _raise_if_save_in_progress(directory: Path) -> None:
     """Raise BadCheckpoint if the job is in the middle of saving a checkpoint."""
     newest = checkpoint_archive.find_newest_file(directory)
     if newest is not None and any(part.endswith(TEMPORARY_SUFFIXES) for part in newest.relative_to(directory).parts):

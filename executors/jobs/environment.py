@@ -31,7 +31,7 @@ def build_python_activation_variables(python: Path, search_path: str) -> dict[st
     return variables
 
 
-def private_directory_variables(job_dir: Path) -> dict[str, str]:
+def build_private_dir_env_variables(job_dir: Path) -> dict[str, str]:
     """Return the variables that point to the job's private home, temporary and XDG directories."""
     home = job_dir / "home"
     return {
@@ -52,7 +52,7 @@ def build_job_environment(
     env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
     env |= dict.fromkeys(THREAD_LIMIT_VARIABLES, threads) | {"PYTHONUNBUFFERED": "1"}
     if private:
-        env |= private_directory_variables(job_dir)
+        env |= build_private_dir_env_variables(job_dir)
     env |= variables
     if python := variables.get(PYTHON_VARIABLE):
         env |= build_python_activation_variables(Path(python), env.get("PATH", os.defpath))

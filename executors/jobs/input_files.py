@@ -22,7 +22,7 @@ _WINDOW_PREFIX = "games-"
 _STEP_NS = 10_000_000
 
 
-def place_inputs(job_dir: Path, files: Mapping[str, Path], *, state: bool, stored: bool) -> None:
+def place_inputs_in_job_dir(job_dir: Path, files: Mapping[str, Path], *, state: bool, stored: bool) -> None:
     """Link each file, and unpack each directory, under its name. Raises OSError, and ValueError for a corrupt archive.
 
     `state` creates the state directory if no input provides it. `stored` means that the files belong to the artifact
@@ -32,7 +32,7 @@ def place_inputs(job_dir: Path, files: Mapping[str, Path], *, state: bool, store
         target = job_dir / "inputs" / name
         target.parent.mkdir(parents=True, exist_ok=True)
         try:
-            if not directory_archive.copy_or_unpack(source, target):
+            if not directory_archive.copy_or_unpack_directory(source, target):
                 link_or_copy_input(source, target)
         except TreeArchiveError as error:
             raise ValueError(f"cannot unpack the input {name!r}: {error}") from error

@@ -37,7 +37,7 @@ import msgspec
 from executors.jobs import checkpoint_archive, environment, output_patterns, templates
 from executors.jobs.checkpoint_archive import MAX_BYTES, SAVED_DIGEST_FILE, BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
-from executors.jobs.input_files import place_inputs
+from executors.jobs.input_files import place_inputs_in_job_dir
 from executors.process import control as process_control
 from executors.storage.file_copies import remove_tree
 from executors.storage.store import BlobStore, FileTooLarge
@@ -150,12 +150,12 @@ class JobDir:
 
         `stored` means that the files belong to the artifact store. Raises ProgramNotInstalled, OSError and ValueError.
         """
-        private = environment.private_directory_variables(self.path).values() if template.private else ()
+        private = environment.build_private_dir_env_variables(self.path).values() if template.private else ()
         checkpoint = self._checkpoints / id_to_file_name(self.work)
         self.source_commit = process_control.create_job_dir(
             self.path, tuple(private), template.tree, checkpoint, template.leave_out
         )
-        place_inputs(
+        place_inputs_in_job_dir(
             self.path, templates.add_input_extension_aliases(template, files), state=template.state, stored=stored
         )
 
@@ -274,9 +274,9 @@ class CheckpointDirectory:
         self._work = work
         self._blobs = blobs
 
-    def is_based_on(self, digest: str) -> bool:
+    def is_up_to_date_with_archive(self, digest: str) -> bool:
         """Return whether the directory is based on the archive `digest` and is at least as new."""
-        return checkpoint_archive.is_directory_up_to_date(self.path, digest)
+        return checkpoint_archive.is_directory_as_new_as_archive(self.path, digest)
 
     def discard(self) -> None:
         """Delete the directory, if it exists. Raises OSError."""
@@ -284,7 +284,7 @@ class CheckpointDirectory:
         if self.path.exists():
             raise OSError(f"cannot delete the checkpoint of an earlier attempt in {self.path}")
 
-    def record_saved_digest(self, digest: str) -> None:
+    def record_saved_archive_digest(self, digest: str) -> None:
         """Record that the archive `digest` is registered with the cluster. Raises OSError."""
         (self.path / SAVED_DIGEST_FILE).write_text(digest)
 

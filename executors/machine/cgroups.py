@@ -20,7 +20,7 @@ def usable_cores() -> int:
     return max(min([core_count, *(int(quota) for quota in _read_cpu_quotas())]), 1)
 
 
-def usable_memory(machine_bytes: int) -> int:
+def compute_usable_memory_bytes(machine_bytes: int) -> int:
     """Return the bytes of memory that this process may use on a machine that has `machine_bytes` in total."""
     return min([machine_bytes, *_read_memory_limits()])
 

@@ -36,6 +36,6 @@ class FreeSpaceThreshold:
         """Return the number of free bytes below which a disk of this size is low."""
         return min(int(total_bytes * self.percent / 100), self.free_bytes)
 
-    def headroom_bytes(self, disk: DiskSpace) -> int:
+    def compute_free_bytes_above_threshold(self, disk: DiskSpace) -> int:
         """Return the number of bytes that can still be written before the disk is low."""
         return max(disk.free_bytes - self.compute_min_free_bytes(disk.total_bytes), 0)

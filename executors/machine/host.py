@@ -123,10 +123,10 @@ def read_host_facts(data_dir: Path) -> HostFacts:
 
 def read_usable_memory_bytes() -> int:
     """Return the bytes of memory that this process may use, taking container limits into account."""
-    return cgroups.usable_memory(psutil.virtual_memory().total)
+    return cgroups.compute_usable_memory_bytes(psutil.virtual_memory().total)
 
 
-def cores_for_jobs(reserve: int) -> tuple[int, ...]:
+def list_cpu_cores_for_jobs(reserve: int) -> tuple[int, ...]:
     """Return the cores that jobs may use after the first `reserve` cores are reserved for the node process.
 
     An empty tuple means no restriction. Jobs always get at least one core. On systems without CPU affinity (macOS), no

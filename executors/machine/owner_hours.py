@@ -22,7 +22,7 @@ _DAYS = re.compile(r"([a-z]{2,})\.?(?: ?- ?([a-z]{2,})\.?)?(?!\w)")
 _SPELLINGS = ((r"\s*[\u2010-\u2015\u2212]\s*|\s+(to|until|till)\s+", "-"), (r"\s+(and|&)\s+|\s+", " "))
 
 
-class OwnerHours:
+class AvailabilitySchedule:
     """A weekly schedule of days, time ranges, or both. A range that crosses midnight belongs to its starting day."""
 
     def __init__(self, text: str) -> None:
@@ -35,9 +35,9 @@ class OwnerHours:
                     for minute in range(begin, begin + ((end - begin) % DAY or DAY)):
                         self._available[(day * DAY + minute) % WEEK] = 1
 
-    def describe_owner_reservation(self, now: datetime) -> str:
+    def describe_current_unavailability(self, now: datetime) -> str:
         """Return a message if the machine is currently reserved for its owner, or an empty string otherwise."""
-        minute = _minute_of_week(now)
+        minute = _compute_minute_of_week(now)
         if self._available[minute]:
             return ""
         return f"{OWNER_HOURS_PREFIX} until {self._format_next_availability_change(minute, 1)}"
@@ -46,13 +46,13 @@ class OwnerHours:
         """Return why no job may start because the owner has, or will soon have, the machine. Return "" if jobs may
         start.
         """
-        minute = _minute_of_week(now)
+        minute = _compute_minute_of_week(now)
         closes_soon = any(not self._available[(minute + n) % WEEK] for n in range(CLOSING_MINUTES))
         closing_message = (
             f"{OWNER_HOURS_PREFIX} from {self._format_next_availability_change(minute, 0)} on, "
             "so no new jobs start shortly before that time"
         )
-        return self.describe_owner_reservation(now) or (closing_message if closes_soon else "")
+        return self.describe_current_unavailability(now) or (closing_message if closes_soon else "")
 
     def _format_next_availability_change(self, minute: int, availability: int) -> str:
         """Return the next day and time at which the machine becomes available (1) or unavailable (0)."""
@@ -134,5 +134,5 @@ def _parse_minute_of_day(hour: str, minute: str | None, am_pm: str | None) -> in
     return hours * 60 + minutes
 
 
-def _minute_of_week(now: datetime) -> int:
+def _compute_minute_of_week(now: datetime) -> int:
     return now.weekday() * DAY + now.hour * 60 + now.minute

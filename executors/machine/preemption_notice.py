@@ -21,7 +21,7 @@ from typing import Any
 import httpx
 import msgspec
 
-from executors.machine.owner_hours import OwnerHours
+from executors.machine.owner_hours import AvailabilitySchedule
 from executors.text import files as text_files
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.peers import PREEMPTED
@@ -74,7 +74,7 @@ class PreemptionNoticePoller:
         command: str = "",
         url: str = "",
         lasts_s: float | None = None,
-        hours: OwnerHours | None = None,
+        hours: AvailabilitySchedule | None = None,
         now: Callable[[], datetime] = datetime.now,
     ) -> None:
         """Configure the sources. `lasts_s` is the notice period to assume if the provider gives no deadline."""
@@ -107,7 +107,7 @@ class PreemptionNoticePoller:
                     self.left_s = max(self._notice_period_s - (now - self._since_s), 0.0)
                 return f"{PREEMPTED}: {notice}"[: 2 * MAX_NOTICE_CHARS]
         self._since_s = None
-        return self._hours.describe_owner_reservation(self._now()) if self._hours else ""
+        return self._hours.describe_current_unavailability(self._now()) if self._hours else ""
 
     def find_reason_to_refuse_jobs(self) -> str:
         """Return why the owner's schedule blocks new jobs, or an empty string if jobs may start.
@@ -177,7 +177,7 @@ class PreemptionNoticePoller:
         reason = notice = ""
         # Use a separate HTTP client, because the node's client would send the node's token.
         async with httpx.AsyncClient(
-            verify=_public_ssl_context(), timeout=QUERY_TIMEOUT_S, trust_env=False, headers=HEADERS
+            verify=_load_public_ca_ssl_context(), timeout=QUERY_TIMEOUT_S, trust_env=False, headers=HEADERS
         ) as http:
             try:
                 async with asyncio.timeout(URL_POLL_TIMEOUT_S):
@@ -219,7 +219,7 @@ class PreemptionNoticePoller:
         body = _decode_json(response.text)
         if isinstance(body, dict) and isinstance(body.get("Events"), list):
             events = [event for event in body["Events"] if isinstance(event, dict)]
-            return await self._parse_azure_events(
+            return await self._find_azure_notice_for_this_vm(
                 [e for e in events if e.get("EventType") in AZURE_REMOVAL_EVENTS], http
             )
         if body is not None and not body:
@@ -229,7 +229,7 @@ class PreemptionNoticePoller:
             self._notice_period_s = GOOGLE_NOTICE_PERIOD_S
         return _extract_first_line(response.text)
 
-    async def _parse_azure_events(self, removals: list[dict[str, Any]], http: httpx.AsyncClient) -> str:
+    async def _find_azure_notice_for_this_vm(self, removals: list[dict[str, Any]], http: httpx.AsyncClient) -> str:
         """Return the notice from Azure's removal events, skipping events that concern other machines in the group."""
         if not removals:
             return ""
@@ -250,7 +250,7 @@ class PreemptionNoticePoller:
 
 
 @cache
-def _public_ssl_context() -> ssl.SSLContext:
+def _load_public_ca_ssl_context() -> ssl.SSLContext:
     """Return an SSL context with the public CA certificates. It is cached because loading is slower than a request."""
     return httpx.create_ssl_context(trust_env=False)
 

@@ -47,7 +47,7 @@ class ProcessIdentity(NamedTuple):
     ticks: int
 
 
-def process_start_ticks(pid: int) -> int:
+def read_process_start_ticks(pid: int) -> int:
     """Return a process's start time, or 0 if it has exited or is a zombie."""
     stat = shim.read_proc_stat(pid)
     if stat is not None:
@@ -65,7 +65,7 @@ def process_start_ticks(pid: int) -> int:
 
 def is_process_alive(process: ProcessIdentity, boot_id: str) -> bool:
     """Return whether the process is still running. A different process that reused the PID does not count."""
-    return process.boot_id == boot_id and process.ticks != 0 and process_start_ticks(process.pid) == process.ticks
+    return process.boot_id == boot_id and process.ticks != 0 and read_process_start_ticks(process.pid) == process.ticks
 
 
 def ensure_private_dir(path: Path) -> None:
@@ -101,10 +101,10 @@ def create_job_dir(
         copy_tree(tree, job_dir / "tree", leave_out)
     checkpoint.mkdir(parents=True, exist_ok=True)
     (job_dir / "checkpoint").symlink_to(checkpoint, target_is_directory=True)
-    return tree_commit.read_commit(tree, job_dir / "tree") if tree else ""
+    return tree_commit.read_source_tree_commit(tree, job_dir / "tree") if tree else ""
 
 
-def require_program(argv: Sequence[str], cwd: str, env: Mapping[str, str]) -> None:
+def require_program_installed(argv: Sequence[str], cwd: str, env: Mapping[str, str]) -> None:
     """Raise ProgramNotInstalled if the executable or its working directory does not exist on this machine."""
     if not Path(cwd).is_dir():
         raise ProgramNotInstalled(
@@ -142,7 +142,7 @@ def start_shim(
         os.close(log)
     # `reap_child` waits for the shim. Without a return code, subprocess would later wait for a PID that may be reused.
     process.returncode = 0
-    return ProcessIdentity(boot_id, process.pid, process_start_ticks(process.pid))
+    return ProcessIdentity(boot_id, process.pid, read_process_start_ticks(process.pid))
 
 
 def _build_minimal_environment() -> dict[str, str]:
@@ -168,7 +168,7 @@ def find_shim(job_dir: Path, boot_id: str) -> ProcessIdentity | None:
     """Find a job's running shim by its environment. The guard has the same variable, but is not a session leader."""
     for pid in find_job_pids(job_dir, SHIM_VARIABLE):
         with contextlib.suppress(ProcessLookupError):
-            if os.getsid(pid) == pid and (ticks := process_start_ticks(pid)):
+            if os.getsid(pid) == pid and (ticks := read_process_start_ticks(pid)):
                 return ProcessIdentity(boot_id, pid, ticks)
     return None
 

@@ -67,12 +67,12 @@ def seconds_since_boot() -> float:
 def write_atomically(path: str, text: str) -> None:
     """Atomically replace a small file, so that readers see the old or the new text. Other users cannot read it."""
     temp_path = f"{path}.{os.getpid()}.partial"
-    with open(temp_path, "w", encoding="utf-8", opener=_open_private) as file:
+    with open(temp_path, "w", encoding="utf-8", opener=_open_owner_only_file) as file:
         file.write(text)
     os.replace(temp_path, path)
 
 
-def _open_private(path: str, flags: int) -> int:
+def _open_owner_only_file(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
@@ -256,7 +256,7 @@ def read_recorded_process_group(job_dir: str) -> int:
     return pid if (read_proc_stat(pid) or ("", 0))[1] == ticks else 0
 
 
-def oom_kill_count() -> int:
+def read_oom_kill_count() -> int:
     """Return the number of OOM kills in this cgroup if it is available, or on the whole machine otherwise."""
     paths = ["/proc/vmstat"]
     try:
@@ -477,7 +477,7 @@ def main(job_dir: str) -> int:
     if order is None:
         print(f"shim: cannot read {job_dir}/order.json", file=sys.stderr)  # noqa: T201
         return 2
-    started_at, kills = seconds_since_boot(), oom_kill_count()
+    started_at, kills = seconds_since_boot(), read_oom_kill_count()
     record: dict[str, Any] = {"code": 127, "signal": 0, "cause": "spawn", "error": "", "oom": False}
     guard = ShimWatchdog(job_dir, order["margin_s"])
     become_subreaper()
@@ -493,7 +493,7 @@ def main(job_dir: str) -> int:
         record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
         # A shell whose child was killed exits with 128 plus the signal number.
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
-        record["oom"] = killed and cause == "exited" and oom_kill_count() > kills
+        record["oom"] = killed and cause == "exited" and read_oom_kill_count() > kills
         kill_adopted_processes(seconds_since_boot() + KILL_TIMEOUT_S, guard.pid)
         if not kill_process_group(pid, job_dir):
             record["error"] = "some of the job's processes were still running after SIGKILL"

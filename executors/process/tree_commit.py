@@ -21,7 +21,7 @@ _commit_cache: Dict[str, Tuple[Tuple[int, int], str]] = {}  # noqa: UP006
 _cache_lock = Lock()
 
 
-def read_commit(tree: str, copy: Path) -> str:
+def read_source_tree_commit(tree: str, copy: Path) -> str:
     """Return the tree's commit, with the suffix `DIRTY` if it has local changes, or "" if the commit is unknown.
 
     `copy` is a fresh copy of the tree. Git is run only if the copy or HEAD has changed since the previous call.
@@ -33,7 +33,7 @@ def read_commit(tree: str, copy: Path) -> str:
     with _cache_lock:
         fingerprint = _fingerprint_files(copy), _fingerprint_git_head(git)
         if tree not in _commit_cache or _commit_cache[tree][0] != fingerprint:
-            _commit_cache[tree] = fingerprint, _query_git(tree)
+            _commit_cache[tree] = fingerprint, _query_git_commit_and_dirty_state(tree)
         return _commit_cache[tree][1]
 
 
@@ -81,7 +81,7 @@ def find_changes_hidden_from_git_status(git: Callable[..., str], tree: Path) -> 
     return changed
 
 
-def _query_git(tree: str) -> str:
+def _query_git_commit_and_dirty_state(tree: str) -> str:
     env = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
     env["GIT_OPTIONAL_LOCKS"] = "0"
 
@@ -92,7 +92,7 @@ def _query_git(tree: str) -> str:
 
     try:
         lines = run_git("status", "--porcelain=v2", "--branch", "--untracked-files=normal", "--", ".").splitlines()
-        changed = any(map(_is_local_change_line, lines)) or bool(
+        changed = any(map(_git_status_line_shows_change, lines)) or bool(
             find_changes_hidden_from_git_status(run_git, Path(tree))
         )
     except (OSError, subprocess.SubprocessError):
@@ -103,6 +103,6 @@ def _query_git(tree: str) -> str:
     return commit + DIRTY if changed else commit
 
 
-def _is_local_change_line(status_line: str) -> bool:
+def _git_status_line_shows_change(status_line: str) -> bool:
     is_generated = status_line.startswith("? ") and Path(status_line[2:]).name in _GENERATED
     return not (status_line.startswith("#") or is_generated)

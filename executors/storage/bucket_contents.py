@@ -25,14 +25,14 @@ class BucketContents:
     #: The metadata objects, keyed by file digest and then by the ID of the cluster that wrote them.
     metadata: dict[str, dict[str, BucketObject]] = field(default_factory=dict)
 
-    def has_own_metadata(self, digest: str) -> bool:
+    def has_metadata_from_this_cluster(self, digest: str) -> bool:
         """Return whether the current cluster has stored metadata for a file."""
         return self.cluster_id in self.metadata.get(digest, ())
 
     def belongs_to_this_cluster(self, digest: str) -> bool:
         """Return whether a file was stored or registered under the current cluster ID."""
         if digest in self.metadata:
-            return self.has_own_metadata(digest)
+            return self.has_metadata_from_this_cluster(digest)
         return self.owner == self.cluster_id and not self.inherited
 
     def find_metadata_without_file(self, min_age_s: float) -> list[str]:

@@ -76,7 +76,7 @@ def unpack(archive: Path, directory: Path) -> None:
         extract_members(tar, tar, directory, packed_tree.EXTRACTION_RULES)
 
 
-def copy_or_unpack(source: Path, target: Path) -> bool:
+def copy_or_unpack_directory(source: Path, target: Path) -> bool:
     """Create `target` from a directory or its archive. Return False, and do nothing, if `source` is another file."""
     if source.is_dir():
         shutil.copytree(source, target, symlinks=True)

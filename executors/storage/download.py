@@ -15,7 +15,7 @@ import httpx
 
 from executors.storage.durable_files import sha256_of
 from executors.storage.limits import RateLimiter
-from executors.storage.store import BlobError, FileTooLarge, HashedFile, WrongDigest
+from executors.storage.store import BlobError, FileTooLarge, HashingFileWriter, WrongDigest
 
 log = logging.getLogger(__name__)
 
@@ -79,13 +79,13 @@ class Download:
             return str(await self.run(sha256_of, self.path))
         if offset > self.size_bytes:
             offset = 0
-        file: HashedFile | None = None
+        file: HashingFileWriter | None = None
         try:
             while True:
                 try:
                     async with source(offset) as (start_offset, chunks):
-                        file = file or await self.run(HashedFile, self.path, self.size_bytes)
-                        await self.run(file.resume_at, start_offset)
+                        file = file or await self.run(HashingFileWriter, self.path, self.size_bytes)
+                        await self.run(file.resume_writing_at_offset, start_offset)
                         await write_stream_chunks(chunks, partial(self._write, file), self.run, self.limiter)
                     return file.digest()
                 except TransferInterrupted as error:
@@ -97,7 +97,7 @@ class Download:
             if file is not None:
                 await self.run(file.close)
 
-    def _write(self, file: HashedFile, data: bytearray) -> None:
+    def _write(self, file: HashingFileWriter, data: bytearray) -> None:
         file.write(data)
         self.arrived_bytes = file.size_bytes
         self.received_bytes += len(data)

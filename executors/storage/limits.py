@@ -118,12 +118,12 @@ class UploadLimiter:
         If the client cannot try another node (`spread` is false), only the limit on concurrent uploads applies.
         """
         allowed = self.active_upload_count < rules.uploads_per_holder and not (
-            spread and self._has_sent_share(digest, size_bytes, others, rules)
+            spread and self._has_sent_enough_copies_of_file(digest, size_bytes, others, rules)
         )
         self.refused += not allowed
         return allowed
 
-    def _has_sent_share(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
+    def _has_sent_enough_copies_of_file(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
         """Return whether this node has sent its share of a file's copies, and other nodes have or will soon have it."""
         now = self._clock_s()
         finished_uploads = self._sent.get(digest, deque())

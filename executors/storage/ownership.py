@@ -19,7 +19,7 @@ from executors.storage import metadata
 from executors.storage.durable_files import sync_directory, write_atomically
 from executors.storage.file_copies import link_or_copy
 from executors.storage.metadata import ArtifactMetadata, OrphanedCopy
-from executors.storage.store import BlobStore, metadata_path
+from executors.storage.store import BlobStore, get_metadata_file_path
 
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
@@ -42,7 +42,7 @@ class StoreOwnership:
         write_atomically(self._owner_file, cluster_id.encode())
         sync_directory(self._blobs.root)
 
-    def record_owner_before_join(self, previous_id: str, cluster_id: str) -> None:
+    def record_owner_before_joining_cluster(self, previous_id: str, cluster_id: str) -> None:
         """Record the store's owner before the node joins `cluster_id`. `previous_id` is the node's previous cluster."""
         if not self._owner_file.exists():
             self.set_owner(previous_id)
@@ -52,7 +52,7 @@ class StoreOwnership:
 
     def write_metadata(self, digest: str, record: ArtifactMetadata) -> None:
         """Write a stored file's metadata next to it, unless identical metadata is already there."""
-        path, content = metadata_path(self._blobs.path_for_digest(digest)), metadata.encode(record)
+        path, content = get_metadata_file_path(self._blobs.path_for_digest(digest)), metadata.encode(record)
         if self._blobs.path(digest) is None or _read_bytes_if_present(path) == content:
             return
         if record.model is not None:
@@ -62,7 +62,7 @@ class StoreOwnership:
             # partial write.
             path.write_bytes(content)
 
-    def find_foreign_digests(self, digests: Iterable[str], cluster_id: str) -> set[str]:
+    def find_digests_of_other_clusters(self, digests: Iterable[str], cluster_id: str) -> set[str]:
         """Return the `digests`, all unknown to the cluster, that were not stored or registered under `cluster_id`."""
         owner = self.read_owner()
 
@@ -79,7 +79,10 @@ class StoreOwnership:
         owner, directory = self.read_owner(), self._blobs.orphans
         directory.mkdir(exist_ok=True)
         for digest in digests:
-            source, target = metadata_path(self._blobs.path_for_digest(digest)), metadata_path(directory / digest)
+            source, target = (
+                get_metadata_file_path(self._blobs.path_for_digest(digest)),
+                get_metadata_file_path(directory / digest),
+            )
             # The metadata exists in both places until the file has moved, so that a crash cannot separate them.
             if source.exists():
                 target.unlink(missing_ok=True)
@@ -101,7 +104,7 @@ class StoreOwnership:
         for digest in digests:
             path = self._blobs.orphans / self._blobs.path_for_digest(digest).name
             path.unlink(missing_ok=True)
-            metadata_path(path).unlink(missing_ok=True)
+            get_metadata_file_path(path).unlink(missing_ok=True)
 
     def list_orphan_digests(self) -> set[str]:
         """Return the digests of all orphans."""
@@ -131,5 +134,5 @@ def _read_bytes_if_present(path: Path) -> bytes | None:
 
 
 def _load_artifact_metadata(file: Path) -> ArtifactMetadata | None:
-    content = _read_bytes_if_present(metadata_path(file))
+    content = _read_bytes_if_present(get_metadata_file_path(file))
     return None if content is None else metadata.decode(content)

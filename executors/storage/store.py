@@ -64,12 +64,12 @@ class StoredFile:
     used_s: float
 
 
-def metadata_path(file: Path) -> Path:
+def get_metadata_file_path(file: Path) -> Path:
     """Return where the metadata of a stored file is kept."""
     return file.with_suffix(".json")
 
 
-class HashedFile:
+class HashingFileWriter:
     """A file that is hashed as it is written. Only one thread may use it at a time."""
 
     def __init__(self, path: Path, max_bytes: int | None = None) -> None:
@@ -80,7 +80,7 @@ class HashedFile:
         self._hash = hashlib.sha256()
         self._file = path.open("a+b", buffering=0)
 
-    def resume_at(self, size_bytes: int) -> None:
+    def resume_writing_at_offset(self, size_bytes: int) -> None:
         """Truncate the file to `size_bytes`, and rehash the remaining bytes unless the hash already covers them."""
         self._file.truncate(size_bytes)
         if size_bytes != self.size_bytes:
@@ -106,7 +106,7 @@ class HashedFile:
         self._file.close()
 
 
-class BlobWriter(HashedFile):
+class BlobWriter(HashingFileWriter):
     """Writes one file into the store. Finish by calling `commit` or `abandon`."""
 
     def __init__(self, store: BlobStore, path: Path, max_bytes: int | None) -> None:
@@ -226,13 +226,13 @@ class BlobStore:
         with source.open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
             size = os.fstat(file.fileno()).st_size
-            if not self._reuse_existing_file(digest):
+            if not self._keep_file_if_already_stored(digest):
                 partial = self.partial / f"adopt-{digest}-{os.getpid()}-{time.monotonic_ns()}"
                 link_or_copy(source, partial)
                 self.add_verified_file(partial, digest)
         return digest, size
 
-    def _reuse_existing_file(self, digest: str) -> bool:
+    def _keep_file_if_already_stored(self, digest: str) -> bool:
         """Return whether the store already has the file, and cancel any pending deletion of it."""
         with self._namespace_lock:
             self._deleting.discard(digest)
@@ -290,7 +290,7 @@ class BlobStore:
             path.unlink()
             self.used_bytes -= size_bytes
             self.file_count -= 1
-        metadata_path(path).unlink(missing_ok=True)
+        get_metadata_file_path(path).unlink(missing_ok=True)
         self.awaiting_metadata.discard(digest)
 
     def move_into_store(self, source: Path, digest: str) -> None:
@@ -306,7 +306,7 @@ class BlobStore:
                 source.replace(final)
                 self.file_count += 1
                 self.awaiting_metadata.add(digest)
-                metadata_path(source).replace(metadata_path(final))
+                get_metadata_file_path(source).replace(get_metadata_file_path(final))
 
     def move_out_of_store(self, digest: str, target: Path) -> None:
         """Move a file out of the store, and delete its metadata."""
@@ -314,7 +314,7 @@ class BlobStore:
             with contextlib.suppress(FileNotFoundError):
                 self.path_for_digest(digest).replace(target)
                 self.file_count -= 1
-            metadata_path(self.path_for_digest(digest)).unlink(missing_ok=True)
+            get_metadata_file_path(self.path_for_digest(digest)).unlink(missing_ok=True)
             self.awaiting_metadata.discard(digest)
 
     def cancel_delete(self, digest: str) -> None:

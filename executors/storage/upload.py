@@ -140,7 +140,7 @@ class UploadReceiver:
 
     def count_received_bytes(self, digest: str, sender: str) -> int:
         """Return how many bytes of a file have been received from this sender. Blocks on disk I/O."""
-        path = self._partial_file_path(digest, sender)
+        path = self._get_partial_upload_path(digest, sender)
         return path.stat().st_size if path.exists() else 0
 
     def check_quota(self, size_bytes: int) -> None:
@@ -159,7 +159,7 @@ class UploadReceiver:
         If the connection breaks, the bytes received until then are kept. Raises WrongOffset, UploadBusy, QuotaExceeded,
         FileTooLarge, WrongDigest and OSError.
         """
-        path = self._partial_file_path(digest, sender)
+        path = self._get_partial_upload_path(digest, sender)
         active_uploads = self._writing | await self._blobs.run_in_thread(self._find_recently_active_uploads)
         if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
             raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
@@ -172,7 +172,7 @@ class UploadReceiver:
             received_bytes = await self._append_chunk(path, size_bytes, body)
             if received_bytes < size_bytes:
                 return received_bytes, False
-            await self._blobs.run_in_thread(self._verify_and_store, path, digest)
+            await self._blobs.run_in_thread(self._verify_digest_and_store_file, path, digest)
             return received_bytes, True
         finally:
             self._writing.discard(path)
@@ -199,14 +199,14 @@ class UploadReceiver:
             await self._blobs.run_in_thread(file.close)
         return path.stat().st_size
 
-    def _verify_and_store(self, path: Path, digest: str) -> None:
+    def _verify_digest_and_store_file(self, path: Path, digest: str) -> None:
         actual = sha256_of(path)
         if actual != digest:
             path.unlink(missing_ok=True)
             raise WrongDigest(f"digest mismatch: expected {digest}, got {actual}; send the file again")
         self._blobs.add_verified_file(path, digest)
 
-    def _partial_file_path(self, digest: str, sender: str) -> Path:
+    def _get_partial_upload_path(self, digest: str, sender: str) -> Path:
         self._blobs.path_for_digest(digest)  # Raises ValueError if the digest is invalid.
         # Use one file per sender, so that a sender cannot corrupt another sender's upload.
         tag = hashlib.blake2b(sender.encode(), digest_size=6).hexdigest()

@@ -29,7 +29,7 @@ from pydantic_settings import (
 
 from executors.agent.artifacts import object_store
 from executors.machine.gpu import grant as gpu_grant
-from executors.machine.owner_hours import OwnerHours
+from executors.machine.owner_hours import AvailabilitySchedule
 from ringrift_cluster.compat.variables import VARIABLE_ALIASES
 from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.config.setting_values import AbsolutePath, Bytes, Seconds, Time
@@ -413,7 +413,7 @@ class Settings(BaseSettings):
     @classmethod
     def _validate_availability(cls, value: str) -> str:
         if value.strip():
-            OwnerHours(value)
+            AvailabilitySchedule(value)
         return value.strip()
 
     @field_validator("notice_command")

@@ -20,9 +20,9 @@ from executors.drivers.ssh.login import (
     SshTarget,
     UntrustedHost,
     can_verify_host_key,
-    connection_error_types,
     error_message,
     fetch_host_key,
+    get_connection_exception_types,
     log_in,
 )
 from executors.machine import torch_builds
@@ -227,7 +227,7 @@ class SshMachineConnection:
                 out, err, code = await self._run_remote_command(command, payload)
         except TimeoutError:
             raise MachineFailed(f"the `{op}` request timed out") from None
-        except connection_error_types() as error:
+        except get_connection_exception_types() as error:
             raise MachineFailed(f"the connection was lost: {error_message(error)}") from error
         _, marker, response_text = out.rpartition(f"\n{node_service.RESPONSE_PREFIX}")
         if code == NO_PYTHON:

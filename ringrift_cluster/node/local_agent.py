@@ -29,7 +29,7 @@ from executors.machine import cgroups, host
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.gpu.grant import GpuAllowlist
 from executors.machine.gpu.health import GpuTelemetry
-from executors.machine.owner_hours import OwnerHours
+from executors.machine.owner_hours import AvailabilitySchedule
 from executors.machine.preemption_notice import PreemptionNoticePoller
 from executors.storage.store import BlobStore
 from executors.types import StorageStatus
@@ -164,7 +164,7 @@ class LocalAgent:
     def expect_listing(self, digest: str) -> None:
         """Register this node's copy of a staged file once the cluster lists the file."""
         if (storage := self._storage_service()) is not None:
-            storage.register_copy_once_listed(digest)
+            storage.schedule_local_copy_registration(digest)
 
     async def read_game(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         """Return the positions of game `number` in an artifact.
@@ -291,7 +291,7 @@ def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
             config.notice_command,
             config.notice_url,
             config.notice_left_s,
-            hours=OwnerHours(config.available) if config.available else None,
+            hours=AvailabilitySchedule(config.available) if config.available else None,
         ),
         notice_every_s=config.notice_every_s,
         disk_floor=FreeSpaceThreshold(config.disk_floor_percent, int(config.disk_floor_gib * host.GIB)),

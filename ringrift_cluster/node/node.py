@@ -20,7 +20,7 @@ from functools import partial
 
 import httpx
 
-from executors.agent.artifacts.object_store import StoreMisconfigured, check_config
+from executors.agent.artifacts.object_store import StoreMisconfigured, validate_bucket_config
 from executors.agent.concurrency import run_until_first_done
 from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services
@@ -174,7 +174,7 @@ class Node:
             raise SetupError(f"this node's own token cannot be read: {error}") from error
         try:
             if config.bucket is not None:
-                check_config(config.bucket)
+                validate_bucket_config(config.bucket)
         except StoreMisconfigured as error:
             raise SetupError(str(error)) from error
         self._tls = _load_tls(config)

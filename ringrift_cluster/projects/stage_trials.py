@@ -211,7 +211,9 @@ def _try_show_stage(
     started_at = time.monotonic()
     try:
         positions = (
-            show.run_show_program(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
+            show.run_game_display_program(place / SHOW, program, games, key, 1, stage.params, interrupted)
+            if run
+            else ()
         )
     except GameDisplayError as error:
         return StageResult(stage.name, stage.template, str(error), folder=str(place))

@@ -31,7 +31,7 @@ import psutil
 
 from executors.agent.agent import Agent
 from executors.agent.options import AgentOptions
-from executors.agent.reconcile import LocalJob, LocalJobPhase, StartCapacity, plan_job_actions, read_agent_view
+from executors.agent.reconcile import LocalJob, LocalJobPhase, StartCapacity, build_agent_cluster_view, plan_job_actions
 from executors.agent.resources import NodeIdentity, open_node_resources
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import boot_id
@@ -148,7 +148,7 @@ def measure_plan(count: int) -> None:
     took = []
     for _ in range(200):
         began = time.perf_counter()
-        view = read_agent_view(cluster.state, "n1")
+        view = build_agent_cluster_view(cluster.state, "n1")
         assert plan_job_actions([a.job for a in view.assignments], held, 1.0, StartCapacity()) == []
         took.append(time.perf_counter() - began)
     print(f"pass, {count} jobs  {quantiles(took)}")

@@ -99,4 +99,4 @@ def test_a_show_program_whose_log_was_truncated_is_reported_as_printing_too_much
     )
     (games := tmp_path / "games").touch()
     with pytest.raises(show.GameDisplayError, match=f"{positions.MAX_BYTES >> 20} MiB"):
-        show.run_show_program(tmp_path / "place", Template(("{python}", "-c", script)), games, "hex8_2p", 1)
+        show.run_game_display_program(tmp_path / "place", Template(("{python}", "-c", script)), games, "hex8_2p", 1)

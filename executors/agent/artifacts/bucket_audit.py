@@ -76,7 +76,7 @@ class BucketAudit:
         self.is_requested = False
         if skip_backoff:
             self._retries.clear()
-        if not await self._cluster.read(self._is_auditing_node):
+        if not await self._cluster.read(self._is_this_node_the_auditor):
             self.contents = None
             self._orphans = set()
             self.last_error = ""
@@ -98,7 +98,7 @@ class BucketAudit:
         self._retries.record_success(self.name)
         self.last_error = ""
 
-    def _is_auditing_node(self, state: State) -> bool:
+    def _is_this_node_the_auditor(self, state: State) -> bool:
         nodes = [peer for peer in availability.nodes_with_object_store_access(state, self.name) if not peer.draining]
         return bool(nodes) and nodes[0].peer == self._store.peer
 
@@ -115,10 +115,10 @@ class BucketAudit:
         await self._replica.propose_all([DropHolder(digest, self.name) for digest in missing])
         await self._object_store.check_owner()
         await self._write_metadata(
-            [d for d in contents.files if d in digests.known and not contents.has_own_metadata(d)]
+            [d for d in contents.files if d in digests.known and not contents.has_metadata_from_this_cluster(d)]
         )
         expired = [d for d in sorted(unlisted - self._orphans) if contents.files[d].age_s >= UNKNOWN_OBJECT_AGE_S]
-        garbage = await self._cluster.register_and_find_unlisted(expired, self.name)
+        garbage = await self._cluster.register_copies_and_return_unknown(expired, self.name)
         # Metadata is written before its file, so a failed upload leaves metadata without a file.
         leftovers = [d for d in contents.find_metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
         await self._delete_objects([*garbage, *leftovers], contents)
@@ -133,8 +133,8 @@ class BucketAudit:
         """Take ownership of orphans that the cluster now lists, and record changes in the status of models."""
         listed = await self._cluster.find_registered_digests(self._orphans)
         await self._write_metadata(sorted(listed))
-        self._forget_orphans(listed)
-        models = await self._cluster.read_metadata(await self._cluster.list_models_of_holder(self.name))
+        self._stop_tracking_orphans(listed)
+        models = await self._cluster.read_metadata(await self._cluster.list_model_digests_stored_by(self.name))
         changed_records = [record for digest, record in models.items() if self._models.get(digest) != record]
         await _send_concurrent_requests(self._object_store.put_metadata, changed_records)
         self._models = models
@@ -148,7 +148,7 @@ class BucketAudit:
             lambda digest: self._object_store.delete(digest, contents.metadata.get(digest, ())), digests
         )
 
-    def _forget_orphans(self, digests: set[str]) -> None:
+    def _stop_tracking_orphans(self, digests: set[str]) -> None:
         if digests:
             self._orphans = self._orphans - digests
             if not self._orphans:
@@ -174,11 +174,11 @@ class BucketAudit:
         if contents is None:
             return []
         await self._object_store.check_owner()
-        orphans = await self._cluster.register_and_find_unlisted(
+        orphans = await self._cluster.register_copies_and_return_unknown(
             [digest for digest in digests if digest in self._orphans], self.name
         )
         await self._delete_objects(orphans, contents)
-        self._forget_orphans(set(orphans))
+        self._stop_tracking_orphans(set(orphans))
         return orphans
 
     async def take_over_bucket(self) -> None:

@@ -29,7 +29,9 @@ READ_BATCH = 2000
 POLL_S = 0.05
 
 
-def metadata_from_state(cluster_id: str, digests: Sequence[str], state: State) -> dict[str, ArtifactMetadata]:
+def build_artifact_metadata_by_digest(
+    cluster_id: str, digests: Sequence[str], state: State
+) -> dict[str, ArtifactMetadata]:
     """Return the metadata to store next to each of the given files, omitting files that the cluster does not list."""
     records = {}
     for artifact in filter(None, map(state.artifacts.get, digests)):
@@ -66,7 +68,7 @@ class ClusterArtifactQueries:
         """Return the subset of `digests` that the local copy of the cluster state lists."""
         return await self.read(lambda state: {digest for digest in digests if digest in state.artifacts})
 
-    async def register_and_find_unlisted(self, digests: Sequence[str], holder: str) -> list[str]:
+    async def register_copies_and_return_unknown(self, digests: Sequence[str], holder: str) -> list[str]:
         """Return the digests that the cluster does not list, and register `holder` as storing all the others.
 
         The local state may be stale, for example on a partitioned node, so the check goes through the Raft log.
@@ -99,10 +101,10 @@ class ClusterArtifactQueries:
         records: dict[str, ArtifactMetadata] = {}
         for start in range(0, len(digests), READ_BATCH):
             batch = digests[start : start + READ_BATCH]
-            records |= await self.read(partial(metadata_from_state, self.cluster_id, batch))
+            records |= await self.read(partial(build_artifact_metadata_by_digest, self.cluster_id, batch))
         return records
 
-    async def list_models_of_holder(self, holder: str) -> list[str]:
+    async def list_model_digests_stored_by(self, holder: str) -> list[str]:
         """Return the digests of the models that a node or bucket stores."""
         return await self.read(
             lambda state: [d for d in state.models if (row := state.artifacts.get(d)) and holder in row.holders]

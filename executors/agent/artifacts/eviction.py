@@ -103,7 +103,7 @@ class ArtifactInventory:
         digests = await self._cluster.read(partial(read_artifact_digests, holder=store.peer))
         async with self._orphans_lock:
             self._orphans = await store.run_in_disk_pool(self._ownership.list_orphan_digests)
-        await self.restore_listed_orphans()
+        await self.restore_orphans_known_to_cluster()
         stored = await store.run_in_disk_pool(store.blobs.digests)
         await store.run_in_disk_pool(store.blobs.measure_used_bytes)
         self.listed_at_ms = self._clock.wall_ms()
@@ -118,7 +118,7 @@ class ArtifactInventory:
         await self.write_metadata(sorted(stored & digests.known))
         age_s = store.options.blob_min_age_s
         unreferenced = await store.run_in_disk_pool(store.blobs.find_unreferenced_digests, digests.known, age_s)
-        garbage = await self._cluster.register_and_find_unlisted(
+        garbage = await self._cluster.register_copies_and_return_unknown(
             [digest for digest in unreferenced if digest in stored], store.peer
         )
         deleted = set(await store.run_in_disk_pool(store.blobs.collect_garbage, garbage, age_s))
@@ -128,8 +128,8 @@ class ArtifactInventory:
     async def _move_foreign_files_to_orphans(self, unlisted: Sequence[str]) -> None:
         """Turn the unlisted files of other clusters into orphans. The remaining files then belong to this cluster."""
         store, ownership, cluster_id = self._store, self._ownership, self._cluster.cluster_id
-        foreign = await store.run_in_disk_pool(ownership.find_foreign_digests, unlisted, cluster_id)
-        if orphans := await self._cluster.register_and_find_unlisted(sorted(foreign), store.peer):
+        foreign = await store.run_in_disk_pool(ownership.find_digests_of_other_clusters, unlisted, cluster_id)
+        if orphans := await self._cluster.register_copies_and_return_unknown(sorted(foreign), store.peer):
             async with self._orphans_lock:
                 await store.run_in_disk_pool(ownership.move_to_orphans, orphans)
                 self._orphans = self._orphans.union(orphans)
@@ -137,7 +137,7 @@ class ArtifactInventory:
             await store.run_in_disk_pool(ownership.set_owner, cluster_id)
         self.is_owned = True
 
-    async def restore_listed_orphans(self) -> None:
+    async def restore_orphans_known_to_cluster(self) -> None:
         """Move orphans that the cluster now lists back into the store. Raises ReplicaError and OSError."""
         store = self._store
         async with self._orphans_lock:
@@ -184,7 +184,7 @@ class ArtifactInventory:
         """Delete the orphans among `digests` and return their digests. Raises ReplicaError and OSError."""
         store = self._store
         async with self._orphans_lock:
-            orphans = await self._cluster.register_and_find_unlisted(
+            orphans = await self._cluster.register_copies_and_return_unknown(
                 [d for d in digests if d in self._orphans], store.peer
             )
             await store.run_in_disk_pool(self._ownership.delete_orphans, orphans)
@@ -204,7 +204,7 @@ class ArtifactInventory:
             or await self._store.run_in_disk_pool(blobs.measure_used_bytes) <= limit_bytes
         ):
             return
-        if projects is not None and await projects.delete_unused():
+        if projects is not None and await projects.delete_unused_builds():
             await self.evict(wanted_bytes)
             return
         files = await self._store.run_in_disk_pool(blobs.list_stored_files)
@@ -220,14 +220,14 @@ class ArtifactInventory:
             if self._refused_until_s.get(file.digest, 0.0) <= now and blobs.begin_delete(file.digest):
                 candidates.append(file)
                 excess_bytes -= file.size_bytes
-        await self._release_and_delete_copies(candidates)
+        await self._deregister_and_delete_local_copies(candidates)
         if not candidates:
             self._fail(
                 f"the artifact store exceeds its quota of {blobs.quota_bytes} bytes "
-                f"and no file can be evicted{self._orphan_quota_hint()}"
+                f"and no file can be evicted{self._format_orphan_hint()}"
             )
 
-    async def _release_and_delete_copies(self, candidates: list[StoredFile]) -> None:
+    async def _deregister_and_delete_local_copies(self, candidates: list[StoredFile]) -> None:
         """Ask the cluster to release the given copies, and delete the copies that it releases."""
         if not candidates:
             return
@@ -268,11 +268,11 @@ class ArtifactInventory:
         if blobs.used_bytes + size_bytes <= blobs.quota_bytes:
             return True
         self._fail(
-            f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._orphan_quota_hint()}"
+            f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._format_orphan_hint()}"
         )
         return False
 
-    def _orphan_quota_hint(self) -> str:
+    def _format_orphan_hint(self) -> str:
         return "; orphans count towards the quota, see `ringrift-node artifacts orphans`" if self._orphans else ""
 
 
@@ -300,13 +300,13 @@ class ChecksumScrubber:
         start_s = self._clock.boot_s()
         for verified_count, digest in enumerate(sorted_digests[start_index:] + sorted_digests[:start_index], 1):
             await self._verify_file(digest)
-            await self._verify_suspect_files_until(
+            await self._verify_suspect_files_while_waiting(
                 start_s + verified_count * self.every_ms / 1000 / len(sorted_digests)
             )
         if not sorted_digests:
-            await self._verify_suspect_files_until(start_s + self._store.options.storage_every_s)
+            await self._verify_suspect_files_while_waiting(start_s + self._store.options.storage_every_s)
 
-    async def _verify_suspect_files_until(self, until_s: float) -> None:
+    async def _verify_suspect_files_while_waiting(self, until_s: float) -> None:
         """Sleep until `until_s`, but keep verifying files that are reported as corrupt."""
         while True:
             for digest in sorted(self.doubted):

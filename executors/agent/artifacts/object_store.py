@@ -174,7 +174,7 @@ class S3ObjectStore:
         import obstore
         from obstore.exceptions import NotFoundError
 
-        key = _artifact_object_key(digest)
+        key = _build_artifact_object_key(digest)
         with self._convert_obstore_errors():
             try:
                 if have and have >= (await obstore.head_async(self._store, key))["size"]:
@@ -197,7 +197,7 @@ class S3ObjectStore:
             part_bytes = max(PART_BYTES, -(-source.stat().st_size // MAX_PARTS))
             request = obstore.put_async(
                 self._uploads,
-                _artifact_object_key(digest),
+                _build_artifact_object_key(digest),
                 file,
                 chunk_size=part_bytes,
                 max_concurrency=CONCURRENT_PARTS,
@@ -217,7 +217,9 @@ class S3ObjectStore:
         """Store the metadata of a file, which marks the file as belonging to this cluster."""
         assert record.artifact is not None
         await self._verify_prefix_ownership()
-        await self._write_object(_metadata_key(self._cluster_id, record.artifact.digest), metadata.encode(record))
+        await self._write_object(
+            _build_metadata_object_key(self._cluster_id, record.artifact.digest), metadata.encode(record)
+        )
 
     async def list_contents(self) -> BucketContents:
         """List all files and their metadata objects, whichever cluster owns the prefix."""
@@ -245,10 +247,12 @@ class S3ObjectStore:
         record, head = ArtifactMetadata(""), b""
         if versions:
             cluster_id = max(versions, key=lambda name: versions[name].modified_ms)
-            record = metadata.decode(await self._read_small_object(_metadata_key(cluster_id, digest)) or b"")
+            record = metadata.decode(
+                await self._read_small_object(_build_metadata_object_key(cluster_id, digest)) or b""
+            )
         if record.artifact is None and file.size_bytes:
             head_bytes = min(file.size_bytes, metadata.HEAD_BYTES)
-            head = await self._read_small_object(_artifact_object_key(digest), {"range": (0, head_bytes)}) or b""
+            head = await self._read_small_object(_build_artifact_object_key(digest), {"range": (0, head_bytes)}) or b""
         return OrphanedCopy(digest, file.size_bytes, file.modified_ms, record, metadata.detect_format(head))
 
     async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
@@ -257,7 +261,10 @@ class S3ObjectStore:
         import obstore
         from obstore.exceptions import NotFoundError
 
-        for key in (_artifact_object_key(digest), *(_metadata_key(cluster_id, digest) for cluster_id in clusters)):
+        for key in (
+            _build_artifact_object_key(digest),
+            *(_build_metadata_object_key(cluster_id, digest) for cluster_id in clusters),
+        ):
             with self._convert_obstore_errors(), suppress(FileNotFoundError, NotFoundError):
                 await obstore.delete_async(self._store, key)
 
@@ -356,11 +363,11 @@ class S3ObjectStore:
             raise StoreError(f"{self.name}: {_redact_error(str(error))}") from None
 
 
-def _artifact_object_key(digest: str) -> str:
+def _build_artifact_object_key(digest: str) -> str:
     return f"{digest[:2]}/{digest}"
 
 
-def _metadata_key(cluster_id: str, digest: str) -> str:
+def _build_metadata_object_key(cluster_id: str, digest: str) -> str:
     return f"metadata/{cluster_id}/{digest}.json"
 
 
@@ -370,7 +377,7 @@ def _redact_error(text: str) -> str:
     return re.sub(r"(?i)([?&]|x-amz-|authorization|credential|signature)\S*", "", line)[:300]
 
 
-def check_config(bucket: Bucket) -> None:
+def validate_bucket_config(bucket: Bucket) -> None:
     """Validate the bucket configuration without connecting. Raises StoreMisconfigured."""
     _create_s3_store(bucket, {}, RETRY)
 
@@ -413,7 +420,7 @@ def _create_credential_provider(keys: Mapping[str, str]) -> Callable[[], S3Crede
     return lambda: credential
 
 
-class ObjectStoreSync:
+class ObjectStoreUploader:
     """Uploads the files that the replication plan assigns to the object store through this node."""
 
     def __init__(

@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 METADATA_BATCH = 200
 
 
-class OrphanHolder(Protocol):
+class OrphanedFileStore(Protocol):
     """A node's store or a bucket that may contain orphans. Methods can raise BlobError, ReplicaError and OSError."""
 
     name: str
@@ -72,9 +72,9 @@ class NodeOrphanTracker:
         #: By holder and digest, the orphans whose metadata has been read. Only training states keep their metadata.
         self._examined: dict[str, dict[str, ArtifactMetadata | None]] = {}
 
-    def get_scanned_stores(self) -> dict[str, OrphanHolder]:
+    def get_scanned_stores(self) -> dict[str, OrphanedFileStore]:
         """Return the store and bucket, by name, once this node has scanned them for orphans."""
-        holders: list[OrphanHolder] = [self._inventory] if self._inventory.is_owned else []
+        holders: list[OrphanedFileStore] = [self._inventory] if self._inventory.is_owned else []
         if self.bucket is not None and self.bucket.contents is not None:
             holders.append(self.bucket)
         return {holder.name: holder for holder in holders}
@@ -85,21 +85,23 @@ class NodeOrphanTracker:
         await self._report_orphan_counts({holder.name: len(digests) for holder, digests in orphans.items() if digests})
         level = await self._cluster.read(lambda state: state.cluster.feature_level)
         # A report ends the wait after a restore, so it must not omit a store or a bucket that could not be listed.
-        if level >= ORPHAN_ORIGINS and self._has_listed_all_holders():
+        if level >= ORPHAN_ORIGINS and self._has_scanned_all_stores():
             await self._report_orphaned_training_states(orphans)
 
-    def _has_listed_all_holders(self) -> bool:
+    def _has_scanned_all_stores(self) -> bool:
         has_bucket_failed = self.bucket is not None and self.bucket.contents is None and bool(self.bucket.last_error)
         return self._inventory.is_owned and not has_bucket_failed
 
-    async def _report_orphaned_training_states(self, orphans: Mapping[OrphanHolder, set[str]]) -> None:
+    async def _report_orphaned_training_states(self, orphans: Mapping[OrphanedFileStore, set[str]]) -> None:
         states: list[ArtifactMetadata] = []
         for holder, digests in orphans.items():
             states += await self._find_orphaned_training_states(holder, digests)
         if report := await self._cluster.read(lambda state: build_orphaned_states_report(state, self._peer, states)):
             await self._replica.propose([report])
 
-    async def _find_orphaned_training_states(self, holder: OrphanHolder, digests: set[str]) -> list[ArtifactMetadata]:
+    async def _find_orphaned_training_states(
+        self, holder: OrphanedFileStore, digests: set[str]
+    ) -> list[ArtifactMetadata]:
         """Return the metadata of the training states among a holder's orphans. Each file's metadata is read once."""
         previous = self._examined.get(holder.name, {})
         examined = {digest: record for digest, record in previous.items() if digest in digests}

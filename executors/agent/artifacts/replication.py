@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from executors.agent.artifacts.eviction import ArtifactInventory, read_artifact_digests
 from executors.agent.artifacts.node_store import NodeStore
-from executors.agent.artifacts.object_store import ObjectStoreSync
+from executors.agent.artifacts.object_store import ObjectStoreUploader
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
 from executors.machine.host import Clock
 from executors.storage.store import BlobError
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 RETRY_S = 5.0
 
 
-def _is_source_of_copy(peer: str, copy: PlannedCopy) -> bool:
+def _is_peer_a_copy_source(peer: str, copy: PlannedCopy) -> bool:
     return any(name == peer for name, _ in copy.sources)
 
 
@@ -41,7 +41,7 @@ class ArtifactReplicator:
         replica: ReplicaClient,
         clock: Clock,
         inventory: ArtifactInventory,
-        store_sync: ObjectStoreSync | None,
+        store_sync: ObjectStoreUploader | None,
         fail: Callable[[str], None],
     ) -> None:
         """Create the replicator. `fail` is called with each error message."""
@@ -80,24 +80,26 @@ class ArtifactReplicator:
         plan = await self._replica.read(lambda state: replication.plan_copies(state, self.next_batch_offset))
         self.next_batch_offset = plan.next
         peer = self._store.peer
-        fallbacks = [copy for copy in plan.fallbacks if copy.target == peer or _is_source_of_copy(peer, copy)]
+        fallbacks = [copy for copy in plan.fallbacks if copy.target == peer or _is_peer_a_copy_source(peer, copy)]
         fallback_after_s = replication.FALLBACK_AFTER * rules.collect_ms / 1000
-        due_fallbacks = [copy for copy in fallbacks if self._measure_seconds_missing(copy) >= fallback_after_s]
+        due_fallbacks = [copy for copy in fallbacks if self._measure_copy_pending_seconds(copy) >= fallback_after_s]
         copies = [*plan.copies, *due_fallbacks]
         assigned = [copy for copy in copies if peer in (copy.target, copy.via)]
-        pushable = [copy for copy in copies if copy.address and copy.target != peer and _is_source_of_copy(peer, copy)]
+        pushable = [
+            copy for copy in copies if copy.address and copy.target != peer and _is_peer_a_copy_source(peer, copy)
+        ]
         overdue = self._find_overdue_copies(pushable, 0.0 if push_immediately else rules.push_after_ms / 1000)
         self._track_planned_copies(assigned + pushable + fallbacks)
         self.waiting = len(assigned)
-        for copy in self._select_copies(assigned, rules.files_per_job):
-            transfer = self._upload_to_object_store if copy.via else self._fetch_local_copy
+        for copy in self._select_copies_to_attempt(assigned, rules.files_per_job):
+            transfer = self._upload_to_object_store if copy.via else self._download_to_this_node
             if await self._attempt_transfer(copy, transfer):
                 self.waiting -= 1
-        for copy in self._select_copies(overdue, rules.files_per_job):
+        for copy in self._select_copies_to_attempt(overdue, rules.files_per_job):
             if await self._attempt_transfer(copy, self._push_to_target_node) and not push_immediately:
                 self._push_targets.add(copy.target)
 
-    def _select_copies(self, copies: list[PlannedCopy], limit: int) -> list[PlannedCopy]:
+    def _select_copies_to_attempt(self, copies: list[PlannedCopy], limit: int) -> list[PlannedCopy]:
         """Return up to `limit` copies whose target is not backing off, with the most recently failed copies last."""
         eligible = [copy for copy in copies if not self._transfers.backoff.remaining_backoff_s(copy.target)]
         eligible.sort(key=lambda copy: self._last_attempt_s.get((copy.digest, copy.target), float("-inf")))
@@ -125,7 +127,7 @@ class ArtifactReplicator:
             }
             self._planned_copies.clear()
 
-    async def _fetch_local_copy(self, copy: PlannedCopy) -> bool:
+    async def _download_to_this_node(self, copy: PlannedCopy) -> bool:
         """Fetch a file if necessary. Return whether the file is now stored on this node."""
         if self._store.blobs.path(copy.digest) is not None:
             return True
@@ -145,14 +147,14 @@ class ArtifactReplicator:
         store_sync = self._store_sync
         if store_sync is None or not store_sync.can_upload_to(copy.target):
             return False
-        return await self._fetch_local_copy(copy) and await store_sync.verify_and_upload(copy)
+        return await self._download_to_this_node(copy) and await store_sync.verify_and_upload(copy)
 
     def _find_overdue_copies(self, missing: list[PlannedCopy], wait_s: float) -> list[PlannedCopy]:
         """Return the copies that have been missing for `wait_s` or whose target cannot fetch them, oldest first."""
-        due = [c for c in missing if self._measure_seconds_missing(c) >= wait_s or c.target in self._push_targets]
+        due = [c for c in missing if self._measure_copy_pending_seconds(c) >= wait_s or c.target in self._push_targets]
         return sorted(due, key=lambda c: self._missing_since_s[c.digest, c.target])
 
-    def _measure_seconds_missing(self, copy: PlannedCopy) -> float:
+    def _measure_copy_pending_seconds(self, copy: PlannedCopy) -> float:
         """Return the number of seconds since a missing copy first appeared in this node's plans."""
         now = self._clock.boot_s()
         return now - self._missing_since_s.setdefault((copy.digest, copy.target), now)
@@ -187,7 +189,7 @@ class SshHostStorage:
         self._produced_digests: set[str] = set()
         self._has_new_files = store.transfers.has_unreported_changes
 
-    def queue_registered_files(self, digests: Iterable[str]) -> None:
+    def queue_files_for_gateway(self, digests: Iterable[str]) -> None:
         """Queue files that the cluster has registered under the SSH host's name for transfer to the gateway."""
         self._produced_digests.update(digests)
         self._has_new_files.set()
@@ -206,7 +208,7 @@ class SshHostStorage:
                 if leftover is None:
                     digests = await self._replica.read(lambda state: read_artifact_digests(state, self._store.peer))
                     leftover = digests.held
-                    self.queue_registered_files(leftover)
+                    self.queue_files_for_gateway(leftover)
                 await self._move_registrations_to_gateway()
             except ReplicaError as error:
                 log.info("event=holders_not_moved peer=%s error=%s", self._store.peer, error)

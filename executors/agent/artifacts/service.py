@@ -24,7 +24,7 @@ from executors.agent.artifacts.bucket_audit import BucketAudit
 from executors.agent.artifacts.cluster_files import ClusterArtifactQueries
 from executors.agent.artifacts.eviction import ArtifactInventory, ChecksumScrubber
 from executors.agent.artifacts.node_store import NodeStore
-from executors.agent.artifacts.object_store import ObjectStoreSync
+from executors.agent.artifacts.object_store import ObjectStoreUploader
 from executors.agent.artifacts.orphans import NodeOrphanTracker
 from executors.agent.artifacts.replication import ArtifactReplicator
 from executors.agent.replica_client import MAX_PROPOSAL_COMMANDS, ReplicaClient
@@ -48,7 +48,7 @@ REPORT_BATCH_WINDOW_S = 0.05
 STAGED_POLL_S, STAGED_WAIT_S = 0.2, 300.0
 
 
-def _read_storage_inputs(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
+def _read_storage_settings_and_requests(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
     """Return the artifact settings, the count of requested syncs, and this node's files reported as corrupt."""
     doubted = {d for d in state.index.doubted if peer in state.artifacts[d].doubted}
     return state.artifact_rules, state.cluster.syncs, doubted
@@ -78,7 +78,7 @@ class StorageService:
         self.scrubber = ChecksumScrubber(store, replica, clock, rng or random.Random())
         object_store = store.transfers.object_store
         self.store_sync = (
-            ObjectStoreSync(store, replica, object_store, cluster, self.scrubber, self._record_storage_error)
+            ObjectStoreUploader(store, replica, object_store, cluster, self.scrubber, self._record_storage_error)
             if object_store
             else None
         )
@@ -145,12 +145,12 @@ class StorageService:
             self._record_storage_error(str(error) or type(error).__name__)
             log.warning("event=restore_failed digest=%s error=%s", digest, error)
 
-    def register_copy_once_listed(self, digest: str) -> None:
+    def schedule_local_copy_registration(self, digest: str) -> None:
         """Report this node as a holder of a stored file as soon as the cluster lists the file."""
         self._staged[digest] = self._clock.boot_s()
         self._has_staged.set()
 
-    async def _report_staged_files(self) -> None:
+    async def _register_pending_local_copies(self) -> None:
         await self._has_staged.wait()
         await asyncio.sleep(STAGED_POLL_S)
         listed = await self._cluster.find_registered_digests(set(self._staged))
@@ -186,7 +186,7 @@ class StorageService:
         """Run the storage tasks until cancelled. A failed task is retried and does not affect the other tasks."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat_step_forever("report", self._report_transfer_results))
-            group.create_task(self._repeat_step_forever("report_staged", self._report_staged_files))
+            group.create_task(self._repeat_step_forever("report_staged", self._register_pending_local_copies))
             group.create_task(self._repeat_step_forever("check", self._run_storage_check))
             group.create_task(self._repeat_step_forever("verify_all_files", self.scrubber.verify_all_files))
 
@@ -232,7 +232,9 @@ class StorageService:
 
     async def _run_storage_check(self) -> None:
         """Run the storage tasks that are due, then wait for the next check."""
-        rules, syncs, doubted = await self._replica.read(partial(_read_storage_inputs, peer=self._store.peer))
+        rules, syncs, doubted = await self._replica.read(
+            partial(_read_storage_settings_and_requests, peer=self._store.peer)
+        )
         self.scrubber.every_ms = rules.scrub_ms
         self.scrubber.doubted |= doubted
         has_new_sync_request = self._syncs is not None and syncs != self._syncs
@@ -284,11 +286,11 @@ class StorageService:
 
     async def _restore_orphans_and_write_metadata(self) -> None:
         """Restore orphans that are now listed, and write metadata for new files and promoted or demoted models."""
-        await self.inventory.restore_listed_orphans()
+        await self.inventory.restore_orphans_known_to_cluster()
         champions = await self._cluster.read(lambda state: dict(state.index.champions))
         models: list[str] = []
         if champions != self._champions:
-            models = await self._cluster.list_models_of_holder(self._store.peer)
+            models = await self._cluster.list_model_digests_stored_by(self._store.peer)
             if self.audit is not None:
                 self.audit.is_requested = True
         await self.inventory.write_metadata(models)

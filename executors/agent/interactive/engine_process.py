@@ -13,7 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from executors.agent.interactive.stage_programs import template_without_tree_copy
+from executors.agent.interactive.stage_programs import disable_source_tree_copy
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import protocol as engine_protocol
 from executors.engines.protocol import EngineResponseError, Turn
@@ -68,7 +68,7 @@ class EngineProcess:
             # A user is waiting for the responses, so run the engine at normal CPU priority.
             self._trial = Trial(
                 work_dir,
-                replace(template_without_tree_copy(program), nice=0),
+                replace(disable_source_tree_copy(program), nice=0),
                 params,
                 {"model": model},
                 config=config,

@@ -75,13 +75,13 @@ class PlayEnginePool:
         if request_key not in self._responses and self._responses.pending_count >= MAX_PENDING_REQUESTS:
             raise TooManyPlayRequests(f"too many pending move requests on this node (limit {MAX_PENDING_REQUESTS})")
         turns = await self._responses.get_or_compute(
-            request_key, partial(self._request_engine_turn, *request_key), within_s
+            request_key, partial(self._request_moves_from_engine, *request_key), within_s
         )
         # Do not cache the result, because a different engine may serve the next identical request.
         self._responses.discard_result(request_key)
         return turns
 
-    async def _request_engine_turn(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:
+    async def _request_moves_from_engine(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:
         async with self._starting:
             running = await self._get_or_start_engine(model)
         async with running.request_lock:

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from executors.agent.interactive.single_flight import SingleFlightCache
 from executors.agent.interactive.stage_programs import (
     ProgramUnavailable,
+    disable_source_tree_copy,
     find_stage_program,
     prepare_stage_program,
-    template_without_tree_copy,
 )
 from executors.agent.interactive.trial import Trial, TrialError
 from executors.agent.resources import NodeResources
@@ -44,7 +44,7 @@ class GameDisplayError(Exception):
     """A game cannot be shown. The message gives the reason."""
 
 
-class TooManyShowRequestsError(GameDisplayError):
+class TooManyGameViewRequestsError(GameDisplayError):
     """This node has too many pending requests to show games. Retry later."""
 
 
@@ -72,7 +72,7 @@ class GameViewCache:
         """
         game = digest, number
         if game not in self._games and self._games.pending_count >= MAX_PENDING_REQUESTS:
-            raise TooManyShowRequestsError(
+            raise TooManyGameViewRequestsError(
                 f"too many pending requests to show games on this node (limit {MAX_PENDING_REQUESTS})"
             )
         return await self._games.get_or_compute(game, partial(self._extract_game, digest, number), within_s)
@@ -90,7 +90,7 @@ class GameViewCache:
         try:
             # Use a separate thread, because jobs need the agent's disk threads.
             return await asyncio.to_thread(
-                run_show_program,
+                run_game_display_program,
                 work_dir,
                 program,
                 path,
@@ -102,16 +102,14 @@ class GameViewCache:
         except GameDisplayError as error:
             # A project's program is often written for self-play games, whose format differs from that of evaluations.
             is_records = stage_program.kind == RECORDS
-            if is_records and (
-                text := await asyncio.to_thread(_read_game_text_with_error_note, path, number, str(error))
-            ):
+            if is_records and (text := await asyncio.to_thread(_read_raw_game_as_fallback, path, number, str(error))):
                 return (text,)
             raise
         finally:
             self._work_dirs.put_nowait(work_dir)
 
 
-def _read_game_text_with_error_note(file: Path, number: int, error: str) -> Position | None:
+def _read_raw_game_as_fallback(file: Path, number: int, error: str) -> Position | None:
     """Return the text of a game with the last line of the show program's error, or None if there is no text."""
     try:
         record = record_text.read_game(file, number)
@@ -124,7 +122,7 @@ def _read_game_text_with_error_note(file: Path, number: int, error: str) -> Posi
     return replace(record, text="; ".join(filter(None, (record.text, note))))
 
 
-def run_show_program(
+def run_game_display_program(
     work_dir: Path,
     program: Template,
     file: Path,
@@ -144,7 +142,7 @@ def run_show_program(
         work_dir.mkdir(parents=True, mode=0o700)
         trial_params = {**params, "number": str(number)}
         trial = Trial(
-            work_dir, template_without_tree_copy(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S
+            work_dir, disable_source_tree_copy(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S
         )
         report = trial.run(stop_after_s=PROGRAM_TIMEOUT_S, interrupted=interrupted)
         if report.ended_by != "itself":

@@ -74,7 +74,7 @@ def _find_config_for_file(state: State, digest: str) -> str:
     return key if state.config(key) is not None else state.index.root_config(key)
 
 
-def program_for_code_version(state: State, stage_program: StageProgram, digest_prefix: str) -> StageProgram:
+def find_stage_program_in_code_version(state: State, stage_program: StageProgram, digest_prefix: str) -> StageProgram:
     """Return the stage's program in the code version with the given digest prefix. Raises ProgramUnavailable."""
     template = stage_program.program
     project = None
@@ -123,7 +123,7 @@ async def _prepare_stage_template(resources: NodeResources, stage_program: Stage
     return bind_template_to_build(program, stage_program.version, tree)
 
 
-def template_without_tree_copy(program: Template) -> Template:
+def disable_source_tree_copy(program: Template) -> Template:
     """Return a template that uses the project's files directly, since a read-only program needs no copy of them."""
     if not program.tree:
         return program

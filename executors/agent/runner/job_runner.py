@@ -33,25 +33,25 @@ from executors.agent.runner.steps.gang import (
     wait_at_gang_start_barrier,
 )
 from executors.agent.runner.steps.inputs import fetch_inputs
-from executors.agent.runner.steps.losses import exclude_earlier_losses, record_losses
-from executors.agent.runner.steps.players import prepare_player_builds, prepare_players
-from executors.agent.runner.steps.program import create_job_dir, require_template, start_program
+from executors.agent.runner.steps.losses import exclude_inherited_training_losses, record_losses
+from executors.agent.runner.steps.players import build_player_code_versions, prepare_version_match_engines
+from executors.agent.runner.steps.program import create_job_dir, fail_if_job_template_missing, start_program
 from executors.agent.runner.steps.progress import JobProgressTracker
-from executors.agent.runner.steps.project import prepare_project
-from executors.agent.runner.steps.restarts import confirm_restart, schedule_local_restart, wait_for_restart
+from executors.agent.runner.steps.project import fetch_and_build_project_code
+from executors.agent.runner.steps.restarts import confirm_restart_with_cluster, schedule_local_restart, wait_for_restart
 from executors.agent.runner.steps.results import (
     collect_job_outputs,
     publish_job_result,
     reject_duplicate_games,
     set_job_outcome,
-    upload_ephemeral_outputs,
+    upload_outputs_if_node_is_ephemeral,
 )
 from executors.agent.runner.steps.speed import measure_machine_speed
-from executors.agent.runner.steps.start_lease import extend_lease_during_downloads, require_full_lease
+from executors.agent.runner.steps.start_lease import acquire_full_job_lease, extend_lease_during_downloads
 from executors.agent.runner.steps.step import JobContext, JobOutcome, JobStartError, LocalRestartState, PreparedJob
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled, JobStopRequests
 from executors.agent.runtime_state import AgentRuntimeState
-from executors.agent.state_db import JobRecord, tolerate_write_failure
+from executors.agent.state_db import JobRecord, suppress_state_db_errors
 from executors.backoff import Backoff
 from executors.jobs.job_dir import CheckpointDirectory, JobDir
 from executors.process.control import ProcessIdentity
@@ -78,19 +78,19 @@ _decode_failure = msgspec.msgpack.Decoder(Failure).decode
 #: Steps that run in order before the job process starts. Each may raise JobPreparationCancelled, JobStartError or
 #: OSError.
 PRE_RUN_STEPS: tuple[Callable[[JobContext, PreparedJob], Awaitable[None]], ...] = (
-    require_template,
+    fail_if_job_template_missing,
     fetch_inputs,
-    prepare_project,
-    prepare_players,
+    fetch_and_build_project_code,
+    prepare_version_match_engines,
     discard_local_checkpoint,
-    prepare_player_builds,
+    build_player_code_versions,
     restore_checkpoint,
     measure_machine_speed,
     wait_at_gang_start_barrier,
-    confirm_restart,
-    require_full_lease,
+    confirm_restart_with_cluster,
+    acquire_full_job_lease,
     create_job_dir,
-    exclude_earlier_losses,
+    exclude_inherited_training_losses,
 )
 #: Steps that run in order after the job process has exited.
 POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] = (
@@ -102,7 +102,7 @@ POST_RUN_STEPS: tuple[Callable[[JobContext, JobOutcome], Awaitable[None]], ...] 
     save_checkpoint_after_failure,
     reject_duplicate_games,
     publish_job_result,
-    upload_ephemeral_outputs,
+    upload_outputs_if_node_is_ephemeral,
 )
 
 
@@ -144,7 +144,7 @@ class JobRunner:
         )
 
     @classmethod
-    async def reattach_from_record(
+    async def reattach_to_recorded_job(
         cls, resources: NodeResources, runtime: AgentRuntimeState, events: AgentEvents, record: JobRecord
     ) -> JobRunner | None:
         """Reattach to a job that an earlier node process started, and return its runner.
@@ -230,7 +230,7 @@ class JobRunner:
         self.stop_requests.stop_cause = cause
         self.phase = LocalJobPhase.STOPPING
         self.stop_requests.stop_by_s = self.resources.clock.boot_s() + self.grace_s
-        with tolerate_write_failure(*self.key):
+        with suppress_state_db_errors(*self.key):
             self.resources.state_db.record_stop_cause(*self.key, cause)
         if self.process is not None:
             self.resources.driver.request_job_stop(self.folder.path, self.process)
@@ -285,7 +285,7 @@ class JobRunner:
                     with self.resources.store.blobs.pin_files(self._list_input_and_checkpoint_digests()):
                         await self._prepare_and_start_process()
                 except (JobPreparationCancelled, JobStartError) as reason:
-                    await self._report_not_started(reason)
+                    await self._release_or_fail_unstarted_job(reason)
                     return
             if self.is_alive:
                 await self._wait_for_process_exit()
@@ -333,7 +333,7 @@ class JobRunner:
             command = ReportJob(*self.key, Actual.STARTING, self.resources.clock.wall_ms())
             self._starting_report = asyncio.ensure_future(self.report_to_cluster(command))
 
-    async def _report_not_started(self, reason: JobPreparationCancelled | JobStartError) -> None:
+    async def _release_or_fail_unstarted_job(self, reason: JobPreparationCancelled | JobStartError) -> None:
         """Release a job that never ran. If the job ran before or could not be started, report it as failed."""
         self.phase = LocalJobPhase.ENDED
         if self.restarts.failure is not None and not self.stop_requests.disowned:
@@ -393,7 +393,7 @@ class JobRunner:
             self.failed_with_cuda_error = may_be_gpu_fault(command.error_class, command.error)
             if command.error_class != "stopped":
                 self.runtime.failed_jobs += 1
-        with tolerate_write_failure(*self.key):
+        with suppress_state_db_errors(*self.key):
             resources.state_db.mark_job_reported(*self.key)
         await resources.driver.delete_job_files(
             self.folder, checkpoint=self.job.work if published or self.job.rank else ""

@@ -17,7 +17,7 @@ from executors.agent.reconcile import OVERDUE_S, ActionKind, JobAction, JobStart
 from executors.agent.resources import NodeResources
 from executors.agent.runner.job_runner import JobRunner
 from executors.agent.runtime_state import AgentRuntimeState
-from executors.agent.state_db import tolerate_write_failure
+from executors.agent.state_db import suppress_state_db_errors
 from executors.engines.version_players import extract_build_digest_prefix
 from executors.results.outcome import Failure
 from statemachine.commands import Command
@@ -58,7 +58,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
             runner = None
             if record.process.boot_id == resources.boot_id:  # No process survives a reboot.
                 try:
-                    runner = await JobRunner.reattach_from_record(resources, self.runtime, self.events, record)
+                    runner = await JobRunner.reattach_to_recorded_job(resources, self.runtime, self.events, record)
                 except msgspec.MsgspecError as error:
                     # Another release wrote this record. Kill the process, so that it cannot run in parallel with the
                     # work item's next job.
@@ -136,7 +136,7 @@ class JobRunnerRegistry(dict[tuple[str, int], JobRunner]):
                 self.node.suspects.record_job_outcome(
                     runner.job, template, succeeded=succeeded, has_cuda_error=runner.failed_with_cuda_error
                 )
-                with tolerate_write_failure(*key):
+                with suppress_state_db_errors(*key):
                     self.resources.state_db.delete_job_record(*key)
                 self.record_gpus_freed(runner.job.gpus)
 

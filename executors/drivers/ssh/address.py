@@ -53,7 +53,7 @@ def parse_login(text: str, port: int = PORT) -> SshLogin:
     user, _, host_and_port = rest[0].removeprefix("ssh://").rstrip("/").rpartition("@")
     options: dict[str, str] = {}
     explicit_port = str(port) if port != PORT else ""
-    for option, value in (("-l", user), ("-p", explicit_port), *map(_to_short_option, [*before, *after])):
+    for option, value in (("-l", user), ("-p", explicit_port), *map(_normalize_ssh_option, [*before, *after])):
         if not value:
             continue
         first_value = options.setdefault(option, value)
@@ -77,7 +77,7 @@ def parse_login(text: str, port: int = PORT) -> SshLogin:
     )
 
 
-def _to_short_option(option: tuple[str, str]) -> tuple[str, str]:
+def _normalize_ssh_option(option: tuple[str, str]) -> tuple[str, str]:
     """Normalize an (option, value) pair to its short form, for example `-o Port=22` to `-p 22`."""
     if option[0] != "-o":
         return option

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 @contextlib.asynccontextmanager
-async def ssh_agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]]:
+async def open_ssh_agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]]:
     """Yield the SSH agent's keys, which are usable until the context exits. An unresponsive agent has no keys."""
     import asyncssh
 

@@ -26,8 +26,8 @@ from executors.drivers.ssh.login import (
     CONNECT_TIMEOUT_S,
     HostUnreachable,
     SshTarget,
-    connection_error_types,
     error_message,
+    get_connection_exception_types,
     log_in,
 )
 from executors.drivers.ssh.remote import frames
@@ -107,7 +107,7 @@ class SshConnection:
                 await _await_handshake(process)
         except BaseException as error:
             connection.abort()
-            if isinstance(error, connection_error_types()):
+            if isinstance(error, get_connection_exception_types()):
                 raise HostUnreachable(f"{target.user}@{target.address}: {error_message(error)}") from error
             raise
         return cls(connection, process)
@@ -128,7 +128,7 @@ class SshConnection:
         except TimeoutError:
             self.abort(f"the host did not respond to the {op} request within {within_s:g} s")
             raise HostUnreachable(self.close_reason) from None
-        except connection_error_types() as error:
+        except get_connection_exception_types() as error:
             self.abort(error_message(error))
             raise HostUnreachable(self.close_reason) from error
         finally:
@@ -155,7 +155,7 @@ class SshConnection:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        with contextlib.suppress(*connection_error_types()):
+        with contextlib.suppress(*get_connection_exception_types()):
             await self._connection.wait_closed()
 
     async def _read_response_frames(self) -> None:
@@ -171,26 +171,26 @@ class SshConnection:
                 response = self._pending_responses.get(header.pop("id"))
                 if response is not None and not response.done():
                     response.set_result((header, body))
-        except connection_error_types() as error:
+        except get_connection_exception_types() as error:
             last_stderr_line = self._stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
             self.abort(f"the connection was lost: {last_stderr_line or error_message(error)}"[:500])
 
     async def _read_stderr(self) -> None:
         """Buffer the last part of stderr for use in error messages."""
-        with contextlib.suppress(*connection_error_types()):
+        with contextlib.suppress(*get_connection_exception_types()):
             while data := await self._process.stderr.read(4096):
                 self._stderr = (self._stderr + data)[-2048:]
 
 
 def _build_bootstrap_payload(root: str) -> bytes:
-    files = remote_module_sources()
+    files = read_module_sources_for_host()
     digest = hashlib.sha256(json.dumps(files, sort_keys=True).encode()).hexdigest()[:32]
     payload = json.dumps({"root": root, "digest": digest, "files": files}).encode()
     boot = _BOOTSTRAP_SCRIPT.encode()
     return b"%d\n%b%d\n%b" % (len(boot), boot, len(payload), payload)
 
 
-def remote_module_sources() -> Mapping[str, str]:
+def read_module_sources_for_host() -> Mapping[str, str]:
     """Return the source code of the modules to upload to a host, keyed by path."""
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     modules += [directory_archive, input_files, packed_tree, tar_extraction]
@@ -292,7 +292,7 @@ class ReconnectingConnection:
         self._stopped = False
         #: Wakes the task that maintains the connection.
         self.wake = asyncio.Event()
-        self.update_clock_offset_and_disk(hello)
+        self.update_clock_offset_and_disk_usage(hello)
 
     @classmethod
     async def open(cls, name: str, target: SshTarget, limits: SshLimits) -> ReconnectingConnection:
@@ -311,7 +311,7 @@ class ReconnectingConnection:
             return self._link
         link, hello = await connect(self.name, self._target, self._limits)
         try:
-            self.update_clock_offset_and_disk(hello)
+            self.update_clock_offset_and_disk_usage(hello)
             if self.incarnation is not None:
                 await link.call("claim", incarnation=self.incarnation, held=None)
         except BaseException:
@@ -341,7 +341,7 @@ class ReconnectingConnection:
         if self._link is not None:
             await self._link.close()
 
-    def update_clock_offset_and_disk(self, response: Mapping[str, Any]) -> None:
+    def update_clock_offset_and_disk_usage(self, response: Mapping[str, Any]) -> None:
         """Update the clock offset and disk usage from a response. Raises HostRebooted."""
         if response["boot_id"] != self.boot_id:
             raise HostRebooted(f"{self.name} was rebooted")
@@ -354,7 +354,7 @@ class ReconnectingConnection:
     def is_reachable(self) -> bool:
         return self._link is not None and self._limits.clock.boot_s() - self._last_response_s < REACHABLE_WINDOW_S
 
-    def to_host_clock(self, at_s: float) -> float:
+    def convert_local_time_to_host_clock(self, at_s: float) -> float:
         """Convert a local boot time to the host's clock. The result may be slightly early, but is never late."""
         return at_s + self._clock_offset_s
 

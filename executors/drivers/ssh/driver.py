@@ -20,7 +20,12 @@ from typing import Any
 import msgspec
 
 from executors.drivers.ssh.connection import ReconnectingConnection, RemoteError, SshConnection, SshLimits
-from executors.drivers.ssh.files import FileTransfer, resolve_output_glob, result_output_globs, validate_output_path
+from executors.drivers.ssh.files import (
+    FileTransfer,
+    extract_output_globs_from_result,
+    make_glob_relative_to_job_dir,
+    validate_output_path,
+)
 from executors.drivers.ssh.login import HostUnreachable, SshTarget
 from executors.drivers.ssh.remote.files import CHECKPOINT_ARCHIVE, HostClaimedByOtherAgent
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
@@ -149,7 +154,7 @@ class SshDriver:
                     raise self._superseded
                 try:
                     link = await self._connection.ensure_connected()
-                    has_more = await self._poll_host(link)
+                    has_more = await self._send_leases_and_fetch_job_output(link)
                     self._limits.backoff.record_success(self.name)
                     await self._run_periodic_tasks(link)
                 except HostUnreachable as error:
@@ -172,7 +177,7 @@ class SshDriver:
         """Close the connection. Use this only if `run` was never called."""
         await self._connection.close()
 
-    async def _poll_host(self, link: SshConnection) -> bool:
+    async def _send_leases_and_fetch_job_output(self, link: SshConnection) -> bool:
         """Forward leases and signals, and fetch new output. Return whether more output is waiting.
 
         Raises HostUnreachable and HostRebooted.
@@ -182,12 +187,14 @@ class SshDriver:
             requests[name] = {
                 "pid": job.process.pid,
                 "ticks": job.process.ticks,
-                "lease": self._connection.to_host_clock(job.lease_ends_at_s) if job.lease_ends_at_s else 0.0,
+                "lease": self._connection.convert_local_time_to_host_clock(job.lease_ends_at_s)
+                if job.lease_ends_at_s
+                else 0.0,
                 "signal": job.signal,
-                "files": await self._files.local_mirror_sizes(job.folder),
+                "files": await self._files.read_local_mirror_file_sizes(job.folder),
             }
         response = await link.call("poll", jobs=requests)
-        self._connection.update_clock_offset_and_disk(response)
+        self._connection.update_clock_offset_and_disk_usage(response)
         body, has_more = response["body"], False
         for name, job_status in response["jobs"].items():
             running_job = self._jobs.get(name)
@@ -274,7 +281,7 @@ class SshDriver:
         program = self.build_program_context(folder)
         private_dirs: list[str] = []
         if template.private:
-            private_dirs = list(environment.private_directory_variables(program.folder).values())
+            private_dirs = list(environment.build_private_dir_env_variables(program.folder).values())
         try:
             response = await self._connection.call(
                 "populate",
@@ -286,7 +293,7 @@ class SshDriver:
                 state=template.state,
                 checkpoint=id_to_file_name(folder.work),
                 packed=checkpoint.name if checkpoint else "",
-                texts=await run_in_thread_pool(self._limits.disk, _read_spec_files, folder.path),
+                texts=await run_in_thread_pool(self._limits.disk, _read_job_description_files, folder.path),
                 links={
                     name: path.name for name, path in templates.add_input_extension_aliases(template, files).items()
                 },
@@ -308,7 +315,7 @@ class SshDriver:
             except TimeoutError:
                 raise HostUnreachable(f"{self.name} did not respond before the lease expired") from None
             try:
-                lease = self._connection.to_host_clock(lease_ends_at_s)
+                lease = self._connection.convert_local_time_to_host_clock(lease_ends_at_s)
                 response = await link.call("start", name=folder.name, order=fields, lease=lease, secrets=dict(secrets))
             except HostUnreachable:
                 self._connection.request_reconnect(link)
@@ -369,7 +376,7 @@ class SshDriver:
 
     async def kill_leftover_processes(self, folder: Path) -> bool:
         response = await self._connection.call("end_leftovers", name=folder.name)
-        await self._fetch_final_output(folder)
+        await self._fetch_final_logs_and_exit_record(folder)
         return bool(response["ended"])
 
     def _run_in_background(self, call: Coroutine[Any, Any, object]) -> None:
@@ -387,7 +394,7 @@ class SshDriver:
 
     async def collect_outputs(self, folder: Path, template: Template) -> None:
         name = folder.name
-        exit_record = await self._fetch_final_output(folder)
+        exit_record = await self._fetch_final_logs_and_exit_record(folder)
         if exit_record is None or exit_record.get("error"):
             await self._connection.call("end_leftovers", name=name)
         if exit_record is None:
@@ -395,11 +402,11 @@ class SshDriver:
         result = await self._files.read_remote_file(name, "result.json", MAX_RESULT_BYTES + 1)
         if result is not None:
             await run_in_thread_pool(self._limits.disk, (folder / "result.json").write_bytes, result)
-            globs = result_output_globs(result)
+            globs = extract_output_globs_from_result(result)
             directory_globs = list(globs)
         else:
-            globs = [resolve_output_glob(rule.glob) for rule in template.outputs]
-            directory_globs = [resolve_output_glob(rule.glob) for rule in template.outputs if rule.directory]
+            globs = [make_glob_relative_to_job_dir(rule.glob) for rule in template.outputs]
+            directory_globs = [make_glob_relative_to_job_dir(rule.glob) for rule in template.outputs if rule.directory]
         if globs:
             manifest = await self._connection.call("manifest", name=name, globs=globs)
             for path, size in sorted(manifest["files"].items()):
@@ -407,9 +414,9 @@ class SshDriver:
         if template.state and not exit_record.get("signal"):
             directory_globs.append(STATE_DIR)
         if directory_globs:
-            await self._fetch_directories(folder, directory_globs)
+            await self._download_output_directories(folder, directory_globs)
 
-    async def _fetch_directories(self, folder: Path, globs: list[str]) -> None:
+    async def _download_output_directories(self, folder: Path, globs: list[str]) -> None:
         """Fetch each matching directory as an archive, which takes the directory's path in the local job directory."""
         response = await self._connection.call(
             "pack_directories", within_s=SLOW_REQUEST_TIMEOUT_S, name=folder.name, globs=globs
@@ -419,11 +426,11 @@ class SshDriver:
             await self._files.download_output(folder, validate_output_path(archive), int(size))
             await run_in_thread_pool(self._limits.disk, _move_archive, folder / archive, target)
 
-    async def _fetch_final_output(self, folder: Path) -> dict[str, Any] | None:
+    async def _fetch_final_logs_and_exit_record(self, folder: Path) -> dict[str, Any] | None:
         """Fetch the remaining logs and return the exit record, or None if the shim wrote none."""
         has_more = True
         while has_more:
-            files = await self._files.local_mirror_sizes(folder)
+            files = await self._files.read_local_mirror_file_sizes(folder)
             request = {"pid": 0, "ticks": 0, "lease": 0.0, "signal": "", "files": files}
             response = await self._connection.call("poll", jobs={folder.name: request})
             has_more = await self._files.append_to_mirrored_files(
@@ -493,6 +500,6 @@ def _move_archive(archive: Path, target: Path) -> None:
     archive.replace(target)
 
 
-def _read_spec_files(folder: Path) -> dict[str, str]:
+def _read_job_description_files(folder: Path) -> dict[str, str]:
     """Return the contents of the files that describe the work item to the job, keyed by file name."""
     return {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir() if path.is_file()}

@@ -45,7 +45,7 @@ MIRRORED_FILES = ("stdout.log", "stderr.log", "shim.log", "progress.jsonl")
 OUTPUT_DIRS = ("out", "tree", "home")
 
 
-class RemoteCall(Protocol):
+class HostRequestSender(Protocol):
     """Sends a request to the host, retrying after a lost connection. Raises RemoteError and HostUnreachable."""
 
     async def __call__(self, op: str, body: bytes = b"", **fields: Any) -> Any: ...
@@ -55,7 +55,7 @@ class FileTransfer:
     """Transfers files to and from one host. `transfers` and `limiter` are shared by all hosts."""
 
     def __init__(
-        self, calls: RemoteCall, disk: Executor, transfers: asyncio.Semaphore, limiter: RateLimiter, host: str
+        self, calls: HostRequestSender, disk: Executor, transfers: asyncio.Semaphore, limiter: RateLimiter, host: str
     ) -> None:
         self._call = calls
         self._disk = disk
@@ -82,7 +82,7 @@ class FileTransfer:
                 if not size:
                     await self._call("put", digest=digest, offset=0)
                 try:
-                    await self._call("verify", digest=digest, size=size, within_s=_hash_timeout_s(size))
+                    await self._call("verify", digest=digest, size=size, within_s=_compute_hashing_timeout_s(size))
                 except RemoteError:
                     if not retries_left:
                         raise
@@ -102,12 +102,12 @@ class FileTransfer:
         download = Download(temp_path, size + CHUNK_BYTES, partial(run_in_thread_pool, self._disk), self._limiter)
         async with self._transfers:
             await run_in_thread_pool(self._disk, target.parent.mkdir, parents=True, exist_ok=True)
-            request = self._call("hash", name=folder.name, path=path, within_s=_hash_timeout_s(size))
+            request = self._call("hash", name=folder.name, path=path, within_s=_compute_hashing_timeout_s(size))
             hash_task = asyncio.ensure_future(request)
             try:
                 for _ in range(MAX_TRANSFER_ATTEMPTS):
                     local_digest = await download.download_remaining_bytes(
-                        partial(self._open_remaining_output, folder.name, path, size)
+                        partial(self._open_output_stream_at_offset, folder.name, path, size)
                     )
                     if local_digest == (await asyncio.shield(hash_task))["sha256"]:
                         await run_in_thread_pool(self._disk, temp_path.replace, target)
@@ -120,7 +120,9 @@ class FileTransfer:
         )
 
     @asynccontextmanager
-    async def _open_remaining_output(self, name: str, path: str, size: int, have: int) -> AsyncIterator[OffsetStream]:
+    async def _open_output_stream_at_offset(
+        self, name: str, path: str, size: int, have: int
+    ) -> AsyncIterator[OffsetStream]:
         """Yield a download source for the rest of an output, starting at byte `have`."""
         requests = (self._download_chunk(name, path, offset) for offset in range(have, size, CHUNK_BYTES))
         async with aclosing(_run_calls_pipelined(requests)) as chunks:
@@ -143,9 +145,9 @@ class FileTransfer:
             data += part
         return data[:max_bytes]
 
-    async def local_mirror_sizes(self, folder: Path) -> dict[str, int]:
+    async def read_local_mirror_file_sizes(self, folder: Path) -> dict[str, int]:
         """Return the local size of each mirrored file."""
-        return await run_in_thread_pool(self._disk, mirrored_file_sizes, folder)
+        return await run_in_thread_pool(self._disk, read_mirrored_file_sizes, folder)
 
     async def append_to_mirrored_files(self, folder: Path, body: bytes, files: Mapping[str, Any]) -> bool:
         """Append the data from a poll to the mirrored files. Return whether the host has more data.
@@ -171,7 +173,7 @@ class FileTransfer:
         return has_more
 
 
-def result_output_globs(result: bytes) -> list[str]:
+def extract_output_globs_from_result(result: bytes) -> list[str]:
     """Return glob patterns for the outputs listed in a result.json, or an empty list if it cannot be decoded."""
     try:
         outputs = decode_result(result).outputs
@@ -184,7 +186,7 @@ def _escape_glob(path: str) -> str:
     return "".join(f"[{c}]" if c in "*?[" else c for c in path)
 
 
-def resolve_output_glob(pattern: str) -> str:
+def make_glob_relative_to_job_dir(pattern: str) -> str:
     return pattern if pattern.split("/")[0] in collect.OTHER_DIRS else f"out/{pattern}"
 
 
@@ -201,7 +203,7 @@ def compute_resume_offset(size: int) -> int:
     return max(size // CHUNK_BYTES - MAX_CHUNKS_IN_FLIGHT, 0) * CHUNK_BYTES
 
 
-def _hash_timeout_s(size: int) -> float:
+def _compute_hashing_timeout_s(size: int) -> float:
     return MAX_QUEUE_WAIT_S + size / MIN_HASH_BYTES_PER_S
 
 
@@ -229,7 +231,7 @@ def _file_size_bytes(path: Path) -> int:
         return 0
 
 
-def mirrored_file_sizes(folder: Path) -> dict[str, int]:
+def read_mirrored_file_sizes(folder: Path) -> dict[str, int]:
     return {name: _file_size_bytes(folder / name) for name in MIRRORED_FILES}
 
 

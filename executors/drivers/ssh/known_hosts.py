@@ -46,7 +46,7 @@ class KnownHosts:
             except ValueError as error:
                 self.skipped.append((number, str(error)))
 
-    def keys_for_host(
+    def find_keys_for_host(
         self, host: str, address: str = "", port: int | None = None
     ) -> tuple[list[asyncssh.SSHKey], list[asyncssh.SSHKey], list[asyncssh.SSHKey]]:
         """Return the trusted keys, trusted certificate authorities and revoked keys for a host."""
@@ -67,6 +67,6 @@ def read(*paths: Path | None) -> KnownHosts:
 _parse = lru_cache(maxsize=4)(KnownHosts)
 
 
-def skipped_line_warnings(path: Path | None) -> list[str]:
+def list_warnings_for_skipped_lines(path: Path | None) -> list[str]:
     """Return a warning for each skipped line. Raises OSError."""
     return [f"{path}: skipped line {number}: {reason}" for number, reason in read(path).skipped]

@@ -75,7 +75,7 @@ class SshTarget:
     unattended: bool = False
 
 
-def connection_error_types() -> tuple[type[Exception], ...]:
+def get_connection_exception_types() -> tuple[type[Exception], ...]:
     """Return the exception types that indicate a broken connection or an invalid response."""
     import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
@@ -96,13 +96,13 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
     if target.key_file is not None:
         _check_key_permissions(target.key_file, destination)
     try:
-        host_config = await asyncio.to_thread(_resolve_config, target)
+        host_config = await asyncio.to_thread(_resolve_ssh_config_for_target, target)
         destination = f"{host_config.options.username}@{target.address}"
         known_keys = known_hosts.read(target.known_hosts, *host_config.known_hosts_files)
         pinned_keys = _parse_pinned_key(target.host_key)
 
         def find_trusted_host_keys(host: str, address: str, port: int | None) -> Any:
-            trusted, authorities, revoked = known_keys.keys_for_host(host, address, port)
+            trusted, authorities, revoked = known_keys.find_keys_for_host(host, address, port)
             return (pinned_keys, [], revoked) if pinned_keys else (trusted, authorities, revoked)
 
         def reject_encrypted_key(name: str) -> str:
@@ -110,9 +110,9 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
             encrypted_keys.append(name or str(target.key_file))
             raise asyncssh.KeyImportError("Passphrase is not known")
 
-        tunnel = tunnel or await _open_tunnel(target, host_config, depth)
+        tunnel = tunnel or await _open_proxy_or_jump_host_tunnel(target, host_config, depth)
         agent_path = host_config.agent_path if target.key_file is None or _is_interactive_login(target) else ""
-        async with asyncio.timeout(CONNECT_TIMEOUT_S), client_keys.ssh_agent_keys(agent_path) as in_agent:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S), client_keys.open_ssh_agent_keys(agent_path) as in_agent:
             connection = await asyncssh.connect(
                 host_config.address,
                 options=host_config.options,
@@ -137,7 +137,7 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
     except BaseException as error:
         if tunnel is not None:
             tunnel.abort()
-        if not isinstance(error, connection_error_types()) or isinstance(error, HostUnreachable):
+        if not isinstance(error, get_connection_exception_types()) or isinstance(error, HostUnreachable):
             raise
         raise _build_login_error(target, destination, error, encrypted_keys) from error
 
@@ -190,12 +190,12 @@ def _is_interactive_login(target: SshTarget) -> bool:
     return target.config is not None and not target.unattended
 
 
-def _resolve_config(target: SshTarget) -> HostConfig:
+def _resolve_ssh_config_for_target(target: SshTarget) -> HostConfig:
     """Resolve a target through the user's SSH configuration. Raises ValueError if the configuration is invalid."""
     return resolve_host_config(target.address, target.port, target.user, target.config)
 
 
-async def _open_tunnel(target: SshTarget, host_config: HostConfig, depth: int = 0) -> Tunnel | None:
+async def _open_proxy_or_jump_host_tunnel(target: SshTarget, host_config: HostConfig, depth: int = 0) -> Tunnel | None:
     """Return the proxy command of a target, or a connection to its last jump host. Raises HostUnreachable."""
     if host_config.proxy_command and not (target.jump or host_config.jump):
         return ProxyCommand(host_config.proxy_command)
@@ -248,17 +248,17 @@ def _check_key_permissions(path: Path, destination: str) -> None:
 
 def can_verify_host_key(target: SshTarget) -> bool:
     """Return whether a pinned key, trusted key or certificate authority is available to verify the host."""
-    host_config = _resolve_config(target)
+    host_config = _resolve_ssh_config_for_target(target)
     options = host_config.options
     port = options.port if options.port != PORT else None
     known_keys = known_hosts.read(target.known_hosts, *host_config.known_hosts_files)
-    trusted, authorities, _ = known_keys.keys_for_host(options.host_key_alias or options.host, port=port)
+    trusted, authorities, _ = known_keys.find_keys_for_host(options.host_key_alias or options.host, port=port)
     return bool(target.host_key or trusted or authorities)
 
 
 def resolve_host_name(target: SshTarget) -> str:
     """Return the target's host name after resolving aliases. Raises ValueError if the SSH configuration is invalid."""
-    return str(_resolve_config(target).options.host)
+    return str(_resolve_ssh_config_for_target(target).options.host)
 
 
 async def fetch_host_key(target: SshTarget) -> str:
@@ -267,8 +267,8 @@ async def fetch_host_key(target: SshTarget) -> str:
 
     tunnel = None
     try:
-        configured = await asyncio.to_thread(_resolve_config, target)
-        tunnel = await _open_tunnel(target, configured)
+        configured = await asyncio.to_thread(_resolve_ssh_config_for_target, target)
+        tunnel = await _open_proxy_or_jump_host_tunnel(target, configured)
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             key = await asyncssh.get_server_host_key(
                 configured.address,
@@ -278,7 +278,7 @@ async def fetch_host_key(target: SshTarget) -> str:
             )
     except HostUnreachable:
         raise
-    except connection_error_types() as error:
+    except get_connection_exception_types() as error:
         raise HostUnreachable(f"{target.address}: {_describe_login_error(error)}") from error
     finally:
         if tunnel is not None:

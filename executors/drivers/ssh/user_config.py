@@ -73,17 +73,17 @@ def resolve_host_config(address: str, port: int, user: str, config: Path | None)
     If `config` is None, only the defaults apply. Raises ValueError for an invalid name or line, and OSError.
     """
     if config is None:
-        return _resolve_with_asyncssh(address, port, user, "")
+        return _resolve_host_config_with_asyncssh(address, port, user, "")
     for name in (address, user):
         if _SHELL_SYNTAX.search(name):
             raise ValueError(f"{name!r} is not a valid host or user name; remove spaces and shell characters from it")
-    if values := _query_openssh(address, port, user, config):
-        return _config_from_openssh(address, values)
+    if values := _query_effective_openssh_options(address, port, user, config):
+        return _build_config_from_openssh_options(address, values)
     text = _COMMENT.sub(r"\1", text_files.decode_text(config.read_bytes(), "replace")) if config.exists() else ""
-    return _resolve_with_asyncssh(address, port if port != PORT else (), user, text, config)
+    return _resolve_host_config_with_asyncssh(address, port if port != PORT else (), user, text, config)
 
 
-def _query_openssh(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
+def _query_effective_openssh_options(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
     """Return the values of each option from `ssh -G`, or an empty dict if `ssh` is missing or fails."""
     command = ["ssh", "-G"]
     if port != PORT:
@@ -121,7 +121,7 @@ def _is_default_config_file(config: Path) -> bool:
         return False
 
 
-def _config_from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig:
+def _build_config_from_openssh_options(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig:
     def read_option(name: str) -> str:
         value = values.get(name, [""])[0]
         return "" if value == "none" else value
@@ -169,12 +169,12 @@ def _config_from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> Hos
         identity_files=resolve_paths(values.get("identityfile", ())),
         certificate_files=resolve_paths(values.get("certificatefile", ())),
         identities_only=read_option("identitiesonly") == "yes",
-        agent_path=_ssh_agent_socket_path(values.get("identityagent", [""])[0]),
+        agent_path=_resolve_ssh_agent_socket_path(values.get("identityagent", [""])[0]),
         known_hosts_files=_filter_readable_files(known_hosts),
     )
 
 
-def _resolve_with_asyncssh(
+def _resolve_host_config_with_asyncssh(
     address: str, port: int | tuple[()], user: str, text: str, source: Path | None = None
 ) -> HostConfig:
     options = _build_asyncssh_options(text, source, host=address, port=port, username=user or ())
@@ -187,7 +187,7 @@ def _resolve_with_asyncssh(
         identity_files=_filter_readable_files(parsed.get("IdentityFile") or _DEFAULT_KEYS),
         certificate_files=_filter_readable_files(parsed.get("CertificateFile") or ()),
         identities_only=bool(parsed.get("IdentitiesOnly")),
-        agent_path=_ssh_agent_socket_path(parsed.get("IdentityAgent", "SSH_AUTH_SOCK") or "none"),
+        agent_path=_resolve_ssh_agent_socket_path(parsed.get("IdentityAgent", "SSH_AUTH_SOCK") or "none"),
         known_hosts_files=_filter_readable_files(parsed.get("UserKnownHostsFile") or ()),
     )
 
@@ -225,7 +225,7 @@ def _find_user_shell() -> str:
     return "/bin/sh" if Path(shell).name in ("", "nologin", "false") else shell
 
 
-def _ssh_agent_socket_path(identity_agent: str) -> str:
+def _resolve_ssh_agent_socket_path(identity_agent: str) -> str:
     if identity_agent in ("", "SSH_AUTH_SOCK"):
         return os.environ.get("SSH_AUTH_SOCK", "")
     return "" if identity_agent == "none" else os.path.expanduser(os.path.expandvars(identity_agent))  # noqa: PTH111

@@ -78,7 +78,7 @@ class GpuAllowlist:
         return () in (self.setting, self.visible)
 
 
-def uuids_in_cuda_order() -> list[str]:
+def query_gpu_uuids_in_cuda_order() -> list[str]:
     """Return the UUIDs of all devices in CUDA's order, or an empty list if the query fails. Blocks."""
     environment = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}
     command = [sys.executable, "-I", "-c", _LIST_CUDA_DEVICES]
@@ -95,7 +95,10 @@ class AllowedGpuScanner:
     """A scanner wrapper that reports only the GPUs that this node is allowed to use."""
 
     def __init__(
-        self, scanner: GpuScanner, grant: GpuAllowlist, ask_cuda: Callable[[], list[str]] = uuids_in_cuda_order
+        self,
+        scanner: GpuScanner,
+        grant: GpuAllowlist,
+        ask_cuda: Callable[[], list[str]] = query_gpu_uuids_in_cuda_order,
     ) -> None:
         self._scanner = scanner
         self._grant = grant
@@ -139,7 +142,7 @@ class AllowedGpuScanner:
         """Return the UUIDs that the `gpus` setting allows, and a fault message if an entry matches no device."""
         if self._grant.setting is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
-        matches = {entry: _find_gpus_matching_entry(entry, scan, order) for entry in self._grant.setting}
+        matches = {entry: _find_gpus_for_allowlist_entry(entry, scan, order) for entry in self._grant.setting}
         unknown = ", ".join(entry for entry, uuids in matches.items() if not uuids)
         fault = f"grant: {unknown[:120]} in the gpus setting does not match exactly one GPU; check nvidia-smi -L"
         return set().union(*matches.values()), fault if unknown else ""
@@ -149,13 +152,13 @@ class AllowedGpuScanner:
         entries = self._grant.visible
         if entries is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
-        if not self._grant.pci_order and _has_mixed_models(scan.gpus) and any(map(_INDEX.fullmatch, entries)):
+        if not self._grant.pci_order and _has_different_gpu_models(scan.gpus) and any(map(_INDEX.fullmatch, entries)):
             order = self._cuda_order = self._cuda_order or self._ask_cuda()
             if not order:
                 return set(), UNKNOWN_ORDER
         allowed: set[str] = set()
         for entry in entries:
-            if not (uuids := _find_gpus_matching_entry(entry, scan, order)):
+            if not (uuids := _find_gpus_for_allowlist_entry(entry, scan, order)):
                 if entry not in self._logged_entries:
                     self._logged_entries.add(entry)
                     detail = "ignoring CUDA_VISIBLE_DEVICES from this entry on: it does not match exactly one GPU"
@@ -165,12 +168,12 @@ class AllowedGpuScanner:
         return allowed, ""
 
 
-def _has_mixed_models(gpus: Sequence[Gpu]) -> bool:
+def _has_different_gpu_models(gpus: Sequence[Gpu]) -> bool:
     """Return whether the GPUs are of different models. CUDA numbers identical GPUs in PCI bus order."""
     return len({gpu.name.partition(" MIG ")[0] for gpu in gpus if gpu.name}) > 1
 
 
-def _find_gpus_matching_entry(entry: str, scan: GpuScanResult, order: Sequence[str]) -> set[str]:
+def _find_gpus_for_allowlist_entry(entry: str, scan: GpuScanResult, order: Sequence[str]) -> set[str]:
     """Return the UUIDs of the GPUs that an entry selects, or an empty set if it is unknown or ambiguous."""
     if _INDEX.fullmatch(entry):
         devices = set(order[int(entry) : int(entry) + 1])

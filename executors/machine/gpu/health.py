@@ -56,7 +56,7 @@ BUSY_STEP_PERCENT = 25
 TEMPERATURE_STEP_C = 10
 
 
-class GpuSuspicion(NamedTuple):
+class SuspectedGpuFault(NamedTuple):
     """The reason why a GPU is suspect, and whether the GPU stays drained until an operator lifts the drain."""
 
     reason: str
@@ -116,23 +116,23 @@ class SuspectGpuTracker:
     """Collects evidence of GPU faults. `suspicions` holds the GPUs that should be drained, by UUID."""
 
     def __init__(self) -> None:
-        self.suspicions: dict[str, GpuSuspicion] = {}
+        self.suspicions: dict[str, SuspectedGpuFault] = {}
         self._throttled_scans: dict[str, int] = {}
         self._failed: dict[str, dict[str, GpuFailure]] = {}
 
     def record_xid_event(self, uuid: str, xid: int) -> None:
-        advice = xids.advice_for_xid(xid)
+        advice = xids.get_advice_for_xid_error(xid)
         is_already_drained_until_lifted = uuid in self.suspicions and self.suspicions[uuid].until_lifted
         if advice.drain is not DrainDuration.NONE and not is_already_drained_until_lifted:
             reason = f"xid {xid}: the driver reported a critical error; NVIDIA recommends: {advice.text}"
-            self.suspicions[uuid] = GpuSuspicion(reason, advice.drain is DrainDuration.UNTIL_LIFTED)
+            self.suspicions[uuid] = SuspectedGpuFault(reason, advice.drain is DrainDuration.UNTIL_LIFTED)
 
     def record_clock_throttling(self, uuid: str, slowdown: str) -> None:
         """Record the clock state from one scan. `slowdown` is empty if the GPU is not throttled."""
         self._throttled_scans[uuid] = self._throttled_scans.get(uuid, 0) + 1 if slowdown else 0
         if self._throttled_scans[uuid] >= SLOW_SCANS:
             self._throttled_scans[uuid] = 0
-            self.suspicions.setdefault(uuid, GpuSuspicion(f"slow: {slowdown} in {SLOW_SCANS} consecutive scans"))
+            self.suspicions.setdefault(uuid, SuspectedGpuFault(f"slow: {slowdown} in {SLOW_SCANS} consecutive scans"))
 
     def record_job_outcome(self, job: Job, template: str, *, succeeded: bool, has_cuda_error: bool) -> None:
         """Record a job's outcome for its GPUs. `has_cuda_error` does not include running out of memory."""
@@ -152,7 +152,7 @@ class SuspectGpuTracker:
         """Mark GPUs as suspect and clear their recorded failures, so that the failures are not counted again."""
         for uuid, reason in devices.items():
             self._failed.pop(uuid, None)
-            self.suspicions.setdefault(uuid, GpuSuspicion(reason))
+            self.suspicions.setdefault(uuid, SuspectedGpuFault(reason))
 
     def clear_suspicion(self, uuid: str) -> None:
         """Stop tracking a suspect GPU that the cluster has drained or no longer lists."""
@@ -242,7 +242,7 @@ def find_job_of_process(pid: int, jobs_dir: Path) -> str:
     return ""
 
 
-def round_to_step(last: int, now: int, step: int, *, up: bool = True) -> int:
+def round_with_hysteresis(last: int, now: int, step: int, *, up: bool = True) -> int:
     """Return `last` if `now` is within half a step of it, otherwise `now` rounded up or down to a whole `step`."""
     if abs(now - last) <= step // 2:
         return last
@@ -258,7 +258,7 @@ def build_gpu_report(gpu: Gpu, reading: GpuReading | None, foreign: int, before:
         return gpu
     return replace(
         gpu,
-        foreign_bytes=min(round_to_step(last.foreign_bytes, foreign, FOREIGN_STEP_BYTES), gpu.memory_bytes),
-        busy_percent=round_to_step(last.busy_percent, reading.utilization_percent or 0, BUSY_STEP_PERCENT),
-        temperature_c=round_to_step(last.temperature_c, reading.temperature_c or 0, TEMPERATURE_STEP_C),
+        foreign_bytes=min(round_with_hysteresis(last.foreign_bytes, foreign, FOREIGN_STEP_BYTES), gpu.memory_bytes),
+        busy_percent=round_with_hysteresis(last.busy_percent, reading.utilization_percent or 0, BUSY_STEP_PERCENT),
+        temperature_c=round_with_hysteresis(last.temperature_c, reading.temperature_c or 0, TEMPERATURE_STEP_C),
     )

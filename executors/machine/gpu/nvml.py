@@ -155,14 +155,14 @@ class NvmlScanner:
             xids: tuple[tuple[str, int], ...] = ()
             if self._stale and time.monotonic() - self._since_s >= MIN_SESSION_S:
                 xids = self._read_xid_events()
-                self._end_session()
+                self._shut_down_nvml()
             try:
                 if not self._ready:
                     self._nvml.nvmlInit()
                     self._ready, self._since_s = True, time.monotonic()
                 count = int(self._nvml.nvmlDeviceGetCount())
             except self._nvml.NVMLError as error:
-                self._end_session()
+                self._shut_down_nvml()
                 faulty_gpus = self._mark_devices_lost(
                     set(self._known_devices), f"lost: NVML reports no devices: {error}"
                 )
@@ -193,9 +193,9 @@ class NvmlScanner:
 
     def close(self) -> None:
         with self._lock:
-            self._end_session()
+            self._shut_down_nvml()
 
-    def _end_session(self) -> None:
+    def _shut_down_nvml(self) -> None:
         for events in self._events.values():
             self._call_nvml("nvmlEventSetFree", events)
         self._events.clear()

@@ -15,7 +15,7 @@ class DrainDuration(Enum):
     UNTIL_LIFTED = auto()
 
 
-class XidAdvice(NamedTuple):
+class GpuXidErrorAdvice(NamedTuple):
     text: str
     drain: DrainDuration
 
@@ -42,7 +42,7 @@ CATALOG = (
     ("contact support", DrainDuration.UNTIL_LIFTED, "142"),
 )
 #: The advice for XIDs that the catalog omits or lists as unused, which other GPU and driver generations can raise.
-UNKNOWN = XidAdvice("look up the error in NVIDIA's XID catalog", DrainDuration.FOR_A_WHILE)
+UNKNOWN = GpuXidErrorAdvice("look up the error in NVIDIA's XID catalog", DrainDuration.FOR_A_WHILE)
 
 
 def _parse_range(text: str) -> range:
@@ -51,9 +51,12 @@ def _parse_range(text: str) -> range:
 
 
 _BY_XID = {
-    xid: XidAdvice(text, drain) for text, drain, xids in CATALOG for part in xids.split() for xid in _parse_range(part)
+    xid: GpuXidErrorAdvice(text, drain)
+    for text, drain, xids in CATALOG
+    for part in xids.split()
+    for xid in _parse_range(part)
 }
 
 
-def advice_for_xid(xid: int) -> XidAdvice:
+def get_advice_for_xid_error(xid: int) -> GpuXidErrorAdvice:
     return _BY_XID.get(xid, UNKNOWN)

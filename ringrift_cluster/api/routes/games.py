@@ -13,7 +13,7 @@ from fastapi import APIRouter, Response
 from msgspec.structs import replace
 
 from executors.agent.interactive.play import TooManyPlayRequests
-from executors.agent.interactive.show import GameDisplayError, TooManyShowRequestsError
+from executors.agent.interactive.show import GameDisplayError, TooManyGameViewRequestsError
 from executors.engines import positions
 from executors.engines.protocol import BadMove, EngineResponseError
 from ringrift_cluster.api.admission.players import build_model_display_names, resolve_model
@@ -109,7 +109,7 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
         game_positions = await read_game(digest, query.number, WAIT_S)
     except TimeoutError:
         raise Problem("saturated", "the game is still being read; retry shortly") from None
-    except TooManyShowRequestsError as error:
+    except TooManyGameViewRequestsError as error:
         raise Problem("busy", str(error)) from None
     except GameDisplayError as error:
         raise Problem("not_shown", f"game {query.number} cannot be shown: {error}") from None

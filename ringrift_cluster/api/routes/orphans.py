@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from fastapi import APIRouter
 
 from executors.agent.artifacts.object_store import StoreMisconfigured
-from executors.agent.artifacts.orphans import OrphanHolder
+from executors.agent.artifacts.orphans import OrphanedFileStore
 from executors.storage.store import BlobError
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
@@ -94,7 +94,7 @@ async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBuc
     return ClaimedBucket(body.holder)
 
 
-def _find_orphan_holder(call: RequestContext, name: str) -> OrphanHolder | None:
+def _find_orphan_holder(call: RequestContext, name: str) -> OrphanedFileStore | None:
     node = call.services.files.orphans()
     return node.get_scanned_stores().get(name) if node is not None else None
 

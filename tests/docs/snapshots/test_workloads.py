@@ -16,7 +16,7 @@ from executors.game_records import counting
 from executors.jobs import secrets_file, templates
 from executors.machine.disk_floor import FreeSpaceThreshold
 from executors.machine.host import GIB
-from executors.machine.owner_hours import OwnerHours
+from executors.machine.owner_hours import AvailabilitySchedule
 from executors.results.outcome import Failure, classify_job_outcome
 from executors.text import files as text_files
 from executors.text import numbers
@@ -45,7 +45,7 @@ def errors(read: Callable[[str], object], texts: Iterable[str], error_type: type
         pytest.param(text_files.parse_toml, INVALID_TOML, id="toml"),
         pytest.param(lambda text: text_files.decode_text(text.encode("cp1252")), ["größe"], id="encoding"),
         pytest.param(numbers.parse_finite_number, ["12,345", "1.234.567", "85 %", "nan", "3m"], id="number"),
-        pytest.param(OwnerHours, INVALID_HOURS, id="hours"),
+        pytest.param(AvailabilitySchedule, INVALID_HOURS, id="hours"),
         pytest.param(secrets_file.parse, ["KEY: x", "RINGRIFT_AUTH_TOKEN=x", "KEY=\0"], id="secrets"),
     ],
 )
@@ -104,7 +104,7 @@ def test_job_failures(snapshot: SnapshotAssertion) -> None:
 
 
 def test_reasons_to_refuse_work(snapshot: SnapshotAssertion) -> None:
-    hours = OwnerHours("Mon-Fri 20:00-08:00")
+    hours = AvailabilitySchedule("Mon-Fri 20:00-08:00")
     reasons = [
         hours.find_reason_to_refuse_jobs(at("Sat 09:00")),
         hours.find_reason_to_refuse_jobs(at("Tue 07:46")),

@@ -89,7 +89,9 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
         await one.crash()
         state_db = StateDb(tmp_path / "ledger.sqlite")
         (entry,) = state_db.list_job_records()
-        state_db.record_start_intent(job.job, job.fence, b"words of another time", entry.folder, host.boot_id(), 1.0)
+        state_db.record_job_before_start(
+            job.job, job.fence, b"words of another time", entry.folder, host.boot_id(), 1.0
+        )
         state_db.record_shim_process(job.job, job.fence, entry.process)
         state_db.close()
         await one.restart_agent()

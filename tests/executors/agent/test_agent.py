@@ -206,14 +206,14 @@ async def test_leases_are_renewed_though_every_disk_thread_is_busy(tmp_path: Pat
 async def test_agent_error_in_one_job_is_reported_and_spares_other_jobs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    judge = results.determine_outcome
+    judge = results.determine_job_success_or_failure
 
     def fails(runner: JobRunner) -> Any:
         if runner.job.work == "bad":
             raise RuntimeError("defect-marker")
         return judge(runner)
 
-    monkeypatch.setattr(results, "determine_outcome", fails)
+    monkeypatch.setattr(results, "determine_job_success_or_failure", fails)
 
     async with run_agent_node(tmp_path) as one:
         one.cluster.change_setting("template/t", build_python_template(GAMES))

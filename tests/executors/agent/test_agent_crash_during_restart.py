@@ -77,7 +77,7 @@ async def test_restart_interrupted_before_the_shim_started_is_repeated(
         state_db = StateDb(tmp_path / "ledger.sqlite")
         (entry,) = state_db.list_job_records()
         folder = tmp_path / "jobs" / f"w.1-{job.fence}.1"
-        state_db.record_start_intent(job.job, job.fence, entry.assignment, str(folder), host.boot_id(), 1.0)
+        state_db.record_job_before_start(job.job, job.fence, entry.assignment, str(folder), host.boot_id(), 1.0)
         (intended,) = state_db.list_job_records()
         assert intended.started_at_s == entry.started_at_s
         state_db.close()

@@ -25,7 +25,7 @@ async def test_a_shorter_heartbeat_interval_applies_without_waiting_for_the_long
         # After this heartbeat, the agent sleeps for the long interval.
         heartbeat = worker.agent.heartbeat
         heartbeat.update_facts(replace(heartbeat.facts, not_ready="maintenance"))
-        await heartbeat.wait_until_acknowledged()
+        await heartbeat.wait_until_node_facts_acknowledged()
         worker.cluster.change_setting("timing", QUICK)
         for _ in range(3):
             previous_s = runtime.last_heartbeat_s

@@ -54,7 +54,7 @@ def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> N
 
 def test_reserved_core_counts_against_the_cpu_quota(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.machine.cgroups.usable_cores", lambda: 2)
-    monkeypatch.setattr("executors.machine.host.cores_for_jobs", lambda reserve: tuple(range(reserve, 64)))
+    monkeypatch.setattr("executors.machine.host.list_cpu_cores_for_jobs", lambda reserve: tuple(range(reserve, 64)))
 
     async def go() -> None:
         async with run_agent_node(
@@ -157,7 +157,7 @@ def test_gpu_that_needs_an_operator_stays_drained_until_fixed(tmp_path: Path, dr
             driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=8 number=1", "event gpu=GPU-0 xid=54 number=2")
             await wait_until_async(lambda: one.cluster.state.peers["n1"].gpu_drains)
             (drain,) = one.cluster.state.peers["n1"].gpu_drains
-            assert (drain.until_ms, xids.advice_for_xid(54).text in drain.reason) == (0, True)
+            assert (drain.until_ms, xids.get_advice_for_xid_error(54).text in drain.reason) == (0, True)
 
     run_async_test(go)
 

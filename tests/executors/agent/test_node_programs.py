@@ -18,7 +18,7 @@ def test_a_new_holder_ends_the_pause_after_a_failed_fetch_but_not_after_a_failed
         programs.record_failure(digest, "failure", 0.0)
 
     def paused() -> set[str]:
-        programs.unblock_versions_with_new_sources(cluster.state)
+        programs.allow_refetch_from_new_sources(cluster.state)
         return set(programs.list_current_failures(1.0))
 
     assert paused() == {LOST, BROKEN}

@@ -224,8 +224,8 @@ def test_unused_versions_are_deleted_to_free_space(fleet: Any, tmp_path: Path) -
         one.begin("b")
         projects = one.one.agent.resources.store.projects
         await wait_until_async(lambda: building(one.one))
-        assert await projects.delete_unused(3600.0) == 0
-        assert await projects.delete_unused() == 1
+        assert await projects.delete_unused_builds(3600.0) == 0
+        assert await projects.delete_unused_builds() == 1
         (tmp_path / "go").touch()
         await wait_until_async(lambda: projects.built_version_digests == {used.digest})
         one.one.agent.resources.store.blobs.quota_bytes = 1

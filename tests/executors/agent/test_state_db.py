@@ -12,8 +12,8 @@ from executors.process.control import ProcessIdentity
 
 def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> None:
     state_db = StateDb(tmp_path / "l")
-    state_db.record_start_intent("a.1", 5, b"assignment", "/j/a", "boot", 12.5)
-    state_db.record_start_intent("b.1", 6, b"other", "/j/b", "boot", 13.5)
+    state_db.record_job_before_start("a.1", 5, b"assignment", "/j/a", "boot", 12.5)
+    state_db.record_job_before_start("b.1", 6, b"other", "/j/b", "boot", 13.5)
     state_db.record_shim_process("a.1", 5, ProcessIdentity("boot", 99, 1234))
     state_db.record_stop_cause("a.1", 5, "timeout")
     again = StateDb(tmp_path / "l")  # The first database is left open, as if its process had been killed.

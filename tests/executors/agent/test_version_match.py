@@ -16,8 +16,8 @@ from executors.agent.version_match import (
     MatchSide,
     MatchStopped,
     build_match_result,
-    draw_unused_opening,
     list_seat_assignments,
+    pick_random_unused_opening,
     play_game_to_end,
 )
 from executors.engines.protocol import Turn
@@ -123,7 +123,7 @@ def test_all_openings_of_a_match_are_different_until_there_are_no_more() -> None
     ask, random = count_to(8, 2, []), Random(1)
     with pytest.raises(MatchError) as exhausted:
         while True:
-            draw_unused_opening(ask, random, dealt)
+            pick_random_unused_opening(ask, random, dealt)
     assert len(dealt) > 10
     assert str(len(dealt)) in str(exhausted.value)
 

@@ -13,7 +13,7 @@ from typing import IO
 import pytest
 
 from executors.jobs import checkpoint_archive, checkpoint_snapshot
-from executors.jobs.checkpoint_archive import BadCheckpoint, is_directory_up_to_date, pack, unpack
+from executors.jobs.checkpoint_archive import BadCheckpoint, is_directory_as_new_as_archive, pack, unpack
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, take_snapshot
 
 
@@ -160,6 +160,6 @@ def test_a_checkpoint_above_the_limit_is_a_problem(directory: Path, tmp_path: Pa
 def test_a_directory_that_was_left_half_written_is_not_continued(directory: Path) -> None:
     restored = moved(directory)
     (restored / "net.pt").write_bytes(zipped())
-    assert is_directory_up_to_date(restored, "digest")
+    assert is_directory_as_new_as_archive(restored, "digest")
     (restored / "net.pt").write_bytes(zipped()[:-30])
-    assert not is_directory_up_to_date(restored, "digest")
+    assert not is_directory_as_new_as_archive(restored, "digest")

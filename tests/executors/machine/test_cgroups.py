@@ -29,7 +29,7 @@ def have(groups: Path, membership: str, **texts: str) -> None:
 
 
 def seen() -> tuple[int, int]:
-    return cgroups.usable_cores(), cgroups.usable_memory(256 * GIB) // GIB
+    return cgroups.usable_cores(), cgroups.compute_usable_memory_bytes(256 * GIB) // GIB
 
 
 def test_a_machine_without_limits_is_usable_whole(groups: Path) -> None:

@@ -30,4 +30,4 @@ def test_the_boot_clock_moves_forward() -> None:
 
 def test_reserved_cores_are_the_first_ones_and_jobs_always_keep_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {5, 2, 3}, raising=False)
-    assert [host.cores_for_jobs(reserve) for reserve in (0, 1, 2, 3, 9)] == [(), (3, 5), (5,), (5,), (5,)]
+    assert [host.list_cpu_cores_for_jobs(reserve) for reserve in (0, 1, 2, 3, 9)] == [(), (3, 5), (5,), (5,), (5,)]

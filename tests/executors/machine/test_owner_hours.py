@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from executors.machine.owner_hours import DAYS, OwnerHours
+from executors.machine.owner_hours import DAYS, AvailabilitySchedule
 from executors.machine.preemption_notice import PreemptionNoticePoller
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
@@ -45,9 +45,9 @@ BOTH = ("Sat 12:00", "Fri 21:00", "Mon 04:00", "Tue 07:00"), ("Mon 12:00", "Fri 
     ],
 )
 def test_hours_are_read_as_people_write_them(text: str, given: tuple[str, ...], kept: tuple[str, ...]) -> None:
-    hours = OwnerHours(text)
-    assert [hours.describe_owner_reservation(at(one)) for one in given] == [""] * len(given)
-    assert all(hours.describe_owner_reservation(at(one)) for one in kept)
+    hours = AvailabilitySchedule(text)
+    assert [hours.describe_current_unavailability(at(one)) for one in given] == [""] * len(given)
+    assert all(hours.describe_current_unavailability(at(one)) for one in kept)
 
 
 #: invalid hours, and the part of each that the error must quote
@@ -68,31 +68,31 @@ INVALID_HOURS = {
 @pytest.mark.parametrize(("text", "part"), INVALID_HOURS.items())
 def test_invalid_or_ambiguous_hours_are_rejected(text: str, part: str | None) -> None:
     with pytest.raises(ValueError, match=part):
-        OwnerHours(text)
+        AvailabilitySchedule(text)
 
 
 def test_a_node_says_when_it_works_again_and_starts_nothing_shortly_before_the_end() -> None:
-    hours = OwnerHours("Mon-Fri 20:00-08:00")
-    assert "Mon 20:00" in hours.describe_owner_reservation(at("Sat 09:00"))
+    hours = AvailabilitySchedule("Mon-Fri 20:00-08:00")
+    assert "Mon 20:00" in hours.describe_current_unavailability(at("Sat 09:00"))
     assert hours.find_reason_to_refuse_jobs(at("Tue 07:44")) == ""
-    assert hours.describe_owner_reservation(at("Tue 07:46")) == ""
+    assert hours.describe_current_unavailability(at("Tue 07:46")) == ""
     assert "Tue 08:00" in hours.find_reason_to_refuse_jobs(at("Tue 07:46"))
-    assert OwnerHours("daily").find_reason_to_refuse_jobs(at("Sun 23:59")) == ""
+    assert AvailabilitySchedule("daily").find_reason_to_refuse_jobs(at("Sun 23:59")) == ""
 
 
 @settings(max_examples=100, derandomize=True)
 @given(st.integers(0, 1439), st.integers(0, 1439), st.integers(0, 6), st.integers(0, 10_079))
 def test_a_span_is_given_on_its_day_and_no_longer(begin: int, end: int, day: int, minute: int) -> None:
-    hours = OwnerHours(f"{DAYS[day]} {begin // 60}:{begin % 60:02}-{end // 60:02}:{end % 60:02}")
+    hours = AvailabilitySchedule(f"{DAYS[day]} {begin // 60}:{begin % 60:02}-{end // 60:02}:{end % 60:02}")
     now = datetime(2026, 12, 21 + minute // 1440, minute // 60 % 24, minute % 60)
     since = (minute - day * 1440 - begin) % 10_080
-    assert (hours.describe_owner_reservation(now) == "") == (since < ((end - begin) % 1440 or 1440))
+    assert (hours.describe_current_unavailability(now) == "") == (since < ((end - begin) % 1440 or 1440))
 
 
 async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_later(tmp_path: Path) -> None:
     now = [at("Mon 12:00")]
 
-    notice = PreemptionNoticePoller(hours=OwnerHours("20:00-08:00"), now=lambda: now[0])
+    notice = PreemptionNoticePoller(hours=AvailabilitySchedule("20:00-08:00"), now=lambda: now[0])
     options = replace(OPTIONS, notice=notice, notice_every_s=0.05, upkeep_every_s=0.05)
     async with run_agent_node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster

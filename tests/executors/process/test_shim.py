@@ -81,7 +81,7 @@ def keep(tmp_path: Path) -> Iterator[Keep]:
 
 
 def there(pid: int) -> bool:
-    return process_control.process_start_ticks(pid) != 0
+    return process_control.read_process_start_ticks(pid) != 0
 
 
 PARENT = """
@@ -415,7 +415,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 def test_another_process_with_the_same_pid_is_never_taken_for_ours() -> None:
-    own = process_control.process_start_ticks(os.getpid())
+    own = process_control.read_process_start_ticks(os.getpid())
     assert process_control.is_process_alive(ProcessIdentity(BOOT, os.getpid(), own), BOOT)
     assert not process_control.is_process_alive(ProcessIdentity(BOOT, os.getpid(), own + 1), BOOT)
     assert not process_control.is_process_alive(ProcessIdentity("another boot", os.getpid(), own), BOOT)

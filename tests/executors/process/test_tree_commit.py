@@ -39,19 +39,19 @@ class Copies:
 
     def __init__(self, tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.tree, self.asked, self._made = tree, 0, 0
-        ask = tree_commit._query_git
+        ask = tree_commit._query_git_commit_and_dirty_state
 
         def counted(tree: str) -> str:
             self.asked += 1
             return ask(tree)
 
-        monkeypatch.setattr(tree_commit, "_query_git", counted)
+        monkeypatch.setattr(tree_commit, "_query_git_commit_and_dirty_state", counted)
 
     def commit(self) -> str:
         self._made += 1
         copy = self.tree.with_name(f"copy{self._made}")
         copy_tree(str(self.tree), copy)
-        return tree_commit.read_commit(str(self.tree), copy)
+        return tree_commit.read_source_tree_commit(str(self.tree), copy)
 
 
 def test_git_is_asked_again_only_after_a_change(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:

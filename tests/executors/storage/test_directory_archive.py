@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.input_files import STATE_DIR, place_inputs
+from executors.jobs.input_files import STATE_DIR, place_inputs_in_job_dir
 from executors.storage import directory_archive
 from executors.storage.tar_extraction import TreeArchiveError
 
@@ -51,7 +51,7 @@ def test_a_tar_file_of_a_program_stays_a_file(tmp_path: Path) -> None:
         tar.add(directory, "net")
     (tmp_path / "empty").touch()
     inputs = {"own": tmp_path / "own.tar", "empty": tmp_path / "empty", "model": packed(directory), "trial": directory}
-    place_inputs(tmp_path / "job", inputs, state=True, stored=False)
+    place_inputs_in_job_dir(tmp_path / "job", inputs, state=True, stored=False)
     assert {path.name for path in (tmp_path / "job/inputs").iterdir() if path.is_dir()} == {"model", "trial", "state"}
     assert not directory_archive.has_files(tmp_path / "job" / STATE_DIR)
 
@@ -61,7 +61,7 @@ def test_links_that_leave_the_directory_and_truncated_archives_are_refused(tmp_p
     archive = packed(directory)
     archive.write_bytes(archive.read_bytes().rstrip(b"\0")[:-3])
     with pytest.raises(ValueError, match="model"):
-        place_inputs(tmp_path / "job", {"model": archive}, state=False, stored=False)
+        place_inputs_in_job_dir(tmp_path / "job", {"model": archive}, state=False, stored=False)
     assert not (tmp_path / "job/inputs/model").exists()
     (directory / "outside").symlink_to(archive)
     with pytest.raises(TreeArchiveError, match="outside"):
@@ -76,6 +76,6 @@ def test_the_window_is_ordered_by_modification_time_but_files_of_users_are_not_c
     for seconds, path in enumerate(sources.values()):
         path.touch()
         os.utime(path, (seconds, seconds))
-    place_inputs(tmp_path / "job", sources, state=False, stored=stored)
+    place_inputs_in_job_dir(tmp_path / "job", sources, state=False, stored=stored)
     by_time = sorted(sources, key=lambda name: (tmp_path / "job/inputs" / name).stat().st_mtime)
     assert by_time == (sorted(sources) if stored else [*sources])

@@ -14,7 +14,7 @@ import pytest
 
 from executors.storage import download
 from executors.storage.download import Download, OffsetStream, TransferInterrupted
-from executors.storage.store import FileTooLarge, HashedFile, WrongDigest
+from executors.storage.store import FileTooLarge, HashingFileWriter, WrongDigest
 
 DATA = os.urandom(100_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
@@ -120,9 +120,9 @@ def test_complete_file_is_verified_without_a_download(tmp_path: Path) -> None:
 def test_a_full_disk_keeps_what_fitted_and_the_next_try_goes_on_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write = HashedFile.write
+    write = HashingFileWriter.write
 
-    def full(self: HashedFile, data: bytes) -> None:
+    def full(self: HashingFileWriter, data: bytes) -> None:
         if self.size_bytes >= 40_000:
             self._file.write(data[:7])  # the system writes what fits before it says that the disk is full
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -130,7 +130,7 @@ def test_a_full_disk_keeps_what_fitted_and_the_next_try_goes_on_there(
 
     source = Bytes()
     with monkeypatch.context() as patch, pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
-        patch.setattr(HashedFile, "write", full)
+        patch.setattr(HashingFileWriter, "write", full)
         run(tmp_path / "x", lambda one: one.fetch(DIGEST, source))
     run(tmp_path / "x", lambda one: one.fetch(DIGEST, source))
     assert (tmp_path / "x").read_bytes() == DATA

@@ -9,7 +9,7 @@ import pytest
 
 from executors.agent.state_db import StateDb
 from executors.storage.ownership import StoreOwnership
-from executors.storage.store import BlobStore, metadata_path
+from executors.storage.store import BlobStore, get_metadata_file_path
 from tests.executors.agent.test_node_facts import EAGER
 from tests.executors.agents import run_agent_node
 from tests.support.waiting import wait_until_async
@@ -40,7 +40,7 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
     if owner is not None:
         StoreOwnership(blobs).set_owner(owner)
     if content is not None:
-        metadata_path(blobs.path_for_digest(digest)).write_bytes(content)
+        get_metadata_file_path(blobs.path_for_digest(digest)).write_bytes(content)
     if last_cluster:
         state_db = StateDb(tmp_path / "ledger.sqlite")
         state_db.set_cluster(last_cluster)
@@ -52,16 +52,16 @@ def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
 
     asyncio.run(go())
     assert StoreOwnership(blobs).list_orphan_digests() == ({digest} if is_kept else set())
-    assert not metadata_path(blobs.path_for_digest(digest)).exists()
+    assert not get_metadata_file_path(blobs.path_for_digest(digest)).exists()
 
 
 def test_metadata_is_deleted_with_its_file_or_after_it(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     kept, lost = (blobs.path_for_digest(blobs.add(data)) for data in (b"kept", b"lost"))
     for file in (kept, lost):
-        metadata_path(file).write_text("{}")
+        get_metadata_file_path(file).write_text("{}")
     lost.unlink()
     blobs.collect_garbage([], 3600)
-    assert metadata_path(lost).exists()
+    assert get_metadata_file_path(lost).exists()
     blobs.collect_garbage([], 0)
-    assert list(tmp_path.glob("*/*.json")) == [metadata_path(kept)]
+    assert list(tmp_path.glob("*/*.json")) == [get_metadata_file_path(kept)]

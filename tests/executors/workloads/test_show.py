@@ -80,6 +80,8 @@ def test_missing_game_and_foreign_file_are_reported(tmp_path: Path) -> None:
     foreign = tmp_path / "games.bin"
     foreign.write_bytes(bytes(range(256)))
     with pytest.raises(GameDisplayError, match=r"\[show\]"):
-        shown_games.run_show_program(tmp_path / "place", shown_games.BUILT_IN, foreign, "connect4_2p", 1)
-    assert len(shown_games.run_show_program(tmp_path / "place", shown_games.BUILT_IN, file, "connect4_2p", 3)) > 4
+        shown_games.run_game_display_program(tmp_path / "place", shown_games.BUILT_IN, foreign, "connect4_2p", 1)
+    assert (
+        len(shown_games.run_game_display_program(tmp_path / "place", shown_games.BUILT_IN, file, "connect4_2p", 3)) > 4
+    )
     assert not (tmp_path / "place").exists()

@@ -57,7 +57,7 @@ def test_an_unresolved_merge_is_refused(repository: Path) -> None:
 
 def labels(repository: Path) -> tuple[bool, bool]:
     """Return whether a packed version and a directory on a node are labelled as the clean commit."""
-    return checkout_files.list_files_to_pack(repository).clean, not tree_commit.read_commit(
+    return checkout_files.list_files_to_pack(repository).clean, not tree_commit.read_source_tree_commit(
         str(repository), repository
     ).endswith(tree_commit.DIRTY)
 

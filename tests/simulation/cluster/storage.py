@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from executors.agent.artifacts.cluster_files import metadata_from_state
+from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
 from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.storage.metadata import ArtifactMetadata
 from statemachine.artifacts import last_copies, replication
@@ -99,7 +99,7 @@ class Storage:
 
     def _describe_file(self, digest: str) -> ArtifactMetadata:
         cluster = self._world.cluster
-        return metadata_from_state(cluster.cluster_id, [digest], cluster.state)[digest]
+        return build_artifact_metadata_by_digest(cluster.cluster_id, [digest], cluster.state)[digest]
 
     def _restore_listed_orphans(self, machine: Machine) -> None:
         for digest in sorted(machine.disk.orphans.keys() & self._world.state.artifacts.keys()):

@@ -120,7 +120,7 @@ class CheckpointReplicator:
         # Record the snapshot as the directory's base only if the job writes to it directly, and not for a gateway's
         # copy.
         if await resources.run_in_disk_pool((runner.folder.path / "checkpoint").is_dir):
-            await resources.run_in_disk_pool(runner.checkpoint.record_saved_digest, digest)
+            await resources.run_in_disk_pool(runner.checkpoint.record_saved_archive_digest, digest)
 
     async def _upload_last_checkpoint(self) -> None:
         """Upload the last checkpoint to another node, unless it is replicated. Raises UploadFailed and ReplicaError."""

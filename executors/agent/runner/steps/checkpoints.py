@@ -69,7 +69,7 @@ def _resolve_retained_checkpoints(state: State, work_id: str) -> list[ResolvedIn
 
 async def _fetch_and_unpack_checkpoint(runner: JobContext, saved: ResolvedInput) -> None:
     """Unpack a checkpoint, unless the directory is based on it. Raises FetchFailed, BadCheckpoint and OSError."""
-    if not await runner.resources.run_in_disk_pool(runner.checkpoint.is_based_on, saved.digest):
+    if not await runner.resources.run_in_disk_pool(runner.checkpoint.is_up_to_date_with_archive, saved.digest):
         runner.report_starting()
         packed = await runner.stop_requests.await_interruptible_step(fetch_input_file(runner, saved))
         await runner.resources.run_in_disk_pool(runner.checkpoint.unpack, packed, saved.digest)
@@ -100,7 +100,7 @@ async def save_checkpoint(runner: JobContext) -> None:
         await report_checkpoint_not_saved(runner, str(error))
         return
     if packed is not None and await register_checkpoint(runner, *packed):
-        await resources.run_in_disk_pool(checkpoint.record_saved_digest, packed[0])
+        await resources.run_in_disk_pool(checkpoint.record_saved_archive_digest, packed[0])
         runner.events.checkpoint_saved.emit()
 
 

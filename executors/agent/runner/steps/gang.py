@@ -68,7 +68,7 @@ async def _wait_for_other_members(runner: JobContext) -> Job:
         await asyncio.sleep(MIN_PAUSE_S)
 
 
-def remove_output_rules(template: Template) -> Template:
+def copy_template_without_outputs(template: Template) -> Template:
     """Return the template for a rank other than 0, from which no outputs are collected."""
     return replace(template, outputs=(), summary="", result=())
 
@@ -79,10 +79,10 @@ async def adjust_gang_member_outcome(runner: JobContext, outcome: JobOutcome) ->
         return
     if outcome.success is not None and outcome.success.stopped:
         outcome.record_failure(Failure("stopped", "the job was stopped before it finished", outcome.success.exit_code))
-    elif runner.job.rank and (outcome.failure is None or _is_missing_result(outcome.failure)):
+    elif runner.job.rank and (outcome.failure is None or _failed_only_for_missing_result(outcome.failure)):
         outcome.success, outcome.failure = Success({}, {}, (), None, stopped=False, exit_code=0), None
 
 
-def _is_missing_result(failure: Failure) -> bool:
+def _failed_only_for_missing_result(failure: Failure) -> bool:
     """Return whether the program exited with code 0 and failed only because it left no valid result."""
     return failure.error_class == "no_output" and not failure.exit_code

@@ -9,7 +9,7 @@ from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJo
 log = logging.getLogger(__name__)
 
 
-async def exclude_earlier_losses(runner: JobContext, prepared: PreparedJob) -> None:
+async def exclude_inherited_training_losses(runner: JobContext, prepared: PreparedJob) -> None:
     """Keep the losses that came with the training state or the code out of this run. A failure is only logged."""
     if runner.losses is None:
         return

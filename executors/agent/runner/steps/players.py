@@ -13,8 +13,8 @@ from executors.agent.interactive.stage_programs import (
     ProgramUnavailable,
     StageProgram,
     find_stage_program,
+    find_stage_program_in_code_version,
     prepare_stage_program,
-    program_for_code_version,
 )
 from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
@@ -31,7 +31,7 @@ from statemachine.settings.projects import ProjectVersion
 from statemachine.state import State
 
 
-async def prepare_player_builds(runner: JobContext, prepared: PreparedJob) -> None:
+async def build_player_code_versions(runner: JobContext, prepared: PreparedJob) -> None:
     """If a player is a code version, build it and pass its directory as `{tree_a}` or `{tree_b}`."""
     template, projects = runner.assignment.template, runner.resources.store.projects
     if template is None or prepared.template is None or projects is None or not template.project:
@@ -70,7 +70,7 @@ def _find_code_version(state: State, project: str, prefix: str) -> tuple[Project
     raise ProgramUnavailable(f"version {prefix} of the project is no longer available")
 
 
-async def prepare_players(runner: JobContext, prepared: PreparedJob) -> None:
+async def prepare_version_match_engines(runner: JobContext, prepared: PreparedJob) -> None:
     spec, resources = runner.assignment.work.spec, runner.resources
     if spec.template != version_players.TEMPLATE or prepared.template is None:
         return
@@ -83,7 +83,9 @@ async def prepare_players(runner: JobContext, prepared: PreparedJob) -> None:
 
         def find_player_program(state: State, player: str = player) -> StageProgram:
             stage_program = find_stage_program(state, "play", "model", participant_model_digest(player), BUILT_IN)
-            return program_for_code_version(state, stage_program, version_players.extract_version_digest_prefix(player))
+            return find_stage_program_in_code_version(
+                state, stage_program, version_players.extract_version_digest_prefix(player)
+            )
 
         try:
             stage_program = await resources.replica.read(find_player_program)

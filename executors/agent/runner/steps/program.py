@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def require_template(runner: JobContext, prepared: PreparedJob) -> None:
+async def fail_if_job_template_missing(runner: JobContext, prepared: PreparedJob) -> None:
     if runner.assignment.template is None:
         name = runner.assignment.work.spec.template
         raise JobStartError("user", f"the setting template/{name} does not exist; set it and retry the item")
@@ -40,10 +40,10 @@ async def create_job_dir(runner: JobContext, prepared: PreparedJob) -> None:
     """Create the job directory with the job's input files, and build the instructions for its shim."""
     resources, driver, checkpoint = runner.resources, runner.resources.driver, runner.assignment.checkpoint
     template = prepared.template
-    assert template is not None  # Checked by `require_template`.
+    assert template is not None  # Checked by `fail_if_job_template_missing`.
     try:
         prepared.order = await run_in_thread_pool(
-            resources.start_pool, _write_job_description, runner, template, prepared
+            resources.start_pool, _write_job_files_and_render_command, runner, template, prepared
         )
         checkpoint_archive = resources.store.blobs.path(checkpoint.digest) if checkpoint else None
         await runner.stop_requests.await_interruptible_step(
@@ -64,7 +64,7 @@ def _handle_missing_program(runner: JobContext, error: ProgramNotInstalled) -> N
     release_unrunnable_job(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
-def _write_job_description(runner: JobContext, template: Template, prepared: PreparedJob) -> ShimJobSpec:
+def _write_job_files_and_render_command(runner: JobContext, template: Template, prepared: PreparedJob) -> ShimJobSpec:
     """Write the files that describe the work item to the job process, and render the template. Blocking."""
     resources, assignment = runner.resources, runner.assignment
     program = resources.driver.build_program_context(runner.folder)
@@ -92,7 +92,7 @@ async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
     assignment = _encode_assignment(runner.assignment)
     start_record = (*runner.key, assignment, str(path), resources.boot_id, start_s)
     try:
-        await run_in_thread_pool(resources.start_pool, resources.state_db.record_start_intent, *start_record)
+        await run_in_thread_pool(resources.start_pool, resources.state_db.record_job_before_start, *start_record)
     except StateDbError as error:
         raise JobStartError("infrastructure", f"cannot record the job's start: {error}") from error
     try:

@@ -11,7 +11,7 @@ from executors.storage.fetch import FetchFailed
 from executors.storage.tar_extraction import TreeArchiveError
 
 
-async def prepare_project(runner: JobContext, prepared: PreparedJob) -> None:
+async def fetch_and_build_project_code(runner: JobContext, prepared: PreparedJob) -> None:
     template, version, packed = runner.assignment.template, runner.assignment.version, runner.assignment.packed
     if template is None or not template.project:
         return

@@ -99,7 +99,7 @@ async def wait_for_restart(runner: JobContext) -> None:
     runner.phase = LocalJobPhase.PREPARING
 
 
-async def confirm_restart(runner: JobContext, prepared: PreparedJob) -> None:
+async def confirm_restart_with_cluster(runner: JobContext, prepared: PreparedJob) -> None:
     """Before a restart, confirm with the cluster that the job may continue, and switch to a new job directory."""
     if runner.restarts.failure is None:
         return

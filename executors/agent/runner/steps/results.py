@@ -13,7 +13,7 @@ from typing import IO, cast
 from msgspec import structs
 
 from executors.agent.artifacts.durable_copies import upload_outputs_before_reporting
-from executors.agent.runner.steps.gang import remove_output_rules
+from executors.agent.runner.steps.gang import copy_template_without_outputs
 from executors.agent.runner.steps.step import JobContext, JobOutcome
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
 from executors.game_records import duplicates, importer
@@ -55,19 +55,19 @@ async def collect_job_outputs(runner: JobContext, outcome: JobOutcome) -> None:
 
 async def set_job_outcome(runner: JobContext, outcome: JobOutcome) -> None:
     if outcome.collected:
-        verdict = await runner.resources.run_in_disk_pool(determine_outcome, runner)
+        verdict = await runner.resources.run_in_disk_pool(determine_job_success_or_failure, runner)
         if isinstance(verdict, Failure):
             outcome.record_failure(verdict)
         else:
             outcome.success = verdict
 
 
-def determine_outcome(runner: JobContext) -> Success | Failure:
+def determine_job_success_or_failure(runner: JobContext) -> Success | Failure:
     """Determine a job's outcome from its exit status, its result and its template's requirements. Blocking."""
     template, resources = runner.assignment.template, runner.resources
     assert template is not None  # A job cannot start without a template.
     if runner.job.rank:
-        template = remove_output_rules(template)
+        template = copy_template_without_outputs(template)
     run_result_command = partial(resources.driver.run_result_command, runner.folder.path, template)
     work, is_preempted = runner.assignment.work, bool(runner.runtime.preemption_notice)
     return job_results.determine_job_outcome(
@@ -108,7 +108,7 @@ async def publish_job_result(runner: JobContext, outcome: JobOutcome) -> None:
             outcome.report = report
 
 
-async def upload_ephemeral_outputs(runner: JobContext, outcome: JobOutcome) -> None:
+async def upload_outputs_if_node_is_ephemeral(runner: JobContext, outcome: JobOutcome) -> None:
     """On an ephemeral node, upload the outputs to another node before the result is reported.
 
     If no node accepts them, the job fails, because its result could be counted and then lost with this node's disk.
@@ -140,7 +140,7 @@ def _store_outputs(
         if path is None:
             return Failure("no_output", f"result.json lists the output {output.path!r}, which is not in out/")
         try:
-            digest, size = _store_directory(path, blobs) if path.is_dir() else blobs.add_local_file(path)
+            digest, size = _pack_directory_into_store(path, blobs) if path.is_dir() else blobs.add_local_file(path)
         except TreeArchiveError as error:
             return Failure("no_output", f"cannot store the directory {output.path!r}: {error}", success.exit_code)
         except OSError as error:
@@ -163,7 +163,7 @@ def _store_outputs(
     return command
 
 
-def _store_directory(directory: Path, blobs: BlobStore) -> tuple[str, int]:
+def _pack_directory_into_store(directory: Path, blobs: BlobStore) -> tuple[str, int]:
     """Pack a directory into the artifact store, and return the digest and size of the archive."""
     writer = blobs.writer()
     try:

@@ -18,7 +18,7 @@ from statemachine.errors import Done
 from statemachine.types import JobProgress
 
 
-async def require_full_lease(runner: JobContext, prepared: PreparedJob) -> None:
+async def acquire_full_job_lease(runner: JobContext, prepared: PreparedJob) -> None:
     """Obtain the job's full lease. Raises JobStartError, or JobPreparationCancelled if the job is being stopped."""
     if runner.job.full_lease_ms and not await runner.stop_requests.await_interruptible_step(_extend_lease(runner)):
         runner.stop_requests.raise_if_cancelled()

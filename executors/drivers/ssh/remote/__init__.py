@@ -1,8 +1,8 @@
 """The server program that runs on an SSH host for the duration of a connection (Python 3.8, standard library only).
 
 The server reads requests from standard input and writes responses to standard output. All state is in files, and each
-job's shim runs in its own session, so losing the connection stops only the server. `connection.remote_module_sources`
-lists the modules that are uploaded to a host.
+job's shim runs in its own session, so losing the connection stops only the server.
+`connection.read_module_sources_for_host` lists the modules that are uploaded to a host.
 
     <root>/lib/DIGEST/...     the uploaded modules, one directory per version
     <root>/owner              the incarnation of the agent that may start jobs on this host

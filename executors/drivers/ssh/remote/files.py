@@ -25,7 +25,7 @@ class HostClaimedByOtherAgent(Exception):  # noqa: N818
     """Another agent has claimed the host."""
 
 
-class HostDir:
+class RemoteAgentDirectory:
     """Paths and lock files in the agent's directory on the host."""
 
     def __init__(self, path: str) -> None:
@@ -118,7 +118,7 @@ def pack_checkpoint(folder: Path) -> int:
         return file.tell() if has_files else 0
 
 
-def delete_old_checkpoints(root: HostDir, retention_s: float) -> None:
+def delete_old_checkpoints(root: RemoteAgentDirectory, retention_s: float) -> None:
     """Delete checkpoints that no job uses and that have not been modified within the retention period."""
     used = {(job / "checkpoint").resolve().name for job in root.jobs.iterdir()}
     checkpoint_archive.delete_old_checkpoints(root.checkpoints, used, retention_s)
@@ -131,7 +131,7 @@ class DigestMismatch(Exception):  # noqa: N818
 class InputFileCache:
     """The cache of job input files, which are named by SHA-256 digest."""
 
-    def __init__(self, root: HostDir) -> None:
+    def __init__(self, root: RemoteAgentDirectory) -> None:
         self._root = root
 
     def get_upload_status(self, digest: str) -> dict[str, Any]:
@@ -151,7 +151,7 @@ class InputFileCache:
             os.close(handle)
         return {}
 
-    def verify_upload(self, digest: str, size: int) -> dict[str, Any]:
+    def verify_and_finalize_upload(self, digest: str, size: int) -> dict[str, Any]:
         """Finalize an upload after all chunks have arrived. Delete the file if its digest does not match."""
         path = self._root.input_file_path(digest)
         partial = path.with_suffix(".partial")

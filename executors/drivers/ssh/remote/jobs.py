@@ -11,10 +11,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from executors.drivers.ssh.remote.files import HostDir, compute_sha256, pack_checkpoint
+from executors.drivers.ssh.remote.files import RemoteAgentDirectory, compute_sha256, pack_checkpoint
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import checkpoint_archive, checkpoint_snapshot
-from executors.jobs.input_files import place_inputs
+from executors.jobs.input_files import place_inputs_in_job_dir
 from executors.process import control as process_control
 from executors.process import shim
 from executors.process.control import ProcessIdentity
@@ -30,7 +30,7 @@ MAX_OUTPUT_FILES = 4096
 
 
 class JobRequestHandler:
-    def __init__(self, root: HostDir, boot_id: str) -> None:
+    def __init__(self, root: RemoteAgentDirectory, boot_id: str) -> None:
         self._root = root
         self._boot_id = boot_id
 
@@ -56,13 +56,13 @@ class JobRequestHandler:
                 remove_tree(folder)
             folder.mkdir(mode=0o700)
             checkpoint_dir = self._root.checkpoint_dir_path(checkpoint)
-            if packed and not checkpoint_archive.is_directory_up_to_date(checkpoint_dir, packed):
+            if packed and not checkpoint_archive.is_directory_as_new_as_archive(checkpoint_dir, packed):
                 checkpoint_archive.unpack(self._root.input_file_path(packed), checkpoint_dir, packed)
             commit = process_control.create_job_dir(folder, private, tree, checkpoint_dir, leave_out)
             for file, text in texts.items():
                 (folder / file).write_text(text)
             files = {file: self._root.input_file_path(digest) for file, digest in links.items()}
-            place_inputs(folder, files, state=state, stored=True)
+            place_inputs_in_job_dir(folder, files, state=state, stored=True)
         return {"commit": commit}
 
     def start_shim(
@@ -77,7 +77,7 @@ class JobRequestHandler:
                     return {"pid": running_shim.pid, "ticks": running_shim.ticks}
                 if (folder / "exit.json").exists():
                     return {"pid": os.getpid(), "ticks": 0}
-            process_control.require_program(order["argv"], order["cwd"], order["env"])
+            process_control.require_program_installed(order["argv"], order["cwd"], order["env"])
             process = process_control.start_shim(folder, order, lease, self._boot_id, secrets or {})
         threading.Thread(target=_reap_shim, args=(process.pid,), daemon=True).start()
         return {"pid": process.pid, "ticks": process.ticks}
@@ -92,7 +92,7 @@ class JobRequestHandler:
         ended = (folder / "exit.json").exists()
         return {"pid": process.pid if process else 0, "ticks": process.ticks if process else 0, "ended": ended}
 
-    def poll_jobs(self, jobs: dict[str, dict[str, Any]]) -> tuple[dict[str, Any], bytes]:
+    def renew_leases_and_read_job_output(self, jobs: dict[str, dict[str, Any]]) -> tuple[dict[str, Any], bytes]:
         """Renew leases, forward signals, and return new data from the mirrored files.
 
         An error in one job does not affect the other jobs.
@@ -116,7 +116,9 @@ class JobRequestHandler:
                     send_signal(process, self._boot_id)
             files = {}
             for file, offset in request["files"].items():
-                size, start, data = _read_new_data(folder / file, offset, min(MAX_POLL_BYTES_PER_FILE, remaining_bytes))
+                size, start, data = _read_bytes_appended_to_file(
+                    folder / file, offset, min(MAX_POLL_BYTES_PER_FILE, remaining_bytes)
+                )
                 remaining_bytes -= len(data)
                 parts.append(data)
                 files[file] = (start, len(data), size)
@@ -209,7 +211,7 @@ def _reap_shim(pid: int) -> None:
         os.waitpid(pid, 0)
 
 
-def _read_new_data(path: Path, offset: int, max_bytes: int) -> tuple[int, int, bytes]:
+def _read_bytes_appended_to_file(path: Path, offset: int, max_bytes: int) -> tuple[int, int, bytes]:
     """Return a file's size, the read offset and the data. Read from `offset`, or from 0 if the file was truncated.
 
     Return no data if the path is unreadable or not a regular file, because a job can replace the file with anything.

@@ -16,8 +16,8 @@ from typing import Any, BinaryIO
 from executors.drivers.ssh.remote.files import (
     DigestMismatch,
     HostClaimedByOtherAgent,
-    HostDir,
     InputFileCache,
+    RemoteAgentDirectory,
     delete_old_checkpoints,
 )
 from executors.drivers.ssh.remote.frames import HELLO, encode_frame, read_frame
@@ -43,7 +43,7 @@ class HostServer:
     """Serves the requests of one connection. Each request runs on a thread."""
 
     def __init__(self, root: str, out: BinaryIO) -> None:
-        self.root = HostDir(root)
+        self.root = RemoteAgentDirectory(root)
         self._boot_id = _read_boot_id()
         self.inputs = InputFileCache(self.root)
         self.jobs = JobRequestHandler(self.root, self._boot_id)
@@ -55,11 +55,11 @@ class HostServer:
             "tidy": self.delete_old_files,
             "have": self.inputs.get_upload_status,
             "put": self.inputs.write_upload_chunk,
-            "verify": self.inputs.verify_upload,
+            "verify": self.inputs.verify_and_finalize_upload,
             "populate": self.jobs.populate_job_dir,
             "start": self.jobs.start_shim,
             "find": self.jobs.find_running_shim,
-            "poll": self.jobs.poll_jobs,
+            "poll": self.jobs.renew_leases_and_read_job_output,
             "end": self.jobs.kill_job,
             "end_leftovers": self.jobs.kill_leftover_processes,
             "drop": self.jobs.kill_and_delete_job,
@@ -122,7 +122,7 @@ class HostServer:
             "hostname": platform.node(),
             "platform": f"{sys.platform}-{platform.machine()}",
             "cores": cgroups.usable_cores(),
-            "ram_bytes": cgroups.usable_memory(ram),
+            "ram_bytes": cgroups.compute_usable_memory_bytes(ram),
             "disk": self.root.measure_disk_space(),
             "environ": {k: v for k, v in os.environ.items() if not k.startswith(hidden_prefixes)},
             "gpus": self.query_gpus()["gpus"],

@@ -47,7 +47,7 @@ def build_ssh_access(folder: str, python: str, key_file: Path | None) -> SshAcce
     path = KNOWN_HOSTS.expanduser()
     known_hosts_path = path if path.exists() else None
     try:
-        for warning in known_hosts.skipped_line_warnings(known_hosts_path):
+        for warning in known_hosts.list_warnings_for_skipped_lines(known_hosts_path):
             click.echo(f"ringrift-node: {warning}", err=True)
     except OSError as error:
         raise fail(f"{path} cannot be read ({error.strerror}).", EXIT_USAGE) from error

@@ -18,7 +18,7 @@ from executors.agent.interactive.show import (
     MAX_PROGRAMS,
     GameDisplayError,
     GameViewCache,
-    TooManyShowRequestsError,
+    TooManyGameViewRequestsError,
 )
 from executors.engines.positions import Position
 
@@ -51,11 +51,11 @@ async def test_slow_game_keeps_loading_for_a_repeated_request(
         assert go_on.wait(30)
         return GAME
 
-    monkeypatch.setattr(show, "run_show_program", run)
+    monkeypatch.setattr(show, "run_game_display_program", run)
     for number in range(MAX_PENDING_REQUESTS):
         with pytest.raises(TimeoutError):
             await games.read_game_positions("a", number, 0.01)
-    with pytest.raises(TooManyShowRequestsError):
+    with pytest.raises(TooManyGameViewRequestsError):
         await games.read_game_positions("a", MAX_PENDING_REQUESTS, 0.01)
     go_on.set()
     for _ in range(2):
@@ -74,7 +74,7 @@ async def test_a_game_that_could_not_be_shown_is_tried_again(
             raise one
         return one
 
-    monkeypatch.setattr(show, "run_show_program", run)
+    monkeypatch.setattr(show, "run_game_display_program", run)
     with pytest.raises(GameDisplayError, match="no board"):
         await games.read_game_positions("a", 1, 30)
     assert await games.read_game_positions("a", 1, 30) == GAME

@@ -527,7 +527,7 @@ def test_a_grandchild_with_a_session_of_its_own_and_a_clean_environment_is_ended
     report, trial = habit(tmp_path, code, outputs=(GAMES,))
     assert report.verdict == "completed"
     child = int((trial.folder.out / "a.jsonl").read_text())
-    assert process_control.process_start_ticks(child) == 0
+    assert process_control.read_process_start_ticks(child) == 0
     assert shim.find_job_pids(str(trial.folder.path)) == []
 
 
@@ -539,7 +539,7 @@ def test_a_daemon_that_a_script_leaves_in_its_first_moment_is_ended_with_it(tmp_
     for number in range(4):  # The daemon's parent exits within 1 or 2 ms, and reparenting is decided then.
         trial = Trial(tmp_path / str(number), Template(argv=("sh", "-c", script), outputs=(GAMES,)), {}, {})
         assert trial.run().verdict == "completed"
-        assert process_control.process_start_ticks(int((trial.folder.out / "child").read_text())) == 0
+        assert process_control.read_process_start_ticks(int((trial.folder.out / "child").read_text())) == 0
 
 
 WRONG = [

@@ -204,7 +204,7 @@ async def test_job_fails_with_the_reason_if_its_start_cannot_be_persisted(
     def full(*_: object) -> None:
         raise StateDbError("disk-marker")
 
-    monkeypatch.setattr(StateDb, "record_start_intent", full)
+    monkeypatch.setattr(StateDb, "record_job_before_start", full)
 
     async with run_agent_node(tmp_path) as one:
         job = one.assign_job(build_python_template(WAIT))

@@ -186,7 +186,7 @@ async def test_text_for_a_host_is_utf_8_whatever_its_locale(latin: Sshd, tmp_pat
 async def test_what_can_never_work_on_a_host_fails_with_the_reason(
     server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("executors.drivers.ssh.driver._read_spec_files", lambda folder: {"a\0b": ""})
+    monkeypatch.setattr("executors.drivers.ssh.driver._read_job_description_files", lambda folder: {"a\0b": ""})
 
     async with run_ssh_gateway(server, tmp_path) as one:
         job = one.assign_job("w1", build_python_template(GAMES))

@@ -29,15 +29,15 @@ def hashed(host: str) -> str:
 def test_a_key_is_revoked_for_a_host_however_that_is_written(hosts):
     for more in ("", f"gpu-1 {LINES[0]}\n", f"[gpu-1]:2222 {LINES[1]}\n"):
         known = KnownHosts(f"{more}@revoked {hosts} {LINES[0]}\n")
-        assert KEYS[0] in known.keys_for_host("gpu-1", "10.0.0.7", 2222)[2]
+        assert KEYS[0] in known.find_keys_for_host("gpu-1", "10.0.0.7", 2222)[2]
         assert known.skipped == []
-    assert KnownHosts(f"@revoked gpu-2 {LINES[0]}").keys_for_host("gpu-1", "10.0.0.7", 2222)[2] == []
+    assert KnownHosts(f"@revoked gpu-2 {LINES[0]}").find_keys_for_host("gpu-1", "10.0.0.7", 2222)[2] == []
 
 
 def test_cert_authority_line_signs_hosts_but_is_not_a_host_key():
     known = KnownHosts(f"@cert-authority *.example.org {LINES[0]} ours\n")
-    assert known.keys_for_host("a.example.org") == ([], [KEYS[0]], [])
-    assert known.keys_for_host("a.example.com") == ([], [], [])
+    assert known.find_keys_for_host("a.example.org") == ([], [KEYS[0]], [])
+    assert known.find_keys_for_host("a.example.com") == ([], [], [])
 
 
 def test_a_line_that_cannot_be_read_is_skipped_and_named_and_the_others_count(tmp_path: Path):
@@ -56,8 +56,10 @@ def test_a_line_that_cannot_be_read_is_skipped_and_named_and_the_others_count(tm
     path = tmp_path / "known_hosts"
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
         path.write_text("\n".join([*bad, *good]), encoding=encoding, newline="\r\n")
-        assert known_hosts.read(path).keys_for_host("gpu-1") == ([KEYS[1]], [], [])
+        assert known_hosts.read(path).find_keys_for_host("gpu-1") == ([KEYS[1]], [], [])
         assert [number for number, _ in known_hosts.read(path).skipped] == list(range(1, len(bad) + 1))
-        assert [str(path) in complaint for complaint in known_hosts.skipped_line_warnings(path)] == [True] * len(bad)
+        assert [str(path) in complaint for complaint in known_hosts.list_warnings_for_skipped_lines(path)] == [
+            True
+        ] * len(bad)
     path.write_bytes(f"gpu-1 {LINES[1]} caf\xe9\n".encode("latin-1"))
-    assert known_hosts.read(path).keys_for_host("gpu-1") == ([KEYS[1]], [], [])
+    assert known_hosts.read(path).find_keys_for_host("gpu-1") == ([KEYS[1]], [], [])

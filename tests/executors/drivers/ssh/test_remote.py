@@ -21,13 +21,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from executors.drivers.ssh.connection import remote_module_sources
+from executors.drivers.ssh.connection import read_module_sources_for_host
 from executors.drivers.ssh.driver import parse_nvidia_smi
 from executors.drivers.ssh.files import (
     FileTransfer,
     compute_resume_offset,
-    mirrored_file_sizes,
-    result_output_globs,
+    extract_output_globs_from_result,
+    read_mirrored_file_sizes,
     validate_output_path,
 )
 from executors.drivers.ssh.remote.files import DigestMismatch, HostClaimedByOtherAgent
@@ -100,8 +100,8 @@ def test_file_of_an_attempt_is_accepted(path: str) -> None:
 def test_outputs_that_a_result_names_are_patterns_that_fit_them_alone() -> None:
     outputs = [{"path": path, "kind": "games"} for path in ("a[1].bin", "deep/b*", "../c")]
     result = msgspec.json.encode({"counts": {}, "outputs": outputs})
-    assert result_output_globs(result) == ["out/a[[]1].bin", "out/deep/b[*]"]
-    assert result_output_globs(b"no json") == []
+    assert extract_output_globs_from_result(result) == ["out/a[[]1].bin", "out/deep/b[*]"]
+    assert extract_output_globs_from_result(b"no json") == []
 
 
 def test_interrupted_transfer_resumes_before_the_in_flight_chunks() -> None:
@@ -116,7 +116,7 @@ def test_interrupted_transfer_resumes_before_the_in_flight_chunks() -> None:
 
 
 def test_what_is_sent_to_hosts_is_python_3_8_and_needs_the_standard_library_alone() -> None:
-    for name, text in remote_module_sources().items():
+    for name, text in read_module_sources_for_host().items():
         tree = ast.parse(text, name, feature_version=(3, 8))
         for node in ast.walk(tree):
             names = [a.name for a in node.names] if isinstance(node, ast.Import) else []
@@ -140,7 +140,7 @@ def test_frames_that_are_too_large_or_cut_off_end_the_conversation() -> None:
 def test_data_that_does_not_match_its_digest_is_discarded(post: HostServer, tmp_path: Path) -> None:
     post.inputs.write_upload_chunk("a" * 64, 0, b"something else")
     with pytest.raises(DigestMismatch):
-        post.inputs.verify_upload("a" * 64, 14)
+        post.inputs.verify_and_finalize_upload("a" * 64, 14)
     assert post.inputs.get_upload_status("a" * 64) == {"whole": False, "partial": 0}
     for bad in ("../x", "A" * 64, ""):
         with pytest.raises(ValueError, match=re.escape(repr(bad))):
@@ -241,7 +241,7 @@ def test_recreated_file_is_fetched_from_the_start(post: HostServer, tmp_path: Pa
     folder.mkdir()
     (folder / "stdout.log").write_text("short")
     asked = {"pid": 0, "ticks": 0, "lease": 0, "signal": "", "files": {"stdout.log": 100, "stderr.log": 0}}
-    answer, body = post.jobs.poll_jobs({"w-1": asked})
+    answer, body = post.jobs.renew_leases_and_read_job_output({"w-1": asked})
     assert (answer["jobs"]["w-1"]["files"]["stdout.log"], body) == ((0, 5, 5), b"short")
 
 
@@ -303,7 +303,12 @@ def test_late_retry_does_not_prepare_an_attempt_that_has_started(post: HostServe
 
 
 def test_io_error_in_one_attempt_does_not_affect_the_others(post: HostServer, tmp_path: Path) -> None:
-    me = {"pid": os.getpid(), "ticks": process_control.process_start_ticks(os.getpid()), "lease": 7.0, "signal": ""}
+    me = {
+        "pid": os.getpid(),
+        "ticks": process_control.read_process_start_ticks(os.getpid()),
+        "lease": 7.0,
+        "signal": "",
+    }
     jobs = tmp_path / "root/jobs"
     (jobs / "w-1/progress.jsonl").mkdir(parents=True)
     (jobs / "w-1/lease/full").mkdir(parents=True)
@@ -312,7 +317,7 @@ def test_io_error_in_one_attempt_does_not_affect_the_others(post: HostServer, tm
     (jobs / "w-3").mkdir()
     (jobs / "w-3/progress.jsonl").write_text("{}")
     asked = {name: {**me, "files": {"progress.jsonl": 0}} for name in ("w-1", "w-2", "w-3")}
-    answer, body = post.jobs.poll_jobs(asked)
+    answer, body = post.jobs.renew_leases_and_read_job_output(asked)
     files = [answer["jobs"][name]["files"]["progress.jsonl"] for name in asked]
     assert (files, body) == ([(0, 0, 0), (0, 0, 0), (0, 2, 2)], b"{}")
     assert (jobs / "w-3/lease").read_text() == "7.000\n"
@@ -327,7 +332,7 @@ async def test_log_is_requested_again_after_the_local_disk_was_full(tmp_path: Pa
         seen = {"stdout.log": (0, 3, 9), "stderr.log": (0, 2, 2)}
         (tmp_path / "stdout.log").symlink_to(tmp_path / "nowhere/at/all")
         assert await files.append_to_mirrored_files(tmp_path, b"abcde", seen) is False
-        assert mirrored_file_sizes(tmp_path)["stderr.log"] == 2
+        assert read_mirrored_file_sizes(tmp_path)["stderr.log"] == 2
         (tmp_path / "stdout.log").unlink()
         assert await files.append_to_mirrored_files(tmp_path, b"abc", {"stdout.log": (0, 3, 9)}) is True
 

@@ -9,7 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from executors.machine.gpu.grant import AllowedGpuScanner, GpuAllowlist, parse_gpus_setting, uuids_in_cuda_order
+from executors.machine.gpu.grant import (
+    AllowedGpuScanner,
+    GpuAllowlist,
+    parse_gpus_setting,
+    query_gpu_uuids_in_cuda_order,
+)
 from executors.machine.gpu.nvml import PLACEHOLDER_UUID, NvmlScanner
 from tests.executors.nvml import COMPILER, Driver
 
@@ -167,9 +172,9 @@ def test_cuda_is_asked_for_its_order_of_all_devices(tmp_path: Path, monkeypatch:
     subprocess.run(command, input=FAKE_CUDA, text=True, check=True)
     monkeypatch.setenv("LD_LIBRARY_PATH", str(tmp_path))
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "1")
-    assert uuids_in_cuda_order() == [
+    assert query_gpu_uuids_in_cuda_order() == [
         "GPU-11111111-1111-1111-1111-111111111111",
         "GPU-00000000-0000-0000-0000-000000000000",
     ]
     monkeypatch.setenv("FAKE_CUDA_FAILS", "1")
-    assert uuids_in_cuda_order() == []
+    assert query_gpu_uuids_in_cuda_order() == []

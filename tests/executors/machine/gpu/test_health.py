@@ -14,17 +14,17 @@ from executors.machine.gpu.health import (
     MIN_FAILED_ITEMS,
     SLOW_SCANS,
     GpuFailure,
-    GpuSuspicion,
+    SuspectedGpuFault,
     SuspectGpuTracker,
     build_gpu_report,
     compute_external_gpu_memory,
     compute_gpu_memory_by_job,
     find_gpus_causing_failures,
     find_job_of_process,
-    round_to_step,
+    round_with_hysteresis,
 )
 from executors.machine.gpu.nvml import GpuReading, NvmlScanner
-from executors.machine.gpu.xids import CATALOG, DrainDuration, _parse_range, advice_for_xid
+from executors.machine.gpu.xids import CATALOG, DrainDuration, _parse_range, get_advice_for_xid_error
 from executors.machine.host import detect_apple_gpu
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
@@ -51,7 +51,7 @@ def test_xid_marks_a_gpu_suspect_until_the_cluster_knows() -> None:
     suspects = SuspectGpuTracker()
     suspects.record_xid_event("GPU-0", 79)
     assert suspects.suspicions["GPU-0"].reason.startswith("xid 79: ")
-    assert advice_for_xid(79).text in suspects.suspicions["GPU-0"].reason
+    assert get_advice_for_xid_error(79).text in suspects.suspicions["GPU-0"].reason
     suspects.clear_suspicion("GPU-0")
     suspects.clear_suspicion("GPU-0")
     assert suspects.suspicions == {}
@@ -125,7 +125,10 @@ def test_items_that_fail_over_cuda_in_a_row_with_no_success_in_between_are_compa
     }
     assert not suspects.suspicions
     suspects.mark_gpus_suspect({"gpu0": "cuda: it"})
-    assert (suspects.suspicions, suspects.list_repeated_failures_by_gpu()) == ({"gpu0": GpuSuspicion("cuda: it")}, {})
+    assert (suspects.suspicions, suspects.list_repeated_failures_by_gpu()) == (
+        {"gpu0": SuspectedGpuFault("cuda: it")},
+        {},
+    )
 
 
 def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> None:
@@ -282,8 +285,8 @@ def test_what_an_attempt_started_is_ours_however_deep_and_whatever_its_environme
 
 
 def test_quantized_values_are_reported_only_after_a_real_change() -> None:
-    assert [round_to_step(50, now, 25) for now in (38, 50, 62, 63, 0, 100)] == [50, 50, 50, 75, 0, 100]
-    assert [round_to_step(50, now, 25, up=False) for now in (62, 74, 100)] == [50, 50, 100]
+    assert [round_with_hysteresis(50, now, 25) for now in (38, 50, 62, 63, 0, 100)] == [50, 50, 50, 75, 0, 100]
+    assert [round_with_hysteresis(50, now, 25, up=False) for now in (62, 74, 100)] == [50, 50, 100]
 
 
 def test_gpu_report_is_quantized_and_foreign_memory_is_bounded() -> None:

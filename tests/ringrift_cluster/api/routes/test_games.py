@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from executors.agent.interactive.show import GameDisplayError, TooManyShowRequestsError
+from executors.agent.interactive.show import GameDisplayError, TooManyGameViewRequestsError
 from executors.engines.positions import Position
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact
@@ -37,7 +37,7 @@ async def test_files_of_a_config_come_newest_first_page_by_page(client: httpx.As
     ("raised", "status", "code", "said"),
     [
         (GameDisplayError("reader-crashed"), 422, "not_shown", "reader-crashed"),
-        (TooManyShowRequestsError("16-readers"), 429, "busy", "16-readers"),
+        (TooManyGameViewRequestsError("16-readers"), 429, "busy", "16-readers"),
         (TimeoutError(), 503, "saturated", ""),
     ],
 )

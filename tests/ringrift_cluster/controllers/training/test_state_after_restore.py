@@ -6,7 +6,7 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from executors.agent.artifacts.cluster_files import metadata_from_state
+from executors.agent.artifacts.cluster_files import build_artifact_metadata_by_digest
 from executors.agent.artifacts.orphans import build_orphaned_states_report
 from executors.storage.metadata import ArtifactMetadata
 from ringrift_cluster.cli.commands.orphan_survey import (
@@ -31,7 +31,7 @@ from tests.support.state_machine import change_setting, digest_of
 
 def orphans_of(lost: StatefulPipeline, restored: StatefulPipeline) -> list[OrphanedFile]:
     digests = sorted(lost.state.artifacts.keys() - restored.state.artifacts.keys())
-    records = metadata_from_state("lost", digests, lost.state)
+    records = build_artifact_metadata_by_digest("lost", digests, lost.state)
     return [OrphanedFile(digest, 10, 0, ("node-0",), record) for digest, record in records.items()]
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from executors.agent.reconcile import AgentClusterView, read_agent_view
+from executors.agent.reconcile import AgentClusterView, build_agent_cluster_view
 from executors.agent.runner.restart_policy import add_restart_count_to_error
 from executors.jobs.logs import JobLogReader
 from executors.machine import host
@@ -178,7 +178,7 @@ async def test_aborted_restart_delay_reports_the_original_failure(tmp_path: Path
         job = assign_flaky_job(one, tmp_path, 2, LATER)
         await wait_until_async(lambda: is_waiting_for_restart(one))
         end(one, job)
-        reason = reason or read_agent_view(one.cluster.state, "n1").closed_reason
+        reason = reason or build_agent_cluster_view(one.cluster.state, "n1").closed_reason
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"

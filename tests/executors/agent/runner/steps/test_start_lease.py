@@ -83,7 +83,7 @@ async def test_a_job_that_the_cluster_has_given_up_does_not_start(event: str) ->
     else:
         cluster.advance_time(WINDOW_MS)
     with pytest.raises(JobPreparationCancelled):
-        await start_lease.require_full_lease(runner, PreparedJob())
+        await start_lease.acquire_full_job_lease(runner, PreparedJob())
     assert runner.job.lease_ms == WINDOW_MS
 
 
@@ -95,7 +95,7 @@ async def test_a_refused_renewal_fails_the_start() -> None:
 
     runner.report_to_cluster = refuse
     with pytest.raises(JobStartError):
-        await start_lease.require_full_lease(runner, PreparedJob())
+        await start_lease.acquire_full_job_lease(runner, PreparedJob())
 
 
 @pytest.mark.parametrize(("stalls_after_ms", "lease_ms"), [(WINDOW_MS // 2, WINDOW_MS), (WINDOW_MS, LEASE_MS)])
