@@ -23,7 +23,7 @@ from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.errors import build_cluster_response_headers, build_problem_response, exception_to_problem
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.compat.paths import ALIASES, describe_replacement
+from ringrift_cluster.compat.paths import ALIASES, describe_removed_route_replacement
 from ringrift_cluster.protocol.problems import ClientDisconnected, Problem, StreamInterrupted
 from statemachine.errors import Code
 
@@ -84,7 +84,7 @@ ROUTERS = (
 )
 
 
-def all_api_routes() -> list[ApiRoute]:
+def list_api_routes() -> list[ApiRoute]:
     """Return all routes of the API, including aliases."""
     declared = [route for router in ROUTERS for route in router.routes]
     api_routes = [route for route in declared if isinstance(route, ApiRoute)]
@@ -92,7 +92,7 @@ def all_api_routes() -> list[ApiRoute]:
         unserved = next(route for route in declared if not isinstance(route, ApiRoute))
         raise TypeError(f"{unserved} would not be served; declare it on an APIRouter with route_class=ApiRoute")
     return api_routes + [
-        route.alias_at_path(path)
+        route.create_alias_at_path(path)
         for path, current_path in ALIASES.items()
         for route in api_routes
         if route.path == current_path
@@ -100,23 +100,23 @@ def all_api_routes() -> list[ApiRoute]:
 
 
 @cache
-def openapi_document_json(version: str) -> bytes:
+def build_openapi_json(version: str) -> bytes:
     """Return the OpenAPI document as JSON."""
     tags = [{"name": name, "description": text} for name, text in TAGS.items()]
-    schema = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=all_api_routes())
-    return msgspec.json.encode(openapi.complete_openapi_document(schema, all_api_routes()))
+    schema = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=list_api_routes())
+    return msgspec.json.encode(openapi.complete_openapi_document(schema, list_api_routes()))
 
 
 @document_router.get("/openapi.json", dependencies=[READ])
 async def serve_openapi_document(call: CurrentCall) -> Response:
     """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
-    document = await asyncio.to_thread(openapi_document_json, call.services.process.version)
+    document = await asyncio.to_thread(build_openapi_json, call.services.process.version)
     return await build_compressible_response(call, document, "application/json")
 
 
 @cache
 def _build_reference_html(version: str) -> bytes:
-    return reference_page.render_reference_page(msgspec.json.decode(openapi_document_json(version))).encode()
+    return reference_page.render_reference_page(msgspec.json.decode(build_openapi_json(version))).encode()
 
 
 #: Keeps concurrent first requests, which need no token, from each building the page.
@@ -133,7 +133,7 @@ async def serve_reference_page(call: CurrentCall) -> Response:
 
 
 @document_router.get("/redoc")
-async def redirect_to_reference(call: CurrentCall) -> Response:
+async def redirect_to_api_docs(call: CurrentCall) -> Response:
     return RedirectResponse("docs")
 
 
@@ -145,7 +145,7 @@ class ApiApplication:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        all_routes = all_api_routes()
+        all_routes = list_api_routes()
         self._static_routes = {
             (method, route.path): route
             for route in all_routes
@@ -199,7 +199,7 @@ class ApiApplication:
         scope["path_params"] = {}
         if (fixed := self._static_routes.get((method, path))) is not None:
             return fixed
-        if (replacement_hint := describe_replacement(path)) is not None:
+        if (replacement_hint := describe_removed_route_replacement(path)) is not None:
             raise Problem("gone", replacement_hint)
         for route in self._parameterized_routes:
             if method in route.methods and (match := route.path_regex.match(path)):

@@ -117,18 +117,18 @@ class Authorizer:
         if (relayed_caller := request.scope.get(RELAYED_CALLER)) is not None:
             token = self._authenticate_relayed_caller(request, relayed_caller, route)
         elif scheme.lower() == b"proof" and route in PROOF_ROUTES:
-            token = self._authenticate_node_proof(request, credentials, route)
+            token = self._authenticate_node_signature(request, credentials, route)
         else:
             token = self._authenticate_bearer_token(request, scheme, credentials, route)
         if token is None:
             return _ROOT
         if token.ended:
-            raise self._log_and_build_rejection(
+            raise self._log_and_build_auth_error(
                 request, route, "over", "token_over", f"token {token.name!r} is no longer valid: {token.ended}"
             )
         if needed not in GRANTS[token.scope]:
             message = f"token {token.name!r} has scope {token.scope}, but this request requires scope {needed}"
-            raise self._log_and_build_rejection(request, route, "scope", "forbidden", message)
+            raise self._log_and_build_auth_error(request, route, "scope", "forbidden", message)
         return Caller(token.name, token.scope, token.peer)
 
     def _authenticate_bearer_token(
@@ -136,7 +136,7 @@ class Authorizer:
     ) -> Token | None:
         """Return the record of the request's bearer token, or None if it is the root token."""
         if scheme.lower() != b"bearer" or not secret:
-            raise self._log_and_build_rejection(
+            raise self._log_and_build_auth_error(
                 request, route, "missing", "unauthorized", "send a token as `Authorization: Bearer TOKEN`"
             )
         if self._root is not None and hmac.compare_digest(secret, self._root):
@@ -155,7 +155,7 @@ class Authorizer:
         If this node does not know the token, trust the name and scope that the forwarding voter reports.
         """
         if not caller.name:
-            raise self._log_and_build_rejection(
+            raise self._log_and_build_auth_error(
                 request, route, "missing", "unauthorized", "the forwarding voter did not identify the caller"
             )
         if caller.name == ROOT:
@@ -166,7 +166,7 @@ class Authorizer:
             return Token(caller.name, caller.scope, sha256="", created_at_ms=0, peer=caller.peer)
         return _mark_token_if_expired(token, state, self._ms_since_leader_contact())
 
-    def _authenticate_node_proof(self, request: IncomingRequest, credentials: bytes, route: str) -> Token:
+    def _authenticate_node_signature(self, request: IncomingRequest, credentials: bytes, route: str) -> Token:
         """Verify a proof and return the record of the node token that signed it."""
         node = credentials.partition(b" ")[0].decode("ascii", "replace")
         state = self._require_cluster_state()
@@ -192,7 +192,7 @@ class Authorizer:
         """
         if not self._replica.status().ready:
             return Problem("not_ready", f"{message}, but this node is still catching up; retry shortly")
-        return self._log_and_build_rejection(request, route, "unknown", "unauthorized", message)
+        return self._log_and_build_auth_error(request, route, "unknown", "unauthorized", message)
 
     def _require_cluster_state(self) -> State:
         state = self._replica.live_state()
@@ -211,7 +211,7 @@ class Authorizer:
         """Return the time since the last contact with a leader, capped at the uptime of this process."""
         return min(self._replica.status().contact_age_ms, int((self._monotonic_s() - self._started_s) * 1000))
 
-    def _log_and_build_rejection(
+    def _log_and_build_auth_error(
         self, request: IncomingRequest, route: str, reason: str, code: str, message: str
     ) -> Problem:
         self.refused[reason] += 1
@@ -260,10 +260,10 @@ class Authorizer:
                 f"token {caller.name!r} cannot redeem the join token {effect.join!r}"
             )
         if required_scope is Scope.SUBMIT and caller.scope is not Scope.ADMIN:
-            self._refuse_code_selection(caller, effect)
+            self._reject_command_that_selects_code(caller, effect)
         if caller.peer:
             for peer in self._find_nodes_command_acts_for(effect, caller.peer):
-                if peer != caller.peer and not self._is_gateway(caller.peer, peer):
+                if peer != caller.peer and not self._is_gateway_for_ssh_host(caller.peer, peer):
                     raise self._count_and_build_forbidden_error(
                         f"token {caller.name!r} belongs to node {caller.peer!r} and cannot act for {peer!r}"
                     )
@@ -273,7 +273,7 @@ class Authorizer:
             return SignedCommand(caller.name, command)
         return command
 
-    def _refuse_code_selection(self, caller: Caller, effect: Effect) -> None:
+    def _reject_command_that_selects_code(self, caller: Caller, effect: Effect) -> None:
         """Raise Problem if a command chooses which code runs, or if this node cannot tell."""
         try:
             selection = find_code_selection(self._require_cluster_state(), effect)
@@ -306,7 +306,7 @@ class Authorizer:
         reporter = getattr(effect, "by", "") or getattr(effect, "peer", "")
         return [reporter] if reporter else self._find_nodes_running_jobs([getattr(effect, "job", "")])
 
-    def _is_gateway(self, gateway: str, host: str) -> bool:
+    def _is_gateway_for_ssh_host(self, gateway: str, host: str) -> bool:
         """Return whether the node `gateway` manages the SSH host `host`."""
         state = self._replica.live_state()
         setting = state.host(host) if state is not None else None

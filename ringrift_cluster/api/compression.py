@@ -54,11 +54,13 @@ def build_compressible_stream(
 ) -> StreamingResponse:
     """Return a large response that is produced in parts. Do not use it for live streams, because gzip buffers data."""
     if accepts_gzip(call):
-        return StreamingResponse(_compress_parts(parts), headers={**(headers or {}), **HEADERS}, media_type=media_type)
+        return StreamingResponse(
+            _gzip_stream_chunks(parts), headers={**(headers or {}), **HEADERS}, media_type=media_type
+        )
     return StreamingResponse(parts, headers=headers, media_type=media_type)
 
 
-async def _compress_parts(parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _gzip_stream_chunks(parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     compressor = zlib.compressobj(COMPRESSION_LEVEL, wbits=_GZIP_FORMAT)
     async with aclosing(cast(AsyncGenerator[bytes, None], parts)):
         async for part in parts:

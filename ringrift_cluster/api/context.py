@@ -72,7 +72,7 @@ class RouteMetrics:
         self.buckets[bisect_left(LATENCY_BUCKETS_S, seconds)] += 1
 
 
-class HeartbeatDelivery(Protocol):
+class HeartbeatRecorder(Protocol):
     """Delivers heartbeats. A voter adds them to its next batch, and any other node sends them to a voter."""
 
     async def record(self, beat: Beat) -> int:
@@ -169,7 +169,7 @@ class NodeLinks:
 
 
 @dataclass(slots=True)
-class RequestLoad:
+class RequestUsageCounters:
     """The resources that requests currently use, and cumulative request metrics."""
 
     #: Total bytes buffered for request bodies that are arriving in chunks.
@@ -186,12 +186,12 @@ class Services:
     """The services that a node provides to its API, and the state that its routes share."""
 
     replica: Replica
-    heartbeats: HeartbeatDelivery
+    heartbeats: HeartbeatRecorder
     agent: Callable[[], AgentStatus]
     process: NodeProcessControl
     files: NodeFileServices
     links: NodeLinks = field(default_factory=NodeLinks)
-    load: RequestLoad = field(default_factory=RequestLoad, init=False)
+    load: RequestUsageCounters = field(default_factory=RequestUsageCounters, init=False)
     limits: ApiLimits = field(default_factory=ApiLimits)
     #: The "http://host:port" address of each of the cluster's initial voters, by node ID.
     voters: Mapping[str, str] = field(default_factory=dict)

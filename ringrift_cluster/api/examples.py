@@ -265,7 +265,7 @@ EXAMPLES: dict[type, object] = {type(example): example for example in (*(body fo
 _PARTS = EXAMPLES | {type(example): example for example in (GPU, PEER, RESULT, MACHINE, VERSION)}
 
 
-def example_response(kind: type, bodies: Sequence[type]) -> object:
+def build_example_response(kind: type, bodies: Sequence[type]) -> object:
     """Return an example response of type `kind` for a route that accepts the request types `bodies`."""
     return (
         Outcome(_RESULTS[bodies[0]], 1204)

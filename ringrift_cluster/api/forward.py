@@ -119,18 +119,24 @@ async def forward_request(call: RequestContext, node: str, request: ForwardedReq
     check_forwarding_allowed(call, request)
     services = call.services
     state = services.replica.live_state()
-    is_self_or_voter = not is_other_node(call, node) or node in voter_addresses(call)
+    is_self_or_voter = not is_other_node(call, node) or node in get_voter_http_addresses(call)
     if state is not None and node not in state.peers and not is_self_or_voter:
         raise Problem(Code.NOT_FOUND, f"no node {node!r} is known; GET /peers lists the nodes")
     deadline_s = services.monotonic_s() + RETRY_S
     while True:
         try:
-            response = await send_directly(call, node, request) or await _send_via_voters(call, node, request)
+            response = await try_send_locally_or_via_tunnel(call, node, request) or await _send_via_voters(
+                call, node, request
+            )
         except RetryableForwardError as problem:
             if services.monotonic_s() > deadline_s:
                 raise Problem(problem.code, problem.detail) from None
         else:
-            return response if response.head.status < 300 else await _handle_error_response(node, request, response)
+            return (
+                response
+                if response.head.status < 300
+                else await _raise_error_response_unless_probe(node, request, response)
+            )
         await asyncio.sleep(PAUSE_S)
 
 
@@ -148,19 +154,21 @@ def check_forwarding_allowed(call: RequestContext, request: ForwardedRequest) ->
         raise Problem("too_large", f"the request is too large to forward; the body limit is {MAX_BODY_BYTES} bytes")
     if len(request.query) > MAX_QUERY_CHARS:
         raise Problem("too_large", f"the query is too long to forward; the limit is {MAX_QUERY_CHARS} characters")
-    if _wait_exceeds_limit(request.query):
+    if _is_wait_parameter_too_long(request.query):
         raise Problem(Code.INVALID, f"invalid query: `wait` must be at most {MAX_WAIT_S:g} s in a forwarded request")
     return rule
 
 
-def _wait_exceeds_limit(query: str) -> bool:
+def _is_wait_parameter_too_long(query: str) -> bool:
     try:
         return any(not float(value) <= MAX_WAIT_S for name, value in parse_qsl(query) if name == "wait")
     except ValueError:
         return False  # The target node reports a non-numeric value.
 
 
-async def send_directly(call: RequestContext, node: str, request: ForwardedRequest) -> NodeResponse | None:
+async def try_send_locally_or_via_tunnel(
+    call: RequestContext, node: str, request: ForwardedRequest
+) -> NodeResponse | None:
     """Send the request if `node` is this node or has a tunnel to it, and return None otherwise. Raises Problem."""
     services = call.services
     tunnel, own_app = services.links.tunnel_server, services.links.own_app
@@ -173,7 +181,7 @@ async def send_directly(call: RequestContext, node: str, request: ForwardedReque
     caller = RelayedCaller(call.caller.name, call.caller.scope, call.caller.peer)
     tunnel_request = TunnelRequest("0", request.method, request.path, request.query, request.body, caller)
     if own_app is not None and is_local:
-        return await _send_to_own_app(own_app, tunnel_request)
+        return await _send_to_local_asgi_app(own_app, tunnel_request)
     assert tunnel is not None
     try:
         answer = await tunnel.relay_request(node, tunnel_request)
@@ -190,7 +198,7 @@ async def send_directly(call: RequestContext, node: str, request: ForwardedReque
     return NodeResponse(answer.head, _translate_stream_errors(answer.pieces), close_tunnel_response)
 
 
-async def _send_to_own_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
+async def _send_to_local_asgi_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
     asgi_request = AsgiRequest(app, sent)
     await asgi_request.__aenter__()
     try:
@@ -206,7 +214,7 @@ async def _send_to_own_app(app: AsgiApp, sent: TunnelRequest) -> NodeResponse:
 
 async def _send_via_voters(call: RequestContext, node: str, request: ForwardedRequest) -> NodeResponse:
     """Forward the request through another voter. Raises Problem, or RetryableForwardError if none can."""
-    services, voters = call.services, voter_addresses(call)
+    services, voters = call.services, get_voter_http_addresses(call)
     status = services.replica.status()
     if services.links.http is None:
         raise Problem("unreachable", "this node does not forward requests to other nodes")
@@ -302,7 +310,9 @@ def _build_no_response_error(request: ForwardedRequest, message: str) -> Problem
     return Problem("unreachable" if request.method == "GET" else "outcome_unknown", message)
 
 
-async def _handle_error_response(node: str, request: ForwardedRequest, answer: NodeResponse) -> NodeResponse:
+async def _raise_error_response_unless_probe(
+    node: str, request: ForwardedRequest, answer: NodeResponse
+) -> NodeResponse:
     """Raise the target's error response as a Problem. A probe's 503 is returned instead, without the leader address."""
     try:
         body = await _read_error_body(answer)
@@ -421,6 +431,6 @@ async def post_to_node(call: RequestContext, node: str | None, path: str, body: 
     )
 
 
-def voter_addresses(call: RequestContext) -> dict[str, str]:
+def get_voter_http_addresses(call: RequestContext) -> dict[str, str]:
     """Return the HTTP addresses of all voters, including this node if it is one."""
     return voter_urls_from_state(call.services.replica.live_state()) or dict(call.services.voters)

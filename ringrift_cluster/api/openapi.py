@@ -94,7 +94,7 @@ def complete_openapi_document(document: dict[str, Any], routes: Iterable[ApiRout
                 operation["description"] += f"\n\nRequires the `{route.scope}` scope if authentication is enabled."
     for kind in {route.query for route in documented_routes if route.query is not None}:
         # The query Struct's fields are listed as parameters, so nothing refers to its schema.
-        del components[_referenced_component_name(schemas[kind])]
+        del components[_extract_schema_name_from_ref(schemas[kind])]
     _simplify_tuple_schemas(components)
     document["components"]["schemas"] = components
     return document
@@ -117,12 +117,12 @@ def build_request_body_example(route: ApiRoute) -> Any:
     return to_plain_data(examples.EXAMPLES[route.request_body_types[0]])
 
 
-def describe_success_responses(route: ApiRoute) -> dict[int, dict[str, Any]]:
+def build_success_media_types_by_status(route: ApiRoute) -> dict[int, dict[str, Any]]:
     """Return the media types of a route's successful responses, by status."""
     declared: dict[int, dict[str, Any]] = {int(k): v for k, v in route.responses.items() if "codes" not in v}
     if not route.response_types:
         return {status: response["content"] for status, response in declared.items()}
-    example = to_plain_data(examples.example_response(route.response_types[0], route.request_body_types))
+    example = to_plain_data(examples.build_example_response(route.response_types[0], route.request_body_types))
     return {status: {JSON: {"example": example}} for status in (route.status_code or 200, *declared)}
 
 
@@ -153,7 +153,7 @@ def _list_possible_error_codes(route: ApiRoute) -> Iterator[str]:
 
 def _build_route_responses(route: ApiRoute, schemas: dict[Any, Any]) -> dict[str, Any]:
     responses: dict[int, dict[str, Any]] = {}
-    for status, content in describe_success_responses(route).items():
+    for status, content in build_success_media_types_by_status(route).items():
         if route.response_types:
             content = {JSON: {"schema": _build_union_schema(route.response_types, schemas), **content[JSON]}}
         responses[status] = {"description": route.summary, "headers": _HEADERS, "content": {**content}}
@@ -191,7 +191,7 @@ def _build_union_schema(kinds: Sequence[Any], schemas: dict[Any, Any]) -> Any:
     return schemas[kinds[0]] if len(kinds) == 1 else {"anyOf": [schemas[kind] for kind in kinds]}
 
 
-def _referenced_component_name(reference: dict[str, Any]) -> str:
+def _extract_schema_name_from_ref(reference: dict[str, Any]) -> str:
     return str(reference["$ref"].rpartition("/")[2])
 
 
@@ -201,7 +201,7 @@ def _build_parameter_specs(
     if kind is None:
         return []
     parameters = []
-    for name, schema in components[_referenced_component_name(schemas[kind])]["properties"].items():
+    for name, schema in components[_extract_schema_name_from_ref(schemas[kind])]["properties"].items():
         parameter: dict[str, Any] = {"name": name, "in": "query", "required": False, "schema": schema}
         if "description" in schema:
             parameter["description"] = schema["description"]

@@ -37,11 +37,11 @@ def contains_path_outside_job(value: str) -> bool:
             return True
         if "\\" not in value:
             return False
-        value = _ESCAPE.sub(_decode_escape, value)
+        value = _ESCAPE.sub(_decode_escape_sequence, value)
     return True
 
 
-def _decode_escape(match: re.Match[str]) -> str:
+def _decode_escape_sequence(match: re.Match[str]) -> str:
     if match["other"] is None:
         return chr(int(match["hex"], 16) if match["hex"] else int(match["octal"], 8))
     # These letters stand for whitespace, after which a path can begin.

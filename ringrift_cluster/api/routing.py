@@ -93,12 +93,12 @@ def decode_query_string(raw: bytes, kind: type[Struct]) -> Struct:
         pairs = dict(parameters)
         if len(pairs) < len(parameters):
             raise ValueError("a parameter is specified more than once")
-        return decoding.convert_string_values(pairs, kind)
+        return decoding.coerce_values_to_type(pairs, kind)
     except ValueError as error:  # Includes RequestDecodeError.
         raise Problem(Code.INVALID, f"invalid query: {error}") from None
 
 
-class _BodyReader:
+class _RequestBodyReader:
     """Decodes the request bodies of one route. Errors name the field, and include an example if it is missing."""
 
     def __init__(self, hint: Any) -> None:
@@ -187,9 +187,9 @@ class ApiRoute(APIRoute):
         self.query: type[Struct] | None = list_annotation_member_types(hints["query"])[0] if "query" in hints else None
         #: The types of the JSON response.
         self.response_types = list_annotation_member_types(hints["return"])
-        self._body = _BodyReader(hints["body"]) if "body" in hints else None
+        self._body = _RequestBodyReader(hints["body"]) if "body" in hints else None
 
-    def alias_at_path(self, path: str) -> ApiRoute:
+    def create_alias_at_path(self, path: str) -> ApiRoute:
         """Return an alias of this route at another path."""
         return ApiRoute(
             path,

@@ -41,7 +41,7 @@ AUDIT_TIMEOUT_S = 2.0
 log = logging.getLogger("ringrift.api")
 
 
-def _authorize_and_encode(call: RequestContext, command: Command) -> ValidatedCommandBytes:
+def _authorize_and_encode_command(call: RequestContext, command: Command) -> ValidatedCommandBytes:
     """Authorize and encode a command. An operator command is signed with the name of the caller's token.
 
     Raises Problem if the token does not permit the command, or if a field is invalid.
@@ -68,7 +68,7 @@ async def propose(call: RequestContext, commands: Sequence[Command]) -> list[Res
     Raises Problem if the token does not permit one of the commands, and ReplicaError if the proposal fails. If an
     earlier entry was already committed, the error is OutcomeUnknown, because the call partly took effect.
     """
-    encoded = [_authorize_and_encode(call, command) for command in commands]
+    encoded = [_authorize_and_encode_command(call, command) for command in commands]
     level_errors = await find_feature_level_errors(call, (checked.command for checked in encoded))
     allowed = (
         [checked for index, checked in enumerate(encoded) if index not in level_errors] if level_errors else encoded

@@ -112,7 +112,7 @@ def _copy_as_hidden_alias(command: click.Command) -> click.Command:
     return alias
 
 
-def _load_command(name: str, module: str, attribute: str) -> click.Command:
+def _import_top_level_command(name: str, module: str, attribute: str) -> click.Command:
     """Import a top-level command and add its aliases. A group without a subcommand runs its `list` command."""
     target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
     command = target if isinstance(target, click.Command) else Command(name, target)
@@ -143,7 +143,7 @@ class Application(Group):
         if cmd_name not in self.commands:
             name = cli_names.COMMANDS.get(cmd_name, cmd_name)
             for _, module, attribute in (section[name] for section in COMMANDS.values() if name in section):
-                command = _load_command(name, module, attribute)
+                command = _import_top_level_command(name, module, attribute)
                 self.add_command(command if name == cmd_name else _copy_as_hidden_alias(command), cmd_name)
         return super().get_command(ctx, cmd_name)
 
@@ -202,7 +202,7 @@ def _print_version(ctx: click.Context, param: click.Parameter, wanted: bool) -> 
         ctx.exit()
 
 
-def _handle_completion_option(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
+def _install_or_print_shell_completion(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
     if wanted:
         from ringrift_cluster.cli.core import completion
 
@@ -226,10 +226,12 @@ def build_application() -> Application:
         flag(["--version"], callback=_print_version, help="Show the version and exit."),
         flag(
             ["--install-completion"],
-            callback=_handle_completion_option,
+            callback=_install_or_print_shell_completion,
             help="Install tab completion for the current shell.",
         ),
-        flag(["--show-completion"], callback=_handle_completion_option, help="Print the tab completion script."),
+        flag(
+            ["--show-completion"], callback=_install_or_print_shell_completion, help="Print the tab completion script."
+        ),
     ]
     return Application(
         "ringrift-node",
@@ -261,7 +263,9 @@ def run_command_line() -> None:
         from ringrift_cluster.cli.core import completion
 
         raise SystemExit(
-            not completion.complete_for_legacy_script(build_application(), completion_request.removeprefix("complete_"))
+            not completion.answer_legacy_completion_request(
+                build_application(), completion_request.removeprefix("complete_")
+            )
         )
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):

@@ -25,7 +25,7 @@ from ringrift_cluster.client.session import (
     StreamFlow,
     Wait,
 )
-from ringrift_cluster.client.sockets import BrokenSocket, HttpConnectionPool
+from ringrift_cluster.client.sockets import HttpConnectionPool, HttpTransportError
 
 if TYPE_CHECKING:
     import ssl
@@ -62,7 +62,7 @@ def _create_tls_context(addresses: str | Sequence[str], ca: Path | None) -> ssl.
     return create_ssl_context()
 
 
-def _start_flow(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:
+def _create_request_generator(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:
     """Call a flow function. For an unknown keyword argument, raise a TypeError that suggests valid parameters."""
     try:
         return flow(client, *args, **kwargs)
@@ -78,9 +78,9 @@ def _start_flow(flow: Callable[..., T], client: Client | AsyncClient, *args: Any
         raise TypeError(f"{flow.__name__}() has no parameter {unknown_name!r}{suggestion}") from error
 
 
-def _wrap_streaming_flow(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
+def _make_streaming_client_method(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
     def call_streaming_operation(self: Client | AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
-        return self.stream(_start_flow(flow, self, *args, **kwargs))
+        return self.stream(_create_request_generator(flow, self, *args, **kwargs))
 
     return update_wrapper(call_streaming_operation, flow)
 
@@ -131,11 +131,11 @@ class Client(Operations, BlockingClientMarker):
     @staticmethod
     def method(flow: Callable[..., Flow[Any]]) -> Callable[..., Any]:
         def call_operation(self: Client, /, *args: Any, **kwargs: Any) -> Any:
-            return self.run(_start_flow(flow, self, *args, **kwargs))
+            return self.run(_create_request_generator(flow, self, *args, **kwargs))
 
         return update_wrapper(call_operation, flow)
 
-    stream_method = staticmethod(_wrap_streaming_flow)
+    stream_method = staticmethod(_make_streaming_client_method)
 
     def run(self, flow: Flow[T]) -> T:
         """Execute the steps of a request flow and return its result."""
@@ -153,7 +153,7 @@ class Client(Operations, BlockingClientMarker):
                     response = self._http.open(step, step.timeout_s)
                     with closing(response):
                         return HttpReply(response.status, response.headers, response.read())
-                except BrokenSocket as error:
+                except HttpTransportError as error:
                     return error.failed
             case Wait():
                 time.sleep(step.seconds)  # This is the retry backoff, not a polling loop.
@@ -183,12 +183,12 @@ class Client(Operations, BlockingClientMarker):
                             body = b"" if response.status == 200 else response.read()
                             reply = HttpReply(response.status, response.headers, body)
                             chunks = response.iter_body_chunks()
-                        except BrokenSocket as error:
+                        except HttpTransportError as error:
                             reply = error.failed
                     case Next():
                         try:
                             reply = next(chunks, None)
-                        except BrokenSocket as error:
+                        except HttpTransportError as error:
                             reply = error.failed
                     case _:
                         reply = self._perform_io_step(step)
@@ -230,11 +230,11 @@ class AsyncClient(Operations, AsyncClientMarker):
     @staticmethod
     def method(flow: Callable[..., Flow[Any]]) -> Callable[..., Any]:
         async def call_operation(self: AsyncClient, /, *args: Any, **kwargs: Any) -> Any:
-            return await self.run(_start_flow(flow, self, *args, **kwargs))
+            return await self.run(_create_request_generator(flow, self, *args, **kwargs))
 
         return update_wrapper(call_operation, flow)
 
-    stream_method = staticmethod(_wrap_streaming_flow)
+    stream_method = staticmethod(_make_streaming_client_method)
 
     async def run(self, flow: Flow[T]) -> T:
         """Execute the steps of a request flow and return its result."""
@@ -254,7 +254,7 @@ class AsyncClient(Operations, AsyncClientMarker):
                         return HttpReply(response.status, response.headers, await response.read())
                     finally:
                         await response.close()
-                except BrokenSocket as error:
+                except HttpTransportError as error:
                     return error.failed
             case Wait():
                 import asyncio  # Imported lazily to speed up the CLI, which uses only the blocking client.
@@ -286,12 +286,12 @@ class AsyncClient(Operations, AsyncClientMarker):
                             body = b"" if response.status == 200 else await response.read()
                             reply = HttpReply(response.status, response.headers, body)
                             chunks = response.iter_body_chunks()
-                        except BrokenSocket as error:
+                        except HttpTransportError as error:
                             reply = error.failed
                     case Next():
                         try:
                             reply = await anext(chunks, None) if chunks is not None else None
-                        except BrokenSocket as error:
+                        except HttpTransportError as error:
                             reply = error.failed
                     case _:
                         reply = await self._perform_io_step(step)

@@ -19,7 +19,7 @@ CONNECTION_VARIABLES = (
 )
 
 
-def describe_cluster_override() -> str:
+def build_other_cluster_env_warning() -> str:
     """Return a warning if environment variables point commands at another cluster, or an empty string otherwise."""
     variables = [name for name in CONNECTION_VARIABLES if os.environ.get(name)]
     return (

@@ -29,13 +29,13 @@ def follow_links(path: Path) -> Path:
     target = path
     for _ in range(_MAX_LINKS):
         target = Path(os.path.realpath(target.parent), target.name)
-        if _descriptor_number(target) is not None or not target.is_symlink():
+        if _parse_file_descriptor_from_path(target) is not None or not target.is_symlink():
             return target
         target = target.parent / target.readlink()
     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
 
 
-def _descriptor_number(path: Path) -> int | None:
+def _parse_file_descriptor_from_path(path: Path) -> int | None:
     return int(path.name) if path.name.isdecimal() and path.parent == _DESCRIPTORS.resolve() else None
 
 
@@ -43,14 +43,14 @@ def is_stream(path: Path) -> bool:
     """Return whether a path refers to a file descriptor, a pipe, a socket or a device. Raises OSError."""
     if path.exists() and not (path.is_file() or path.is_dir()):
         return True
-    return _descriptor_number(follow_links(path)) is not None
+    return _parse_file_descriptor_from_path(follow_links(path)) is not None
 
 
 def open_stream(path: Path) -> BinaryIO:
     """Open a stream for writing. For a named pipe, this waits until the pipe has a reader. Raises OSError."""
     if path.is_block_device():
         raise OSError(errno.EINVAL, "it is a block device, whose contents would be overwritten", str(path))
-    descriptor = _descriptor_number(follow_links(path))
+    descriptor = _parse_file_descriptor_from_path(follow_links(path))
     if descriptor in _STDOUT_AND_STDERR:
         # Opening the name again fails if the descriptor is a socket, or a pipe of another user.
         return os.fdopen(os.dup(descriptor), "wb")

@@ -164,7 +164,7 @@ class Session:
         response = yield from self.ask("GET", path, params=query_params, timeout_s=wait_s)
         return _decode_response(response, kind)
 
-    def get_of_leader(self, path: str, kind: type[T]) -> Flow[T]:
+    def get_from_leader(self, path: str, kind: type[T]) -> Flow[T]:
         """Send a read request that only the leader can serve."""
         yield from self._find_leader()
         return _decode_response((yield from self.ask("GET", path, at_leader=True)), kind)
@@ -215,7 +215,7 @@ class Session:
                 self._timeout_s + timeout_s,
             )
             response = yield Open(send) if opens else send
-            problem = self._record_response(node_url, response)
+            problem = self._update_status_and_extract_error(node_url, response)
             if problem is None:
                 return response  # type: ignore[no-any-return]  # The reply to Send is an HttpReply.
             is_transient = isinstance(response, RequestFailure) or response.status in _RETRYABLE_STATUSES
@@ -223,8 +223,8 @@ class Session:
                 ambiguous_problem = problem
             is_unsent_stream_request = opens and isinstance(response, RequestFailure) and not response.sent
             should_retry = is_transient and (retry or is_unsent_stream_request)
-            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after_seconds(response))
-            if not should_retry or self._clock() + wait_s > start_time + self._retry_budget_s():
+            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _parse_retry_after_seconds(response))
+            if not should_retry or self._clock() + wait_s > start_time + self._get_retry_time_limit_s():
                 if ambiguous_problem is not None and write and is_transient:
                     raise OutcomeUnknown(ambiguous_problem)
                 raise Unreachable(problem) if isinstance(response, RequestFailure) else build_client_error(problem)
@@ -238,7 +238,7 @@ class Session:
         method, headers = ("GET", None) if body is None else ("POST", {"content-type": "application/json"})
         yield from self.ask(method, path, params=params, body=body, headers=headers, retry=body is None, opens=True)
 
-    def _retry_budget_s(self) -> float:
+    def _get_retry_time_limit_s(self) -> float:
         return self._retry_s if self._has_contact else self._contact_s
 
     # Node selection
@@ -278,33 +278,37 @@ class Session:
                 return
             self._rotate_addresses()
 
-    def _record_response(self, node_url: str, response: HttpReply | RequestFailure) -> ProblemDocument | None:
+    def _update_status_and_extract_error(
+        self, node_url: str, response: HttpReply | RequestFailure
+    ) -> ProblemDocument | None:
         """Update the session's status from a response and return its problem document, or None on success."""
-        problem = self._find_problem_and_reroute(node_url, response)
+        problem = self._extract_error_and_switch_node(node_url, response)
         self.trouble = problem.detail if problem else ""
         if isinstance(response, HttpReply) and response.status not in _RETRYABLE_STATUSES:
             self.waits_since = None
         return problem
 
-    def _find_problem_and_reroute(self, node_url: str, response: HttpReply | RequestFailure) -> ProblemDocument | None:
+    def _extract_error_and_switch_node(
+        self, node_url: str, response: HttpReply | RequestFailure
+    ) -> ProblemDocument | None:
         self._has_contact |= isinstance(response, HttpReply) or response.sent
         if isinstance(response, HttpReply) and response.status < 300:
             return None
         if isinstance(response, RequestFailure):
-            self._avoid_node(node_url)
+            self._fail_over_from_node(node_url)
             failure = "did not respond" if response.sent else "cannot be reached"
             return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
         problem = parse_error_response(response.status, response.body)
         if response.status in _RETRYABLE_STATUSES:
-            leader_address = _leader_address_from_body(response.body)
+            leader_address = _parse_leader_address_from_error(response.body)
             if leader_address and self._clock() >= self._avoid_leader_until:
                 self.leader_url, self._is_direct = self._validate_leader_address(leader_address), True
             else:
                 # This node reported no leader, or an unreachable one. Another node may have newer information.
-                self._avoid_node(node_url)
+                self._fail_over_from_node(node_url)
         return problem
 
-    def _avoid_node(self, base: str) -> None:
+    def _fail_over_from_node(self, base: str) -> None:
         """Use another node for the next request."""
         if base == self.leader_url:
             self.leader_url = None
@@ -369,14 +373,14 @@ def _format_param(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _retry_after_seconds(response: HttpReply | RequestFailure) -> float:
+def _parse_retry_after_seconds(response: HttpReply | RequestFailure) -> float:
     if isinstance(response, RequestFailure):
         return 0.0
     text = response.headers.get("retry-after", "")
     return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
 
 
-def _leader_address_from_body(body: bytes) -> str | None:
+def _parse_leader_address_from_error(body: bytes) -> str | None:
     leader = read_problem(body).leader
     return leader.address if leader else None
 

@@ -17,7 +17,7 @@ CONNECT_S = 3.0
 CHUNK_BYTES = 1 << 16
 
 
-class BrokenSocket(Exception):  # noqa: N818 - named after the condition, like `RequestFailure`
+class HttpTransportError(Exception):
     """A request failed. `sent` is false if the request certainly did not reach the node."""
 
     def __init__(self, reason: str, *, sent: bool) -> None:
@@ -39,7 +39,7 @@ class SocketResponse:
         return b"".join(self.iter_body_chunks())
 
     def iter_body_chunks(self) -> Iterator[bytes]:
-        """Yield the body as it arrives. Raises BrokenSocket if the body is truncated."""
+        """Yield the body as it arrives. Raises HttpTransportError if the body is truncated."""
         try:
             empty = True
             while chunk := self._response.read1(CHUNK_BYTES):
@@ -51,7 +51,7 @@ class SocketResponse:
                 raise IncompleteRead(b"", self._response.length)
         except (OSError, HTTPException, ValueError) as error:
             self.close()
-            raise BrokenSocket(_describe_error(error), sent=True) from error
+            raise HttpTransportError(_describe_error(error), sent=True) from error
         self._response.close()
         if not self._response.will_close and not self._released:
             self._released = True
@@ -72,7 +72,7 @@ class HttpConnectionPool:
         self._idle: dict[tuple[str, str], HTTPConnection] = {}
 
     def open(self, send: Send, read_s: float) -> SocketResponse:
-        """Send a request; `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
+        """Send a request; `read_s` limits the time between two chunks of the response. Raises HttpTransportError."""
         url = urlsplit(send.url)
         headers = _encode_headers(url, send)
         target = quote(url.path, safe="/%:@+!$&'()*,;=~") + (f"?{urlencode(send.params)}" if send.params else "")
@@ -86,11 +86,11 @@ class HttpConnectionPool:
             )
         except (OSError, HTTPException) as error:
             connection.close()
-            raise BrokenSocket(_describe_error(error), sent=True) from error
+            raise HttpTransportError(_describe_error(error), sent=True) from error
 
     def _take_idle_connection(self, node: tuple[str, str]) -> HTTPConnection | None:
         connection = self._idle.pop(node, None)
-        if connection is not None and _is_closed_by_node(connection):
+        if connection is not None and _is_connection_closed_by_server(connection):
             connection.close()
             return None
         return connection
@@ -105,7 +105,7 @@ class HttpConnectionPool:
         if secure and self._trust is None:
             # A node that was contacted without TLS reported a leader that uses TLS.
             reason = "cannot verify the node's TLS certificate, because none of the client's addresses use https"
-            raise BrokenSocket(reason, sent=False)
+            raise HttpTransportError(reason, sent=False)
         connection_type = partial(HTTPSConnection, context=self._trust) if secure else HTTPConnection
         connection = None
         try:
@@ -114,7 +114,7 @@ class HttpConnectionPool:
         except (OSError, HTTPException, UnicodeError) as error:
             if connection is not None:
                 connection.close()
-            raise BrokenSocket(_describe_error(error), sent=False) from error
+            raise HttpTransportError(_describe_error(error), sent=False) from error
         return connection
 
     def close(self) -> None:
@@ -123,14 +123,14 @@ class HttpConnectionPool:
 
 
 def _encode_headers(url: SplitResult, send: Send) -> dict[str, bytes]:
-    """Encode the headers as UTF-8, because a token may contain non-ASCII letters. Raises BrokenSocket."""
+    """Encode the headers as UTF-8, because a token may contain non-ASCII letters. Raises HttpTransportError."""
     headers = dict(send.headers)
     if url.username:
         credentials = unquote(f"{url.username}:{url.password or ''}")
         headers["authorization"] = f"Basic {b64encode(credentials.encode()).decode()}"
     # The error of `http.client` would quote the header, which may contain the token.
     if any(character in name + value for name, value in headers.items() for character in "\r\n\0"):
-        raise BrokenSocket("a request header contains a newline or NUL character", sent=False)
+        raise HttpTransportError("a request header contains a newline or NUL character", sent=False)
     return {name: value.encode() for name, value in headers.items()}
 
 
@@ -140,7 +140,7 @@ def _describe_error(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-def _is_closed_by_node(connection: HTTPConnection) -> bool:
+def _is_connection_closed_by_server(connection: HTTPConnection) -> bool:
     """Check whether an idle connection is readable, which means that the node has closed it."""
     poller = select.poll()
     poller.register(connection.sock, select.POLLIN)

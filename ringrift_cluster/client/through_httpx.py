@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator, Iterator
 import httpx
 
 from ringrift_cluster.client.session import Send
-from ringrift_cluster.client.sockets import CONNECT_S, BrokenSocket
+from ringrift_cluster.client.sockets import CONNECT_S, HttpTransportError
 from ringrift_cluster.protocol.http_errors import NOT_SENT, safe_error_text
 
 
-def _to_broken_socket(error: httpx.HTTPError) -> BrokenSocket:
-    return BrokenSocket(safe_error_text(error), sent=not isinstance(error, NOT_SENT))
+def _convert_httpx_error(error: httpx.HTTPError) -> HttpTransportError:
+    return HttpTransportError(safe_error_text(error), sent=not isinstance(error, NOT_SENT))
 
 
 def _build_request(http: httpx.Client | httpx.AsyncClient, send: Send, read_s: float) -> httpx.Request:
@@ -40,7 +40,7 @@ class Response:
         try:
             yield from self._response.iter_bytes()
         except httpx.HTTPError as error:
-            raise _to_broken_socket(error) from error
+            raise _convert_httpx_error(error) from error
 
     def close(self) -> None:
         self._response.close()
@@ -53,11 +53,11 @@ class CustomTransportSender:
         self._http = httpx.Client(transport=transport, trust_env=False)
 
     def open(self, send: Send, read_s: float) -> Response:
-        """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
+        """Send a request. `read_s` limits the time between two chunks of the response. Raises HttpTransportError."""
         try:
             return Response(self._http.send(_build_request(self._http, send, read_s), stream=True))
         except httpx.HTTPError as error:
-            raise _to_broken_socket(error) from error
+            raise _convert_httpx_error(error) from error
 
     def close(self) -> None:
         self._http.close()
@@ -79,7 +79,7 @@ class AsyncResponse:
             async for chunk in self._response.aiter_bytes():
                 yield chunk
         except httpx.HTTPError as error:
-            raise _to_broken_socket(error) from error
+            raise _convert_httpx_error(error) from error
 
     async def close(self) -> None:
         await self._response.aclose()
@@ -94,11 +94,11 @@ class AsyncRequestSender:
         self._http = httpx.AsyncClient(transport=transport, verify=trust or empty_context, trust_env=False)
 
     async def open(self, send: Send, read_s: float) -> AsyncResponse:
-        """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
+        """Send a request. `read_s` limits the time between two chunks of the response. Raises HttpTransportError."""
         try:
             return AsyncResponse(await self._http.send(_build_request(self._http, send, read_s), stream=True))
         except httpx.HTTPError as error:
-            raise _to_broken_socket(error) from error
+            raise _convert_httpx_error(error) from error
 
     async def close(self) -> None:
         await self._http.aclose()

@@ -20,7 +20,7 @@ Other compatibility code is outside this package, because lower layers need it o
 | `capabilities` of a claim, `participants` of an SSH tournament | alias fields in `ringrift_cluster/protocol/` |
 | gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |
 | the root token in a CLI environment variable | `resolve_shell_fallbacks` in `config/derived_config.py` |
-| shell completion scripts | `complete_for_legacy_script` in `ringrift_cluster/cli/core/completion.py` |
+| shell completion scripts | `answer_legacy_completion_request` in `ringrift_cluster/cli/core/completion.py` |
 | the hosts file | `ringrift_cluster/fleet/hosts_file.py` |
 | `ledger.sqlite` without its newer columns | `executors/agent/state_db.py` |
 """

@@ -135,7 +135,7 @@ _PATTERNS = (path.replace("{name:any}", "(?s:.*)").replace("{action}", "[^/]+") 
 _REMOVED_PATH_PATTERN = re.compile("|".join(f"({pattern})" for pattern in _PATTERNS))
 
 
-def describe_replacement(path: str) -> str | None:
+def describe_removed_route_replacement(path: str) -> str | None:
     """Return a message that describes the replacement for a removed path, or None for any other path."""
     path_match = _REMOVED_PATH_PATTERN.fullmatch(path)
     if path_match is None or path_match.lastindex is None:

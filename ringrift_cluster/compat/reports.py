@@ -19,7 +19,7 @@ from statemachine.types import MAX_COUNT
 class LegacyReport:
     """Annotation for a request body that legacy clients send with `work_id` and an optional `node_id`.
 
-    Usage: `Body[Annotated[Start, LegacyReport(find_reported_job)]]`.
+    Usage: `Body[Annotated[Start, LegacyReport(find_job_for_legacy_report)]]`.
     """
 
     #: Looks up the job for a work item ID and a node ID.
@@ -49,7 +49,7 @@ def find_latest_job(state: State, work_id: str) -> Job:
     return job
 
 
-def find_reported_job(state: State, work_id: str, node_id: str) -> Job:
+def find_job_for_legacy_report(state: State, work_id: str, node_id: str) -> Job:
     """Return the job that a legacy report refers to, using `node_id`, if given, to choose among the item's jobs.
 
     Raises Refused if the job is unknown or ambiguous, or was not claimed by an external worker.
@@ -83,7 +83,7 @@ def find_reported_job(state: State, work_id: str, node_id: str) -> Job:
     return job
 
 
-def _convert_completion(report: dict[str, Any]) -> dict[str, Any]:
+def _convert_legacy_completion_report(report: dict[str, Any]) -> dict[str, Any]:
     """Convert the legacy `result` field of a completion report into `counts` and `metrics`."""
     result = report.pop("result", None)
     if isinstance(result, dict):
@@ -95,11 +95,11 @@ def _convert_completion(report: dict[str, Any]) -> dict[str, Any]:
     return report
 
 
-def _convert_failure(report: dict[str, Any]) -> dict[str, Any]:
+def _convert_legacy_failure_report(report: dict[str, Any]) -> dict[str, Any]:
     return {"error_class": "user", **report, "error": report.get("error") or "the worker gave no reason"}
 
 
-def _convert_stop_or_release(report: dict[str, Any]) -> dict[str, Any]:
+def _convert_legacy_stop_or_release_report(report: dict[str, Any]) -> dict[str, Any]:
     return {"reason": "", **report}
 
 
@@ -115,8 +115,10 @@ def split_counts_and_metrics(result: dict[str, Any]) -> tuple[dict[str, int], di
     return counts, metrics
 
 
-START = LegacyReport(find_reported_job)
-COMPLETION = LegacyReport(find_reported_job, _convert_completion)
-FAILURE = LegacyReport(find_reported_job, _convert_failure)
+START = LegacyReport(find_job_for_legacy_report)
+COMPLETION = LegacyReport(find_job_for_legacy_report, _convert_legacy_completion_report)
+FAILURE = LegacyReport(find_job_for_legacy_report, _convert_legacy_failure_report)
 #: A request to release or stop a work item applies to the item's most recent job.
-STOP_OR_RELEASE = LegacyReport(lambda state, work_id, _: find_latest_job(state, work_id), _convert_stop_or_release)
+STOP_OR_RELEASE = LegacyReport(
+    lambda state, work_id, _: find_latest_job(state, work_id), _convert_legacy_stop_or_release_report
+)

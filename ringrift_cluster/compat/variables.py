@@ -51,7 +51,7 @@ IGNORED: dict[str, str] = {
 }
 
 
-def ignored_variable_warnings(environ: Mapping[str, str]) -> list[str]:
+def list_ignored_env_var_warnings(environ: Mapping[str, str]) -> list[str]:
     """Return a warning for each variable of the former orchestrator that is set but has no effect."""
     return [
         f"{name} is ignored: {reason}."

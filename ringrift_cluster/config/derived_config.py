@@ -23,7 +23,7 @@ import psutil
 from pydantic_settings import SettingsConfigDict
 
 from executors.agent.artifacts.object_store import Bucket, parse_bucket_url
-from ringrift_cluster.compat.variables import ignored_variable_warnings
+from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.ephemeral import (
     check_ephemeral_settings,
     choose_ephemeral_node_defaults,
@@ -262,7 +262,7 @@ def resolve_node_config(
             *filter(None, (count_warning, exposure)),
             *problems,
             *shell.warnings,
-            *ignored_variable_warnings(environ or {}),
+            *list_ignored_env_var_warnings(environ or {}),
         ),
         "problems": tuple(problems),
     }

@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.live import Live
 
 from executors.machine.cgroups import usable_cores
-from ringrift_cluster.client.defaults import DEFAULT_API, describe_cluster_override, find_saved_cluster
+from ringrift_cluster.client.defaults import DEFAULT_API, build_other_cluster_env_warning, find_saved_cluster
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.demo import view
@@ -123,7 +123,7 @@ class _DemoSession:
                 await self._apply_demo_settings(http)
                 api = plan.node_url(plan.node_names[0])
                 self._print(f"open the dashboard at {api} or run: ringrift-node status")
-                if other_cluster_note := describe_cluster_override():
+                if other_cluster_note := build_other_cluster_env_warning():
                     self._print(other_cluster_note)
                 if api != DEFAULT_API or find_saved_cluster():
                     self._print(f"to use this cluster from another terminal, run: export RINGRIFT_API={api}")

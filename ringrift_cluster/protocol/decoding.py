@@ -66,10 +66,10 @@ def decode_untyped_json(raw: bytes) -> Any:
         return None
 
 
-def convert_string_values(values: Any, kind: type[T]) -> T:
+def coerce_values_to_type(values: Any, kind: type[T]) -> T:
     """Convert values that may be strings, such as query parameters or saved JSON tables. Raises RequestDecodeError."""
     return _decode_with_aliases(
-        lambda data: msgspec.convert(data, kind, strict=False), values, kind, _identity, _identity
+        lambda data: msgspec.convert(data, kind, strict=False), values, kind, _return_unchanged, _return_unchanged
     )
 
 
@@ -105,7 +105,7 @@ def describe_error(error: Exception, kind: Any = None, root: str = "$") -> str:
     return text
 
 
-def _identity(data: Any) -> Any:
+def _return_unchanged(data: Any) -> Any:
     return data
 
 

@@ -148,7 +148,7 @@ def as_problem(error: Problem | Refused | replica.ReplicaError) -> Problem:
     return Problem(code, str(error) or ERROR_KINDS[code].title)
 
 
-def problem_headers(problem: Problem) -> dict[str, str]:
+def build_problem_headers(problem: Problem) -> dict[str, str]:
     """Return the response headers for a Problem, including those that RFC 9110 specifies for its status."""
     kind = ERROR_KINDS[problem.code]
     headers = dict(problem.headers)

@@ -57,14 +57,14 @@ def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any
         )
         return container[field]
     # A string field stays a string, even if the new value looks like a number.
-    parsed = given if is_parameter or isinstance(old_value, str) else _parse_value(path, given, old_value)
+    parsed = given if is_parameter or isinstance(old_value, str) else _parse_setting_field_value(path, given, old_value)
     container[field] = given
     if isinstance(parsed, str) or not _is_valid_setting(name, value):
         container[field] = parsed
     return container[field]
 
 
-def template_for_new_parameter(path: str, value: Any) -> str:
+def find_template_name_if_parameter_is_new(path: str, value: Any) -> str:
     """Return the stage's template name if `path` adds a new stage parameter, which the template must then use.
 
     Return an empty string for any other field. An existing parameter is not checked, because the job may read it
@@ -77,7 +77,7 @@ def template_for_new_parameter(path: str, value: Any) -> str:
     return template_name if isinstance(template_name, str) else ""
 
 
-def unused_parameter_error(path: str, name: str, template: Template) -> str:
+def explain_unused_template_parameter(path: str, name: str, template: Template) -> str:
     """Return an error message if the template `name` does not use the parameter at `path`, or an empty string."""
     parameter, parameters = path.rpartition(".")[2], templates.used_parameter_names(template)
     program = engine_modes.find_program(template.argv)
@@ -99,7 +99,7 @@ def _is_valid_setting(name: str, value: object) -> bool:
     return True
 
 
-def _parse_value(path: str, text: str, old: object) -> Any:
+def _parse_setting_field_value(path: str, text: str, old: object) -> Any:
     """Parse `text` as JSON, or as a loosely written number or boolean if `old` is one. Return other text unchanged."""
     try:
         parsed = msgspec.json.decode(text.lower() if isinstance(old, bool) else text)

@@ -20,8 +20,8 @@ from ringrift_cluster.protocol.problems import (
     MEDIA_TYPE,
     Problem,
     as_problem,
+    build_problem_headers,
     problem_document,
-    problem_headers,
 )
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
@@ -201,4 +201,4 @@ def _parse_chain_digest(text: str) -> bytes:
 
 def _build_error_response(problem: Problem) -> Response:
     body, status = msgspec.json.encode(problem_document(problem)), ERROR_KINDS[problem.code].status
-    return Response(body, status, headers=problem_headers(problem), media_type=MEDIA_TYPE)
+    return Response(body, status, headers=build_problem_headers(problem), media_type=MEDIA_TYPE)

@@ -15,7 +15,7 @@ import pytest
 
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.compat.paths import REMOVED_PATHS
-from ringrift_cluster.compat.variables import ignored_variable_warnings
+from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.protocol.problems import ERROR_KINDS
 from statemachine.settings import codec as settings_codec
@@ -338,7 +338,7 @@ def known_variables() -> set[str]:
 @pytest.mark.parametrize("document", [*DOCS, *UNITS], ids=lambda path: path.name)
 def test_every_variable_that_a_document_names_is_read(document: Path) -> None:
     named = set(VARIABLE.findall(document.read_text(encoding="utf-8")))
-    old = {name for name in named if document == MIGRATING and ignored_variable_warnings({name: ""})}
+    old = {name for name in named if document == MIGRATING and list_ignored_env_var_warnings({name: ""})}
     assert named - old - known_variables() == set()
 
 

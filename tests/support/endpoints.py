@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringrift_cluster.api import openapi
-from ringrift_cluster.api.app import all_api_routes
+from ringrift_cluster.api.app import list_api_routes
 from ringrift_cluster.api.routing import ApiRoute
 from statemachine.types import Scope
 
@@ -57,7 +57,7 @@ class Endpoint:
     @property
     def shown(self) -> dict[int, dict[str, Any]]:
         """The documented media types of the response by status code, excluding error responses."""
-        return openapi.describe_success_responses(self.route)
+        return openapi.build_success_media_types_by_status(self.route)
 
     @property
     def answer(self) -> Any:
@@ -65,4 +65,4 @@ class Endpoint:
         return next(iter(self.shown.values()))[openapi.JSON]["example"]
 
 
-ENDPOINTS = [Endpoint(route) for route in all_api_routes() if route.include_in_schema]
+ENDPOINTS = [Endpoint(route) for route in list_api_routes() if route.include_in_schema]

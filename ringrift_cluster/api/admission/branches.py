@@ -40,7 +40,7 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
     if 0 < body.gpu_hours < MIN_GPU_HOURS:
         text = f"gpu_hours must be at least {MIN_GPU_HOURS}, or 0 for no limit; got {body.gpu_hours:g}"
         raise Problem(Code.INVALID, text)
-    changes = _validate_changes(state, config, body)
+    changes = _validate_and_encode_setting_changes(state, config, body)
     parent_json = state.settings[f"config/{body.parent}"].value
     is_new = f"{body.parent}.{body.name}" not in state.branches
     if is_new and not body.version:
@@ -111,12 +111,14 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
         except ValueError as error:
             raise Problem(Code.INVALID, str(error)) from None
         for bound in dimension.choices or (dimension.low, dimension.high):
-            _validate_changes(state, config, BranchStart(parent=body.parent, name=body.name, changes={path: bound}))
+            _validate_and_encode_setting_changes(
+                state, config, BranchStart(parent=body.parent, name=body.name, changes={path: bound})
+            )
         values[path] = draw_initial_setting_values(dimension, body.size, rng)
     members = []
     for number, name in enumerate(names):
         member_values = {path: path_values[number] for path, path_values in values.items()}
-        changes = _validate_changes(
+        changes = _validate_and_encode_setting_changes(
             state, config, BranchStart(parent=body.parent, name=body.name, changes=member_values)
         )
         key = f"{body.parent}.{name}"
@@ -128,7 +130,7 @@ def _generate_run_names(name: str, runs: int) -> list[str]:
     return [name, *(f"{name}-{number}" for number in range(2, runs + 1))]
 
 
-def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, str]:
+def _validate_and_encode_setting_changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, str]:
     """Validate the requested changes and return them in their stored form: JSON values keyed by field path."""
     name = f"config/{body.parent}"
     value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
@@ -136,10 +138,10 @@ def _validate_changes(state: State, config: GameConfig, body: BranchStart) -> di
     for path, requested_value in body.changes.items():
         if path not in value and (full_paths := _find_parameter_paths(state, value, path)):
             raise Problem(Code.INVALID, f"{path!r} is a stage parameter; did you mean {' or '.join(full_paths)}?")
-        template_name = setting_fields.template_for_new_parameter(path, value)
+        template_name = setting_fields.find_template_name_if_parameter_is_new(path, value)
         template = state.template(template_name) if template_name else None
         if template is not None:
-            error_message = setting_fields.unused_parameter_error(path, template_name, template)
+            error_message = setting_fields.explain_unused_template_parameter(path, template_name, template)
             if error_message:
                 raise Problem(Code.INVALID, error_message)
         try:

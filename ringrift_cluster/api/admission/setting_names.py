@@ -28,15 +28,17 @@ def explain_misspelled_name(name: str, level: int) -> str:
                 f"unknown controller {key!r}; "
                 "to disable autoscaling, run `ringrift-node settings change autoscaling enabled=false`"
             )
-        suggestion = _did_you_mean_hint(key, POLICIES, prefix="controller/")
+        suggestion = _format_did_you_mean_hint(key, POLICIES, prefix="controller/")
         return f"unknown controller {key!r}{suggestion}; valid controllers: {', '.join(sorted(POLICIES))}"
     groups = settings_codec.setting_groups_at_level(level)
-    if group not in settings_codec.GROUPS and (suggestion := _did_you_mean_hint(group, groups, suffix=separator + key)):
+    if group not in settings_codec.GROUPS and (
+        suggestion := _format_did_you_mean_hint(group, groups, suffix=separator + key)
+    ):
         return f"unknown setting {name!r}{suggestion}; valid settings: {settings_codec.describe_setting_names(level)}"
     return ""
 
 
-def explain_misspelled_key(state: State, name: str, value: Struct) -> str:
+def explain_misspelled_work_or_file_type(state: State, name: str, value: Struct) -> str:
     """Return an error message if the setting misspells a built-in work type or artifact kind, or an empty string.
 
     Users can define their own types and kinds. A name is therefore rejected only if it is one typo away from a built-in
@@ -44,15 +46,18 @@ def explain_misspelled_key(state: State, name: str, value: Struct) -> str:
     """
     setting = state.settings.get(name)
     stored = (
-        {field: keys for field, keys, _ in _list_fields_with_built_in_keys(settings_codec.decode(name, setting.value))}
+        {
+            field: keys
+            for field, keys, _ in _list_fields_keyed_by_work_or_file_type(settings_codec.decode(name, setting.value))
+        }
         if setting
         else {}
     )
-    for field, keys, built_in in _list_fields_with_built_in_keys(value):
+    for field, keys, built_in in _list_fields_keyed_by_work_or_file_type(value):
         for key in keys:
             similar_keys = (other for other in built_in if key != other and _are_one_edit_apart(key.lower(), other))
             intended = next(similar_keys, "")
-            if intended and key not in stored.get(field, ()) and not _is_in_use(state, key):
+            if intended and key not in stored.get(field, ()) and not _is_work_or_file_type_in_use(state, key):
                 return (
                     f"{field} has the key {key!r}, which no work item or template uses (did you mean {intended}?); "
                     "to use a custom name, add its work item or template first"
@@ -60,7 +65,7 @@ def explain_misspelled_key(state: State, name: str, value: Struct) -> str:
     return ""
 
 
-def _list_fields_with_built_in_keys(value: Struct) -> Iterator[tuple[str, Mapping[str, int], tuple[str, ...]]]:
+def _list_fields_keyed_by_work_or_file_type(value: Struct) -> Iterator[tuple[str, Mapping[str, int], tuple[str, ...]]]:
     """Yield each field of a setting that is keyed by work type or file kind, with its value and the built-in keys."""
     if isinstance(value, st.Timing):
         yield "lease_ms", value.lease_ms, WORK_TYPES
@@ -71,7 +76,7 @@ def _list_fields_with_built_in_keys(value: Struct) -> Iterator[tuple[str, Mappin
         yield "copies", value.copies, FILE_KINDS
 
 
-def _is_in_use(state: State, key: str) -> bool:
+def _is_work_or_file_type_in_use(state: State, key: str) -> bool:
     templates = state.templates()
     return (
         key in templates
@@ -93,6 +98,6 @@ def _are_one_edit_apart(given: str, known: str) -> bool:
     return a[1:] == b[1:] or a[1:] == b or a == b[1:] or a[:2][::-1] + a[2:] == b
 
 
-def _did_you_mean_hint(given: str, names: Collection[str], prefix: str = "", suffix: str = "") -> str:
+def _format_did_you_mean_hint(given: str, names: Collection[str], prefix: str = "", suffix: str = "") -> str:
     matches = find_similar_names(given, names, most=1)
     return f" (did you mean {prefix}{matches[0]}{suffix}?)" if matches else ""

@@ -80,7 +80,7 @@ def find_versions_to_keep(state: State) -> set[str]:
     return versions_in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}
 
 
-def find_version_list_error(state: State, name: str, new: ProjectVersions) -> str:
+def explain_invalid_version_list_change(state: State, name: str, new: ProjectVersions) -> str:
     """Return why the project's version list cannot be changed to `new`, or an empty string if it can."""
     file = state.artifacts.get(new.selected)
     if file is None or file.kind != PROJECT:

@@ -39,7 +39,7 @@ _decode_wrapped = msgspec.json.Decoder(NewItems).decode
 _decode_shape = msgspec.json.Decoder(_SubmissionShape).decode
 
 
-def decode_items(raw: bytes) -> NewWork | list[NewWork]:
+def decode_submitted_work_items(raw: bytes) -> NewWork | list[NewWork]:
     """Decode a single work item, a list of items, or an object of the form {"items": [...]}."""
     if raw.lstrip()[:1] == b"[":
         return _decode_list(raw)

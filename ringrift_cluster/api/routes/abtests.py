@@ -161,13 +161,13 @@ async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbT
 
     def read_plan_and_counts(state: State) -> tuple[PlanDisplayData, dict[str, int]]:
         plan = find_plan(state, query.test_id, tests=True)
-        return copy_plans_for_display(state, [plan])[0], _sum_non_score_counts(state, plan.spec.plan)
+        return copy_plans_for_display(state, [plan])[0], _sum_evaluation_counters_except_score(state, plan.spec.plan)
 
     plan_rows, counts = await read_state(call, read_plan_and_counts, query)
     return replace(_build_abtest_view(plan_rows), counts=counts)
 
 
-def _sum_non_score_counts(state: State, test: str) -> dict[str, int]:
+def _sum_evaluation_counters_except_score(state: State, test: str) -> dict[str, int]:
     """Sum the counts of a test's completed evaluations, except for those that describe the score."""
     totals: Counter[str] = Counter()
     for item in list_evaluations_of_match(state, f"{test}/{TEST}"):

@@ -88,7 +88,7 @@ def validate_digest(digest: str) -> str:
     return digest
 
 
-class FetchQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ArtifactDownloadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     bring: Annotated[bool, Meta(description="Fetch the artifact from other nodes if this node has no copy.")] = False
 
 
@@ -112,7 +112,7 @@ def get_artifact_info(state: CurrentState, digest: str, query: Query[View]) -> A
         statuses=(200, 206),
     ),
 )
-async def download_artifact(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> FileResponse:
+async def download_artifact(call: CurrentCall, digest: str, query: Query[ArtifactDownloadQuery]) -> FileResponse:
     """Download an artifact from this node.
 
     Use `HEAD` to check whether the node has the artifact and to get its size. The ETag is the digest, so byte ranges
@@ -147,7 +147,7 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[FetchQu
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
-    rules, other_holders = _find_other_holders(services, digest)
+    rules, other_holders = _find_other_nodes_storing_artifact(services, digest)
     if not services.files.gate.can_start_upload(
         digest, size, len(other_holders), rules, spread=bool(call.header(SPREAD_HEADER.encode()))
     ):
@@ -158,7 +158,7 @@ async def download_artifact(call: CurrentCall, digest: str, query: Query[FetchQu
     return RateLimitedFileResponse(path, digest, services.files.gate, headers)
 
 
-def _find_other_holders(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
+def _find_other_nodes_storing_artifact(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
     """Return the replication settings and the addresses of the other live nodes that store an artifact."""
     state = services.replica.live_state()
     if state is None:
@@ -221,7 +221,7 @@ async def get_upload_progress(call: CurrentCall, digest: str) -> Received:
     if services.files.blobs.path(validate_digest(digest)) is not None:
         return Received(0, True)
     return Received(
-        await asyncio.to_thread(services.files.uploads.count_received_bytes, digest, _uploader_name(call)), False
+        await asyncio.to_thread(services.files.uploads.count_received_bytes, digest, _get_uploader_name(call)), False
     )
 
 
@@ -310,7 +310,7 @@ async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
             await _receive_complete_file(call, digest, quota)
             return None
         received, stored = await uploads.receive_chunk(
-            digest, _uploader_name(call), chunk_range[0], chunk_range[1], _read_body_chunks(call)
+            digest, _get_uploader_name(call), chunk_range[0], chunk_range[1], _read_body_chunks(call)
         )
     except QuotaExceeded as error:
         raise Problem("no_room", str(error)) from None
@@ -343,7 +343,7 @@ def _parse_content_range(call: RequestContext) -> tuple[int, int] | None:
     return first, size
 
 
-def _uploader_name(call: RequestContext) -> str:
+def _get_uploader_name(call: RequestContext) -> str:
     return call.caller.peer or call.caller.name
 
 

@@ -40,13 +40,13 @@ async def get_cost_report(call: CurrentCall, query: Query[CostQuery]) -> CostTab
     is_cacheable = structs.replace(query, rows=True, nodes=True) == CostQuery()
     report = await read_state(call, lambda state: cache.lookup(state, "")) if is_cacheable else None
     if report is None:
-        report = await _build_report(call, query)
+        report = await _build_cost_report(call, query)
         if is_cacheable:
             cache.store(report.at_ms, "", report)
     return structs.replace(report, rows=report.rows if query.rows else [], nodes=report.nodes if query.nodes else [])
 
 
-async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
+async def _build_cost_report(call: RequestContext, query: CostQuery) -> CostTable:
     retention_ms, currency, level = await read_state(
         call, lambda state: (state.retention.work_ms, state.billing.currency, state.cluster.feature_level), query
     )
@@ -95,7 +95,7 @@ async def _build_report(call: RequestContext, query: CostQuery) -> CostTable:
         bill=costs.sum_costs(node.bill for node in nodes),
         idle=costs.sum_costs(node.idle for node in nodes),
         nodes=nodes,
-        configs=_sum_by_config(rows),
+        configs=_sum_costs_by_config(rows),
         historical_prices=level >= PRICE_HISTORY,
         at_ms=end_ms,
     )
@@ -109,7 +109,7 @@ def _descending_cost_sort_key(cost: Cost) -> tuple[int, int]:
     return -cost.cent_ms, -cost.machine_ms
 
 
-def _sum_by_config(rows: Iterable[CostRow]) -> list[ConfigCost]:
+def _sum_costs_by_config(rows: Iterable[CostRow]) -> list[ConfigCost]:
     job_counts = Counter[str]()
     costs_by_config: dict[str, list[Cost]] = defaultdict(list)
     for row in rows:

@@ -99,7 +99,7 @@ files_router = APIRouter(include_in_schema=False, route_class=ApiRoute)
 
 
 @router.get("/", dependencies=[READ])
-async def identify_node(call: CurrentCall) -> Banner:
+async def get_node_identity_and_leader(call: CurrentCall) -> Banner:
     """Identify this node and its current leader.
 
     Clients that accept `text/html`, such as browsers, receive the dashboard instead.

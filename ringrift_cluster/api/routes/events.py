@@ -43,7 +43,7 @@ MAX_COPY_ATTEMPTS = 50
 Tables = dict[str, dict[str, Row]]
 
 
-class DumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
+class StateDumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
     table: Annotated[str, Meta(max_length=32, description="Name of the table to dump. Default: all tables.")] = ""
 
 
@@ -57,7 +57,7 @@ class DumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
         }
     ),
 )
-async def dump_state(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
+async def dump_state(call: CurrentCall, query: Query[StateDumpQuery]) -> StreamingResponse:
     """Dump the cluster state, or one of its tables.
 
     The dump is consistent: the state is copied at a single Raft log index and then streamed without blocking new
@@ -65,14 +65,14 @@ async def dump_state(call: CurrentCall, query: Query[DumpQuery]) -> StreamingRes
     """
     if query.table and query.table not in TABLES:
         raise Problem(Code.NOT_FOUND, f"unknown table {query.table!r}; the tables are {', '.join(TABLES)}")
-    index, tables, status = await _copy_tables(call.services, query.table)
+    index, tables, status = await _snapshot_state_tables(call.services, query.table)
     call.index = index
     return build_compressible_stream(
-        call, _encode_dump(index, tables, status, call.services.process.exposure), "application/json"
+        call, _stream_state_dump_as_json(index, tables, status, call.services.process.exposure), "application/json"
     )
 
 
-async def _copy_tables(services: Services, table: str) -> tuple[int, Tables, ReplicaStatus]:
+async def _snapshot_state_tables(services: Services, table: str) -> tuple[int, Tables, ReplicaStatus]:
     """Return the log index, a copy of the tables, and the replica status with the state digest at that index."""
 
     def copy_requested_tables(state: State) -> Tables:
@@ -96,7 +96,9 @@ async def _copy_tables(services: Services, table: str) -> tuple[int, Tables, Rep
     )
 
 
-async def _encode_dump(index: int, tables: Tables, status: ReplicaStatus, exposure: str) -> AsyncIterator[bytes]:
+async def _stream_state_dump_as_json(
+    index: int, tables: Tables, status: ReplicaStatus, exposure: str
+) -> AsyncIterator[bytes]:
     header = {
         "cluster_id": status.cluster_id,
         "node_id": status.node_id,

@@ -50,7 +50,7 @@ from statemachine.state import State
 router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 
 
-def _read_calibration_sample(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
+def _read_seat_calibration_scores(state: State, gauntlet: Gauntlet) -> ScoreSample | None:
     config = state.config(gauntlet.spec.config)
     calibrated = calibration.compute_seat_calibration(state, config, gauntlet) if config else None
     return calibrated.self_play_sample if calibrated else None
@@ -59,7 +59,7 @@ def _read_calibration_sample(state: State, gauntlet: Gauntlet) -> ScoreSample | 
 def compute_sprt_statistic(state: State, gauntlet: Gauntlet) -> Statistic:
     test, sample = (
         sprt.build_gauntlet_sprt(gauntlet),
-        sprt.build_gauntlet_score_sample(gauntlet, _read_calibration_sample(state, gauntlet)),
+        sprt.build_gauntlet_score_sample(gauntlet, _read_seat_calibration_scores(state, gauntlet)),
     )
     estimate = estimate_elo_difference(sample, INTERVAL_ERROR)
     llr, lower, upper = (round(x, 3) for x in (test.llr(sample), *test.bounds))
@@ -156,7 +156,11 @@ async def get_gauntlet_history(call: CurrentCall, query: Query[GauntletQuery]) -
 
     def read_gauntlet_and_matches(state: State) -> tuple[Gauntlet, ScoreSample | None, list[Match]]:
         gauntlet = _find_gauntlet(state, query.gauntlet_id)
-        return gauntlet, _read_calibration_sample(state, gauntlet), list_recorded_matches(state, gauntlet.spec.gauntlet)
+        return (
+            gauntlet,
+            _read_seat_calibration_scores(state, gauntlet),
+            list_recorded_matches(state, gauntlet.spec.gauntlet),
+        )
 
     gauntlet, equal, matches = await read_state(call, read_gauntlet_and_matches, query)
     test, sample = sprt.build_gauntlet_sprt(gauntlet), sprt.build_gauntlet_score_sample(gauntlet, equal)

@@ -65,22 +65,22 @@ def list_jobs(state: CurrentState, query: Query[JobFilter]) -> JobList:
         # Sort by job ID so that pagination is stable while jobs start and finish.
         sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
         matches = list(islice(filter(matches_query, sorted_jobs), query.limit + 1))
-        active = [_add_pending_build_as_reason(state, job) for job in matches[: query.limit]]
+        active = [_annotate_job_waiting_for_build(state, job) for job in matches[: query.limit]]
         return JobList(active, total, [], active[-1].job if len(matches) > query.limit else "")
     active = [] if query.after else list(islice(filter(matches_query, map(state.jobs.__getitem__, names)), query.limit))
     ended, after = paginate(
         state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and matches_query(job_record)
     )
-    return JobList([_add_pending_build_as_reason(state, job) for job in active], total, ended, after)
+    return JobList([_annotate_job_waiting_for_build(state, job) for job in active], total, ended, after)
 
 
-def _add_pending_build_as_reason(state: State, job: Job) -> Job:
+def _annotate_job_waiting_for_build(state: State, job: Job) -> Job:
     """Return the job, with the build that it waits for as its `reason` unless it has another."""
     build = "" if job.reason else describe_build_job_waits_for(state, job)
     return replace(job, reason=build) if build else job
 
 
-class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
+class JobLogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     tail: Annotated[int, Meta(ge=0, le=100_000, description="Number of lines to return from the end of the log.")] = 200
     follow: Annotated[bool, Meta(description="Return the whole log and stream new output until the job ends.")] = False
     offset: Annotated[int, Meta(ge=0, le=2**53, description="With `follow`: byte offset at which to resume.")] = 0
@@ -96,7 +96,7 @@ class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     dependencies=[READ, STREAM],
     responses=declare_response_media({"text/plain": "Lines of the log, oldest first."}, "unreachable"),
 )
-async def get_job_log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> StreamingResponse:
+async def get_job_log(call: CurrentCall, job_id: str, query: Query[JobLogQuery]) -> StreamingResponse:
     """Get a job's log.
 
     Any node can serve this request. It fetches the log from the node that ran the job, even if that node accepts no
@@ -112,7 +112,7 @@ async def get_job_log(call: CurrentCall, job_id: str, query: Query[LogQuery]) ->
     return StreamingResponse(chunks, media_type="text/plain; charset=utf-8")
 
 
-async def _read_local_log(logs: JobLogReader, job_id: str, query: LogQuery) -> AsyncIterator[bytes]:
+async def _read_local_log(logs: JobLogReader, job_id: str, query: JobLogQuery) -> AsyncIterator[bytes]:
     try:
         if query.follow:
             async for chunk in logs.follow(job_id, query.stream, offset=query.offset):
@@ -130,7 +130,7 @@ async def _read_local_log(logs: JobLogReader, job_id: str, query: LogQuery) -> A
         return
 
 
-async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) -> ForwardedResponse:
+async def _fetch_remote_log(call: RequestContext, job_id: str, query: JobLogQuery) -> ForwardedResponse:
     """Fetch a job's log from the node that ran the job."""
     node = await read_state(call, lambda state: _find_node_storing_logs(state, _require_job(state, job_id).peer))
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
@@ -141,7 +141,9 @@ async def _fetch_remote_log(call: RequestContext, job_id: str, query: LogQuery) 
         params["search"] = query.search
     elif query.whole:
         params["whole"] = "true"
-    return await forward_log(call, node, f"/jobs/{job_id}/log", params, query.offset, follow=query.follow)
+    return await stream_log_from_other_node(
+        call, node, f"/jobs/{job_id}/log", params, query.offset, follow=query.follow
+    )
 
 
 @router.get("/jobs/{job_id:any}/losses", dependencies=[READ], responses=declare_error_codes("unreachable"))
@@ -169,7 +171,7 @@ async def get_loss_curves(call: CurrentCall, job_id: str, query: Query[LossQuery
 def get_job(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
     """Get a job and its work item."""
     job = _require_job(state, job_id)
-    return JobView(_add_pending_build_as_reason(state, job), state.work.get(job.work))
+    return JobView(_annotate_job_waiting_for_build(state, job), state.work.get(job.work))
 
 
 def _find_node_storing_logs(state: State, peer: str) -> str:
@@ -255,7 +257,7 @@ RESUME_TIMEOUT_S, RESUME_INTERVAL_S = 60.0, 0.5
 TRANSIENT_CODES = NOT_FORWARDED | {"unreachable", "busy"}
 
 
-async def forward_log(
+async def stream_log_from_other_node(
     call: RequestContext, node: str, path: str, params: dict[str, str], offset: int, *, follow: bool
 ) -> ForwardedResponse:
     """Stream the log that `node` serves at `path`, skipping the first `offset` bytes. Raises Problem."""

@@ -38,13 +38,13 @@ def list_matches(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
     def matches_query(match: Match) -> bool:
         players = (match.result.a, match.result.b)
         return query.config in ("", match.config) and (
-            not player_filter or any(_matches_player(player_filter, player) for player in players)
+            not player_filter or any(_does_filter_match_player(player_filter, player) for player in players)
         )
 
     return MatchList(*paginate(state.matches, query, matches_query))
 
 
-def _matches_player(player_filter: str, participant: str) -> bool:
+def _does_filter_match_player(player_filter: str, participant: str) -> bool:
     """Return whether a filter matches a player by full name or by model digest prefix, with an optional `@engine`."""
     digest_prefix, separator, engine = player_filter.partition("@")
     return participant == player_filter or (

@@ -55,7 +55,7 @@ _CONFIG = re.compile(r"^(?P<board>.+)_(?P<players>[0-9]+)p$")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class ScrapeCollector(Collector):
+class PrecomputedMetricsCollector(Collector):
     """The metric families of one scrape, as a collector that prometheus_client can serialize."""
 
     families: tuple[Metric, ...]
@@ -140,7 +140,7 @@ def collect_cluster_metrics(overview: ClusterOverview, alarms: Collection[Alarm]
     yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
 
 
-def collect_learning_metrics(
+def collect_loss_and_plateau_metrics(
     training_metrics: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]
 ) -> Iterator[Metric]:
     """Yield the losses of each config's latest training job, and the number of configs that are not improving."""
@@ -330,7 +330,7 @@ async def get_prometheus_metrics(call: CurrentCall) -> Response:
         *collect_gpu_metrics(services.gpus()),
         *collect_request_metrics(services),
     )
-    registry.register(ScrapeCollector(families))
+    registry.register(PrecomputedMetricsCollector(families))
     return await build_compressible_response(call, generate_latest(registry), CONTENT_TYPE_LATEST)
 
 
@@ -358,7 +358,7 @@ async def _collect_state_metrics(call: RequestContext) -> tuple[Metric, ...]:
     ratings = {table.config: await call.services.ratings.get_rankings(table) for table in tables}
     return (
         *collect_cluster_metrics(overview, alarms),
-        *collect_learning_metrics(training_metrics, alarms),
+        *collect_loss_and_plateau_metrics(training_metrics, alarms),
         *collect_rating_metrics(ratings),
     )
 

@@ -11,7 +11,7 @@ from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.api.routes.settings import check_feature_level
+from ringrift_cluster.api.routes.settings import require_feature_level_for_setting
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
 from ringrift_cluster.protocol.base import View
@@ -85,7 +85,7 @@ async def add_code_version(call: CurrentCall, body: Body[NewVersion]) -> Selecte
         add_version = add_and_select_version if body.select else add_version_without_selecting
         return body.project, add_version(old, body.version, versions.find_versions_to_keep(state))
 
-    return await _commit_versions(call, build_list_with_new_version, body.request_id)
+    return await _commit_code_version_list_change(call, build_list_with_new_version, body.request_id)
 
 
 @router.post("/projects/select", dependencies=[ADMIN])
@@ -99,10 +99,10 @@ async def select_code_version(call: CurrentCall, body: Body[Selection]) -> Selec
         project, version = versions.resolve_code_version(state, body.version, body.project)
         return project, state.projects()[project].with_selected_version(version.digest)
 
-    return await _commit_versions(call, build_list_with_selected_version, body.request_id)
+    return await _commit_code_version_list_change(call, build_list_with_selected_version, body.request_id)
 
 
-async def _commit_versions(
+async def _commit_code_version_list_change(
     call: RequestContext, change: Callable[[State], tuple[str, ProjectVersions]], request_id: str
 ) -> Selected:
     """Commit the project versions that `change` returns, failing if another client modifies them concurrently."""
@@ -110,7 +110,7 @@ async def _commit_versions(
     def prepare_version_change(state: State) -> tuple[str, ProjectVersions, str, str, int]:
         project, new_versions = change(state)
         setting, old_versions = state.settings.get(f"project/{project}"), state.project(project)
-        error = versions.find_version_list_error(state, project, new_versions)
+        error = versions.explain_invalid_version_list_change(state, project, new_versions)
         return (
             project,
             new_versions,
@@ -124,7 +124,7 @@ async def _commit_versions(
         call, prepare_version_change, View(consistency=Consistency.LINEARIZABLE)
     )
     name = f"project/{project}"
-    await check_feature_level(call, name, new_versions)
+    await require_feature_level_for_setting(call, name, new_versions)
     if error:
         raise Problem(Code.INVALID, f"project {project}: {error}")
     command = ChangeSetting(
@@ -132,5 +132,5 @@ async def _commit_versions(
     )
     outcome = await commit_deduplicated(call, command, request_id)
     selected = new_versions.find(new_versions.selected)
-    assert selected is not None  # `find_version_list_error` has verified that the version exists.
+    assert selected is not None  # `explain_invalid_version_list_change` has verified that the version exists.
     return Selected(project, selected, previous, outcome.index)

@@ -14,7 +14,7 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes.voters import (
     VOTER_STATUS_TIMEOUT_S,
     build_local_voter_list,
-    query_voter,
+    fetch_json_from_voter,
     query_voter_statuses,
 )
 from ringrift_cluster.api.routing import ApiRoute
@@ -75,7 +75,9 @@ async def _fetch_replication_progress(call: RequestContext, leader: str) -> dict
         voter_list: VoterList | None = await build_local_voter_list(call)
     else:
         url = call.services.voter_address(leader) or ""
-        voter_list = await query_voter(call, url, "/raft/voters?local=true", VoterList, VOTER_STATUS_TIMEOUT_S)
+        voter_list = await fetch_json_from_voter(
+            call, url, "/raft/voters?local=true", VoterList, VOTER_STATUS_TIMEOUT_S
+        )
     return {row.node_id: row for row in voter_list.voters if row.state != "unknown"} if voter_list else {}
 
 

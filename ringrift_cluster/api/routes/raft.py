@@ -30,7 +30,7 @@ feed_router = APIRouter(tags=["feed"], route_class=ApiRoute)
 MSGPACK = "application/msgpack"
 
 
-class DelegatedResponse(Response):
+class AsgiAppDelegatingResponse(Response):
     """A response that delegates to another ASGI application and lets it recheck the caller's token."""
 
     def __init__(self, app: AsgiApp, is_token_still_valid: Callable[[], bool]) -> None:
@@ -74,11 +74,11 @@ class DelegatedResponse(Response):
         "no_leader",
     ),
 )
-async def serve_replication_feed(call: CurrentCall) -> DelegatedResponse:
+async def serve_replication_feed(call: CurrentCall) -> AsgiAppDelegatingResponse:
     """Uses a binary format for nodes of the same release line. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
         raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
-    return DelegatedResponse(call.services.links.feed, call.is_token_still_valid)
+    return AsgiAppDelegatingResponse(call.services.links.feed, call.is_token_still_valid)
 
 
 router = APIRouter(tags=["raft"], route_class=ApiRoute)
@@ -89,7 +89,7 @@ _decode = msgspec.msgpack.Decoder(list[bytes]).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class ProposalQuery(Struct, frozen=True, forbid_unknown_fields=True):
+class ProposeQueryParameters(Struct, frozen=True, forbid_unknown_fields=True):
     timeout: Annotated[float, Meta(gt=0, le=60, description="Seconds to wait for the commit.")] = 10.0
 
 
@@ -101,7 +101,7 @@ class ProposalQuery(Struct, frozen=True, forbid_unknown_fields=True):
     ),
     openapi_extra=declare_binary_body(MSGPACK),
 )
-async def propose_encoded_commands(call: CurrentCall, query: Query[ProposalQuery]) -> Response:
+async def propose_encoded_commands(call: CurrentCall, query: Query[ProposeQueryParameters]) -> Response:
     """Commit encoded commands to the Raft log.
 
     The body is a msgpack array of binary strings, each of which is one encoded command.

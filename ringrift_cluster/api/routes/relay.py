@@ -19,13 +19,13 @@ from ringrift_cluster.api.forward import (
     ForwardedResponse,
     encode_response_as_frames,
     forward_request,
+    get_voter_http_addresses,
     limit_response_duration,
-    send_directly,
     to_streaming_response,
-    voter_addresses,
+    try_send_locally_or_via_tunnel,
 )
 from ringrift_cluster.api.openapi import declare_binary_body, declare_response_media
-from ringrift_cluster.api.routes.voters import query_voter
+from ringrift_cluster.api.routes.voters import fetch_json_from_voter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.connections.limits import HANDLES_BODY_TIMEOUT
 from ringrift_cluster.protocol.frames import BrokenFrame
@@ -128,7 +128,7 @@ async def forward_to_node(call: CurrentCall, body: Body[ForwardBody]) -> Forward
     """
     if not body.framed:
         return to_streaming_response(await forward_request(call, body.node_id, body.request))
-    response = await send_directly(call, body.node_id, body.request)
+    response = await try_send_locally_or_via_tunnel(call, body.node_id, body.request)
     if response is None:
         raise Problem("no_channel", f"node {body.node_id!r} has no open channel to this voter")
     return encode_response_as_frames(response)
@@ -146,15 +146,15 @@ async def list_relay_channels(call: CurrentCall, query: Query[RelayStatusQuery])
     """
     services = call.services
     own_node_id = services.replica.status().node_id
-    channels = _build_channel_rows(services.links.tunnel_server, own_node_id)
+    channels = _describe_open_relay_channels(services.links.tunnel_server, own_node_id)
     other_voters = (
         {}
         if query.local
-        else {voter_id: url for voter_id, url in voter_addresses(call).items() if voter_id != own_node_id}
+        else {voter_id: url for voter_id, url in get_voter_http_addresses(call).items() if voter_id != own_node_id}
     )
     responses = await asyncio.gather(
         *(
-            query_voter(call, url, "/relay/status?local=true", RelayStatus, STATUS_TIMEOUT_S)
+            fetch_json_from_voter(call, url, "/relay/status?local=true", RelayStatus, STATUS_TIMEOUT_S)
             for url in other_voters.values()
         )
     )
@@ -165,7 +165,7 @@ async def list_relay_channels(call: CurrentCall, query: Query[RelayStatusQuery])
     return RelayStatus(channels, unreachable, services.links.channel() if services.links.channel is not None else None)
 
 
-def _build_channel_rows(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
+def _describe_open_relay_channels(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
     if tunnel is None:
         return []
     return [

@@ -104,16 +104,16 @@ async def start_search(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
         sigma_milli=round(1000 * body.sigma),
         seed=body.seed,
     )
-    await _check_evaluation(call, command)
+    await _validate_evaluation_against_template(call, command)
     confirmations = body.confirmations
     if confirmations is msgspec.UNSET:
         level = await read_state(call, lambda state: state.cluster.feature_level)
         # The A/B test that follows a heuristic search already measures the best weights with new games.
         confirmations = DEFAULT_CONFIRMATIONS if body.evaluation and level >= SEARCH_CONFIRMATIONS else 0
-    return await commit_command(call, _convert_to_version_2_if_needed(command, confirmations))
+    return await commit_command(call, _upgrade_search_command_if_needed(command, confirmations))
 
 
-def _convert_to_version_2_if_needed(command: StartSearch, confirmations: int) -> StartSearch:
+def _upgrade_search_command_if_needed(command: StartSearch, confirmations: int) -> StartSearch:
     """Return version 2 of the command if the search has confirmations, or names that a `Dimension` cannot store."""
     names = tuple(dimension.name for dimension in command.space)
     try:
@@ -147,7 +147,7 @@ def _prepare_heuristic_tuning(
     return space, build_candidate_evaluation(state, body.key, games)
 
 
-async def _check_evaluation(call: RequestContext, search: StartSearch) -> None:
+async def _validate_evaluation_against_template(call: RequestContext, search: StartSearch) -> None:
     """Raise Problem if a new search's evaluation work items would be invalid for their job template."""
     state = call.services.replica.live_state()
     if search.evaluation is None or state is None or search.search in state.searches:
@@ -168,7 +168,7 @@ def _find_abtest_of_best_weights(state: State, search: Search) -> str:
     return heuristics.ab_test_name_for_weights(job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
-def _estimate_confirmed_fitness(search: Search) -> Estimate | None:
+def _estimate_fitness_from_reevaluations(search: Search) -> Estimate | None:
     """Return the mean of the confirmations and its confidence interval from Student's t distribution."""
     values = [float(value) for value in search.confirmation.values or ()] if search.confirmation else []
     if len(values) < 2:
@@ -202,7 +202,7 @@ def build_search_view(row: Search, detailed: bool, test_id: str = "") -> SearchS
         else None,
         candidates=candidates,
         test_id=test_id,
-        estimate=_estimate_confirmed_fitness(row),
+        estimate=_estimate_fitness_from_reevaluations(row),
         confirmations=count_best_candidate_reevaluations(row),
     )
 
@@ -263,11 +263,11 @@ async def apply_best_parameters(call: CurrentCall, body: Body[SearchApply]) -> O
 
     Other parameters in the setting are preserved.
     """
-    command = await read_state(call, lambda state: _build_apply_best_command(state, body))
+    command = await read_state(call, lambda state: _build_best_parameters_setting_change(state, body))
     return await commit_command(call, command)
 
 
-def _build_apply_best_command(state: State, body: SearchApply) -> ChangeSetting:
+def _build_best_parameters_setting_change(state: State, body: SearchApply) -> ChangeSetting:
     """Build the command that writes a search's best parameters to a setting."""
     search = _require_search(state, body.search_id)
     setting = state.settings.get(body.setting)

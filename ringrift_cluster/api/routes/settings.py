@@ -123,10 +123,12 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
         raise Problem(Code.INVALID, reason + cleanup)
     try:
-        decoded = decode_setting(name, _normalize_value(name, bytes(body.value).decode()))
+        decoded = decode_setting(name, _normalize_machine_price_in_json(name, bytes(body.value).decode()))
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
-    if reason := await read_state(call, lambda state: setting_names.explain_misspelled_key(state, name, decoded)):
+    if reason := await read_state(
+        call, lambda state: setting_names.explain_misspelled_work_or_file_type(state, name, decoded)
+    ):
         raise Problem(Code.INVALID, f"setting {name}: {reason}")
     # The state machine validates a template's fields, but only the executor code can check that it is runnable.
     if isinstance(decoded, Template):
@@ -145,16 +147,16 @@ async def change_setting(call: CurrentCall, name: str, body: Body[Change]) -> Ou
     if isinstance(decoded, ProjectVersions):
         project, project_versions = name.partition("/")[2], decoded
         if reason := await read_state(
-            call, lambda state: versions.find_version_list_error(state, project, project_versions)
+            call, lambda state: versions.explain_invalid_version_list_change(state, project, project_versions)
         ):
             raise Problem(Code.INVALID, f"setting {name}: {reason}")
-    await check_feature_level(call, name, decoded)
+    await require_feature_level_for_setting(call, name, decoded)
     value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
     return await commit_deduplicated(call, command, body.request_id)
 
 
-def _normalize_value(name: str, text: str) -> str:
+def _normalize_machine_price_in_json(name: str, text: str) -> str:
     """Return a setting's JSON with a machine's price in the stored form. Raises ValueError."""
     if not name.startswith("machine/") or not isinstance(value := decode_untyped_json(text.encode()), dict):
         return text
@@ -186,7 +188,7 @@ async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outco
     return await commit_deduplicated(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
 
 
-async def check_feature_level(call: RequestContext, name: str, value: msgspec.Struct) -> None:
+async def require_feature_level_for_setting(call: RequestContext, name: str, value: msgspec.Struct) -> None:
     """Raise Problem if the setting's value requires a higher feature level than the cluster's."""
     level = await read_state(call, lambda state: state.cluster.feature_level)
     if (required_level := settings_codec.required_feature_level(name, value)) > level:

@@ -102,7 +102,9 @@ async def get_ssh_tournament_status(
     """
     if query.run_id:
         return await read_state(call, lambda state: build_tournament_status(state, query.run_id), query)
-    first_items, after = await read_state(call, lambda state: paginate(state.work, query, is_first_item), query)
+    first_items, after = await read_state(
+        call, lambda state: paginate(state.work, query, is_first_work_item_of_tournament), query
+    )
     return SshTournamentList(await read_state_per_key(call, lambda _: first_items, summarize_tournament), after)
 
 
@@ -164,7 +166,7 @@ def _collect_items_of_same_tournament(state: State, first: Work) -> tuple[list[W
     return [item for n in range(total) if (item := state.work.get(f"{id_prefix}{n}")) is not None], total
 
 
-def is_first_item(item: Work) -> bool:
+def is_first_work_item_of_tournament(item: Work) -> bool:
     """Return whether a work item is the first item of a tournament."""
     return item.work == build_work_id(_extract_run_id(item), 0)
 
@@ -206,7 +208,7 @@ def build_tournament_status(state: State, run_id: str) -> SshTournament:
         by_status={str(status): count for status, count in sorted(by_status.items())},
         games_done=sum(pair.games for pair in pairs),
         games_total=sum(_parse_int_param(item, "games") for item in items),
-        items=[_build_item_state(state, item) for item in items],
+        items=[_build_work_item_status_view(state, item) for item in items],
         pairs=pairs,
         standings=_compute_standings(pairs),
     )
@@ -236,7 +238,7 @@ def _count_wins_draws_losses(state: State, item: Work) -> dict[str, int]:
     return dict(zip((WON, DRAWN, LOST), score, strict=True))
 
 
-def _build_item_state(state: State, item: Work) -> ItemState:
+def _build_work_item_status_view(state: State, item: Work) -> ItemState:
     job = state.jobs.get(item.job) or state.jobs.get(f"{item.work}.{item.grants}")
     games = _parse_int_param(item, "games")
     host = job.peer if job else ""
@@ -285,7 +287,7 @@ def parse_participants(body: SshTournamentRun) -> list[str]:
     return names
 
 
-def build_work_commands(
+def build_tournament_work_items(
     body: SshTournamentRun, names: list[str], needs: Needs, at_ms: int, max_items: int
 ) -> list[AddWork]:
     """Build a tournament's work items deterministically. Raises Problem if there are more than `max_items`."""
@@ -346,7 +348,7 @@ def plan_tournament(
     template = state.template(body.template)
     if template is None:
         raise Problem(Code.NOT_FOUND, f"unknown setting template/{body.template}; add it or specify another template")
-    commands = build_work_commands(body, names, body.needs or template.needs or Needs(), at_ms, max_items)
+    commands = build_tournament_work_items(body, names, body.needs or template.needs or Needs(), at_ms, max_items)
     existing_item = state.work.get(commands[0].work)
     if existing_item is None and (missing_params := templates.missing_placeholders(template, commands[0], ())):
         message = (

@@ -133,18 +133,18 @@ router = APIRouter(tags=["status"], route_class=ApiRoute)
 SELFPLAY_CONTROLLER = "population"
 
 
-def _is_loop_healthy(loop: LoopStatus) -> bool:
+def _is_background_loop_healthy(loop: LoopStatus) -> bool:
     return not loop.enabled or not loop.last_error
 
 
-def _build_subscription_status(
+def _build_event_subscription_status(
     services: Services, status: ReplicaStatus, loops: dict[str, LoopStatus]
 ) -> Subscriptions:
     follows_log = status.halted is None and status.ready and status.leader_id is not None
     flags = {
         "daemon_events": services.agent().healthy,
         "feedback_signals": follows_log,
-        "manager_events": follows_log and all(map(_is_loop_healthy, loops.values())),
+        "manager_events": follows_log and all(map(_is_background_loop_healthy, loops.values())),
     }
     failed = [name for name, healthy in flags.items() if not healthy]
     return Subscriptions(**flags, all_healthy=not failed, critical_failed=failed)
@@ -183,7 +183,7 @@ def build_status(
     if storage is not None and storage.orphans and not overview.cluster.supports(ORPHAN_REGISTRATION):
         # The cluster state has no orphan counts, so a node can report only its own orphans.
         alarms = (*alarms, orphans.build_orphan_alarm(storage.orphans))
-    scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_loop_healthy(loops[SELFPLAY_CONTROLLER])
+    scheduler_healthy = SELFPLAY_CONTROLLER not in loops or _is_background_loop_healthy(loops[SELFPLAY_CONTROLLER])
     return build_response(
         Status,
         overview.cluster,
@@ -211,7 +211,7 @@ def build_status(
             SchedulerHealth(scheduler_healthy, len(overview.totals)),
         ),
         loops={**loops, **_build_legacy_loop_statuses(loops, status)} if with_loops else {},
-        event_subscription_status=_build_subscription_status(services, status, loops),
+        event_subscription_status=_build_event_subscription_status(services, status, loops),
         voter_quorum_ok=status.leader_id is not None and status.halted is None,
         index=index,
         digest=status.chain,

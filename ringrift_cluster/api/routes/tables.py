@@ -163,7 +163,7 @@ async def search_work_items(call: CurrentCall, query: Query[WorkSearch]) -> Work
     return WorkTable(rows, total, len(candidates))
 
 
-def _idle_capacity(row: NodeRow) -> int:
+def _compute_node_idle_capacity(row: NodeRow) -> int:
     return row.capacity - row.allocated if row.state in ("idle", "partly_idle") else 0
 
 
@@ -171,7 +171,7 @@ _NODE_SORT_KEYS: Mapping[str, Callable[[NodeRow], Any]] = {
     "state": lambda row: get_args(NodeState).index(row.state),
     "allocated": lambda row: row.allocated,
     # An idle GPU matters more than any number of idle CPU slots.
-    "idle": lambda row: (_idle_capacity(row) if row.gpus else 0, _idle_capacity(row)),
+    "idle": lambda row: (_compute_node_idle_capacity(row) if row.gpus else 0, _compute_node_idle_capacity(row)),
     "utilization": lambda row: -1 if row.utilization is None else row.utilization,
     "hardware": lambda row: natural_sort_key(row.hardware),
     "price": lambda row: -1 if row.price is None else row.price,
@@ -207,7 +207,7 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
         searchable_text,
         _NODE_SORT_KEYS.get(query.sort),
     )
-    if idle_nodes := list(islice((row.node_id for row in page if _idle_capacity(row)), query.explain)):
+    if idle_nodes := list(islice((row.node_id for row in page if _compute_node_idle_capacity(row)), query.explain)):
         reasons = await read_state(call, lambda state: cache.idle_reasons(state, idle_nodes))
         page = [replace(row, reason=reasons.get(row.node_id, row.reason)) for row in page]
     return NodeTable(page, total, summary)

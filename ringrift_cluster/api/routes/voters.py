@@ -67,7 +67,9 @@ async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterL
         return await build_local_voter_list(call)
     leader = services.leader_address()
     if leader is not None and (
-        leader_view := await query_voter(call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
+        leader_view := await fetch_json_from_voter(
+            call, leader, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S
+        )
     ):
         return leader_view
     voter_statuses = await query_voter_statuses(call)
@@ -75,7 +77,9 @@ async def list_voters(call: CurrentCall, query: Query[VoterListQuery]) -> VoterL
     leader_id = next((name for name, voter_status in voter_statuses.items() if voter_status.role == "leader"), "")
     address = services.voter_address(leader_id)
     if address is not None and (
-        leader_view := await query_voter(call, address, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S)
+        leader_view := await fetch_json_from_voter(
+            call, address, "/raft/voters?local=true", VoterList, REQUEST_TIMEOUT_S
+        )
     ):
         return leader_view
     voter_list = _build_voter_list(
@@ -104,7 +108,7 @@ async def add_voter(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged
     if peer.status is not PeerStatus.ALIVE:
         raise Problem("change_refused", f"{body.node_id} is {peer.status}, not alive; start it first")
     await record_audit_event(call, "voters.add", body.node_id)
-    learner = await prepare_learner(call, body.node_id, peer.address)
+    learner = await ask_node_to_start_raft_learner(call, body.node_id, peer.address)
     voter = VoterInfo(body.node_id, learner.raft, learner.url, learner.log_id)
     return _build_voter_change_response(
         await replica.add_voter(voter, request=_get_request_id(call, body), timeout_s=CATCH_UP_TIMEOUT_S)
@@ -166,7 +170,7 @@ VOTER_STATUS_TIMEOUT_S = 3.0
 T = TypeVar("T")
 
 
-async def query_voter(call: RequestContext, url: str, path: str, kind: type[T], within_s: float) -> T | None:
+async def fetch_json_from_voter(call: RequestContext, url: str, path: str, kind: type[T], within_s: float) -> T | None:
     """Send a GET request to another voter with the caller's token. Return the decoded response, or None on failure."""
     if call.services.links.http is None:
         return None
@@ -189,7 +193,9 @@ async def query_voter_statuses(call: RequestContext) -> dict[str, ReplicaStatus]
         for voter in own_status.voters
         if voter != own_status.node_id and (url := services.voter_address(voter))
     }
-    requests = (query_voter(call, url, "/raft/state", ReplicaStatus, VOTER_STATUS_TIMEOUT_S) for url in urls.values())
+    requests = (
+        fetch_json_from_voter(call, url, "/raft/state", ReplicaStatus, VOTER_STATUS_TIMEOUT_S) for url in urls.values()
+    )
     responses = dict(zip(urls, await asyncio.gather(*requests), strict=True))
     statuses = {voter: status for voter, status in responses.items() if status is not None and status.halted is None}
     return (
@@ -251,7 +257,7 @@ def _build_voter_list(call: RequestContext, states: dict[str, VoterState]) -> Vo
     return VoterList(voter_rows, configured.index if configured is not None else 0, status.leader_id)
 
 
-async def prepare_learner(call: RequestContext, node: str, address: str) -> Learner:
+async def ask_node_to_start_raft_learner(call: RequestContext, node: str, address: str) -> Learner:
     """Ask a node to create a Raft log. Use this voter's token, so that the node never sees the operator's token."""
     services = call.services
     headers = {"content-type": "application/json"}

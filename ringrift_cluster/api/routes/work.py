@@ -14,8 +14,8 @@ from ringrift_cluster.api.admission.work import (
     ItemWarningBuilder,
     apply_config_defaults,
     build_add_work_command,
-    decode_items,
     decode_legacy_selfplay_request,
+    decode_submitted_work_items,
     find_template_errors,
     sort_by_dependencies,
 )
@@ -60,7 +60,8 @@ router = APIRouter(tags=["work"], route_class=ApiRoute)
 
 @router.post("/work/add", dependencies=[SUBMIT])
 async def add_work_items(
-    call: CurrentCall, body: Body[Annotated[NewWork | list[NewWork] | NewItems, CustomBodyDecoder(decode_items)]]
+    call: CurrentCall,
+    body: Body[Annotated[NewWork | list[NewWork] | NewItems, CustomBodyDecoder(decode_submitted_work_items)]],
 ) -> Added | AddedItems:
     """Queue one or more work items.
 
@@ -75,7 +76,7 @@ async def add_work_items(
     """
     services = call.services
     items = [body] if isinstance(body, NewWork) else body
-    assert isinstance(items, list)  # `decode_items` unwraps the object form into a list.
+    assert isinstance(items, list)  # `decode_submitted_work_items` unwraps the object form into a list.
     if not 0 < len(items) <= services.limits.items:
         raise Problem(Code.INVALID, f"a request must contain 1 to {services.limits.items} items, got {len(items)}")
     at_ms = services.wall_ms()

@@ -14,7 +14,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_key_values, shorten_digest
-from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.sprt import (
     format_elo,
     format_elo_interval,
@@ -87,7 +87,7 @@ def start_ab_test(
         confidence_threshold=confidence,
         description=description,
     )
-    call.emit(call.client.abtest_start(request), _format_test_started)
+    call.emit(call.client.abtest_start(request), _format_ab_test_start_message)
 
 
 def _parse_sprt_option(text: str | None, error_rate: float, *, normalized: bool) -> SprtBounds | UnsetType:
@@ -118,7 +118,7 @@ def show_ab_test(
     """
 
     def format_test(test: AbTest) -> Iterable[Printable]:
-        yield from _format_test_details(test)
+        yield from _format_ab_test_details(test)
         # Nodes of earlier releases report no start time and have no history route.
         if test.started_at_ms:
             yield from format_sprt_history(call.client.abtest_history(test.test_id))
@@ -126,12 +126,12 @@ def show_ab_test(
     call.emit(call.client.abtest(test_id), format_test)
 
 
-def _format_test_started(value: AbTest) -> Iterable[Printable]:
+def _format_ab_test_start_message(value: AbTest) -> Iterable[Printable]:
     details = f" ({value.config}): {value.verdict}"
-    yield from format_start_result(value.test_id, value.status, details, f"abtest show {value.test_id}")
+    yield from format_start_command_result(value.test_id, value.status, details, f"abtest show {value.test_id}")
 
 
-def _format_test_details(value: AbTest) -> Iterable[Printable]:
+def _format_ab_test_details(value: AbTest) -> Iterable[Printable]:
     a, b = (shorten_digest(value.names[player]) for player in (value.a, value.b))
     jobs = f"; running jobs: {value.running_jobs}" if value.running_jobs else ""
     yield f"{value.test_id} ({value.config}) is {value.status}: {value.verdict}{jobs}"

@@ -95,7 +95,9 @@ def back_up_cluster(
     manifest, is_streamed = BackupManifest(), is_stream(file)
     label = "stdout" if file == STDOUT else file
     try:
-        with _stage_backup_for_stream(file, label) if is_streamed else _stage_backup_for_file(file) as draft:
+        with (
+            _write_backup_stream_via_draft(file, label) if is_streamed else _write_backup_file_via_draft(file) as draft
+        ):
             with call.connect() as client:
                 header, machine = _download_and_verify_snapshot(client.backup(), draft)
             if with_files:
@@ -125,7 +127,7 @@ def back_up_cluster(
 
 
 @contextmanager
-def _stage_backup_for_file(name: str) -> Iterator[Path]:
+def _write_backup_file_via_draft(name: str) -> Iterator[Path]:
     path = Path(name).expanduser()
     with write_via_draft_file(path) as draft:
         yield draft
@@ -133,11 +135,11 @@ def _stage_backup_for_file(name: str) -> Iterator[Path]:
 
 
 @contextmanager
-def _stage_backup_for_stream(name: str, label: str) -> Iterator[Path]:
+def _write_backup_stream_via_draft(name: str, label: str) -> Iterator[Path]:
     with open_stream(name) as stream:
         if stream.isatty():
             raise fail(f"a backup is binary data, and {label} is a terminal; name a file or use a pipe.", EXIT_USAGE)
-        if _is_shared_with_stderr(stream):
+        if _is_same_file_as_stderr(stream):
             raise fail(
                 f"{label} also receives stderr, whose messages would corrupt the backup; redirect stderr elsewhere.",
                 EXIT_USAGE,
@@ -146,7 +148,7 @@ def _stage_backup_for_stream(name: str, label: str) -> Iterator[Path]:
             yield draft
 
 
-def _is_shared_with_stderr(stream: BinaryIO) -> bool:
+def _is_same_file_as_stderr(stream: BinaryIO) -> bool:
     """Return whether stderr goes to the same file or pipe. A device such as /dev/null may be shared."""
     try:
         status = os.fstat(stream.fileno())
@@ -187,7 +189,7 @@ def _bundle_artifacts_with_snapshot(client: Client, machine: StateMachine, draft
         draft.replace(snapshot)
         with _create_private_file(draft) as out:
             archive = ArchiveWriter(out, snapshot)
-            manifest = backup_files.download_into_archive(
+            manifest = backup_files.download_artifacts_into_archive(
                 client, backup_files.select_backup_artifacts(machine.state), archive, download
             )
             archive.finish(manifest)
@@ -215,10 +217,10 @@ def _format_backup_summary(value: BackupSummary) -> Iterable[Printable]:
     yield f"{value.file} contains cluster {value.cluster_id} as of Raft log entry {value.index}"
     yield f"{value.rows} rows, {format_byte_size(value.size_bytes)}"
     yield f"digest {value.digest}"
-    yield from _format_file_table(value.files)
+    yield from _format_backup_artifact_table(value.files)
 
 
-def _format_file_table(files: Sequence[BackupArtifact]) -> Iterable[Printable]:
+def _format_backup_artifact_table(files: Sequence[BackupArtifact]) -> Iterable[Printable]:
     if files:
         yield Table(
             ("file", "size", "role"),
@@ -291,7 +293,7 @@ def restore_backup_to_data_dir(
             raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
 
     def format_result(_: object) -> Iterable[Printable]:
-        yield from _format_file_table(manifest.files)
+        yield from _format_backup_artifact_table(manifest.files)
         if contents.manifest is None:
             yield "this backup has no models and no code; they must come from surviving nodes or a bucket"
         yield from describe_restored_cluster(new_cluster, member, data_dir)

@@ -80,7 +80,7 @@ def _list_training_state_artifacts(state: State, config: str) -> Iterator[tuple[
         yield champion.state or "", f"training state of the champion of {config}"
 
 
-def download_into_archive(
+def download_artifacts_into_archive(
     client: Client, files: Sequence[BackupArtifact], archive: ArchiveWriter, scratch: Path
 ) -> BackupManifest:
     """Add the artifacts to an archive one at a time, each verified in the file `scratch` first.

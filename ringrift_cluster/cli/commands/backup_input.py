@@ -51,10 +51,10 @@ def open_backup(name: str) -> Iterator[VerifiedBackup]:
                     if stream.isatty():
                         raise fail(f"the backup {name} is a terminal; name a file or use a pipe.", EXIT_USAGE)
                     path = _write_temporary_copy(name, iter(partial(stream.read, CHUNK_BYTES), b""), cleanup)
-            compression = _read_compression(path)
+            compression = _detect_file_compression(path)
             if compression is not None and compression.opener is not None:
                 path = _write_temporary_copy(name, read_decompressed(path, compression.opener), cleanup)
-                compression = _read_compression(path)
+                compression = _detect_file_compression(path)
             if compression is not None:
                 raise fail(
                     f"the backup {name} is compressed with {compression.name}; decompress it with "
@@ -69,7 +69,7 @@ def open_backup(name: str) -> Iterator[VerifiedBackup]:
         yield VerifiedBackup(name, path, contents)
 
 
-def _read_compression(path: Path) -> Compression | None:
+def _detect_file_compression(path: Path) -> Compression | None:
     with path.open("rb") as file:
         return detect_compression(file.read(SIGNATURE_BYTES))
 

@@ -24,7 +24,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import Quantity, shorten_digest
-from ringrift_cluster.cli.render.intervals import format_margin
+from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.branches import (
     MAX_MEMBERS,
@@ -91,10 +91,10 @@ def start_experiment_branch(
     request = BranchStart(
         parent=config, name=name, changes=overrides, version=version, gpu_hours=gpu_hours or 0, runs=runs
     )
-    call.emit(call.client.branch_start(request), lambda result: _format_branch_started(result, config, name))
+    call.emit(call.client.branch_start(request), lambda result: _format_branch_start_message(result, config, name))
 
 
-def _format_branch_started(result: BranchesStarted, config: str, name: str) -> Iterable[Printable]:
+def _format_branch_start_message(result: BranchesStarted, config: str, name: str) -> Iterable[Printable]:
     runs = [*result.branches, *result.controls]
     yield f"{', '.join(result.branches)} {'is' if len(result.branches) == 1 else 'are'} training alongside {config}"
     if result.repeat:
@@ -136,10 +136,12 @@ def start_population_training(
     """
     ranges = dict(parse_name_value_pair(text, "--vary") for text in vary)
     request = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
-    call.emit(call.client.population_start(request), lambda result: _format_population_started(result, config, name))
+    call.emit(
+        call.client.population_start(request), lambda result: _format_population_start_message(result, config, name)
+    )
 
 
-def _format_population_started(result: PopulationStarted, config: str, name: str) -> Iterable[Printable]:
+def _format_population_start_message(result: PopulationStarted, config: str, name: str) -> Iterable[Printable]:
     fields = list(next(iter(result.members.values())))
     yield Table(["member", *fields], [(member, *values.values()) for member, values in result.members.items()])
     if result.repeat:
@@ -201,7 +203,7 @@ def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
     yield f"{branch.parent}.{branch.name}: {_format_run_statuses(branch)}"
     differences = {change.field: change for run in branch.runs for change in run.differences}
     if branch.population is not None:
-        yield from _format_round_history(branch.population)
+        yield from _format_population_round_history(branch.population)
     elif differences:
         promoted = any(run.status == "taken over" for run in branch.runs)
         names = ["field", branch.name, f"{branch.parent} before" if promoted else branch.parent]
@@ -221,7 +223,7 @@ def _format_branch_details(branch: BranchView) -> Iterable[Printable]:
         yield branch.next
 
 
-def _format_round_history(row: PopulationView) -> Iterable[Printable]:
+def _format_population_round_history(row: PopulationView) -> Iterable[Printable]:
     """Describe each round: the members, strongest first, and which member was restarted from which."""
     for path, text in row.vary.items():
         yield f"varies {path}={text}"
@@ -230,7 +232,7 @@ def _format_round_history(row: PopulationView) -> Iterable[Printable]:
         yield f"after {round_.gpu_hours:.3g} GPU hours{remark}"
         if round_.members:
             members = [
-                (member.branch, f"{member.elo:+}", format_margin(member.stderr), *member.settings.values())
+                (member.branch, f"{member.elo:+}", format_margin_of_error(member.stderr), *member.settings.values())
                 for member in round_.members
             ]
             yield Table(["member", "Elo", "95% CI", *(path.rpartition(".")[2] for path in row.vary)], members)
@@ -250,7 +252,10 @@ def promote_branch(call: CliContext, config: Config, name: Name, reason: Reason 
     The config takes over the branch's settings, code version, champion and games.
     """
     result = call.client.branch_take_over(config, name, reason)
-    call.emit(result, lambda moved: _format_moved_settings(moved, config, f"now continues from branch {moved.branch}"))
+    call.emit(
+        result,
+        lambda moved: _format_promotion_or_rollback_result(moved, config, f"now continues from branch {moved.branch}"),
+    )
 
 
 @app.command("rollback")
@@ -259,11 +264,13 @@ def roll_back_branch_promotion(call: CliContext, config: Config, name: Name, rea
     result = call.client.branch_take_back(config, name, reason)
     call.emit(
         result,
-        lambda moved: _format_moved_settings(moved, config, f"was restored to before {moved.branch} was promoted"),
+        lambda moved: _format_promotion_or_rollback_result(
+            moved, config, f"was restored to before {moved.branch} was promoted"
+        ),
     )
 
 
-def _format_moved_settings(result: BranchMoved, config: str, description: str) -> Iterable[Printable]:
+def _format_promotion_or_rollback_result(result: BranchMoved, config: str, description: str) -> Iterable[Printable]:
     yield f"{config} {description} (entry {result.index})"
     if result.champion != result.previous:
         yield (

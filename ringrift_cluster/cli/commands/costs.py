@@ -8,7 +8,7 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.format import format_duration
 from ringrift_cluster.cli.render.money import HOUR_MS, format_cost, format_money
 from ringrift_cluster.cli.render.table import Printable, Table
@@ -32,7 +32,7 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
     yield f"the last {format_duration(value.hours * HOUR_MS)}: {_summarize_bill(value)}"
     job_rows = [
         (format_config_label(row.config, branches) or "(no config)", row.node, row.jobs, row.cost)
-        for row in group_under_parents(value.rows, lambda row: row.config, branches)
+        for row in group_branches_under_parents(value.rows, lambda row: row.config, branches)
     ]
     idle_rows = [("(idle)", node.node, "", node.idle) for node in value.nodes if node.idle.machine_ms]
     yield Table(
@@ -45,7 +45,7 @@ def _format_cost_report(value: CostTable, branches: Branches) -> Iterable[Printa
     spent = Counter[str]()
     for row in value.rows:
         spent[row.config] += row.cost.cent_ms
-    for config, elo in group_under_parents(value.elo.items(), lambda row: row[0], branches):
+    for config, elo in group_branches_under_parents(value.elo.items(), lambda row: row[0], branches):
         has_unit_cost = elo > 0 and spent[config]
         unit_cost = f", {format_money(spent[config] / elo)} {value.currency} per point" if has_unit_cost else ""
         yield f"{format_config_label(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"

@@ -79,8 +79,8 @@ def create_openspiel_game_config(
     is_new = setting not in existing
     if is_new:
         for template_name, template in openspiel_settings.build_openspiel_job_templates().items():
-            _create_setting(call.client, f"template/{template_name}", template, by)
-        has_this_config = _create_setting(call.client, setting, config, by)
+            _create_setting_if_missing(call.client, f"template/{template_name}", template, by)
+        has_this_config = _create_setting_if_missing(call.client, setting, config, by)
     else:
         has_this_config = _equals_stored_config(existing[setting], config)
     if not has_this_config:
@@ -113,7 +113,7 @@ def _validate_config_name(name: str) -> None:
         )
 
 
-def _create_setting(client: Client, name: str, value: msgspec.Struct, by: str) -> bool:
+def _create_setting_if_missing(client: Client, name: str, value: msgspec.Struct, by: str) -> bool:
     """Create a setting. Return false, and leave the setting unchanged, if it exists."""
     try:
         client.change_setting(name, msgspec.Raw(settings_codec.encode(value).encode()), expected_version=0, by=by)

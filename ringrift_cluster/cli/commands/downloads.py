@@ -96,7 +96,7 @@ def open_download_destination(call: CliContext, out: str, default_name: str) -> 
         yield path
 
 
-def format_outputs(view: WorkView) -> str:
+def format_work_item_outputs(view: WorkView) -> str:
     """List a completed item's outputs for `work show`, followed by the command that downloads them."""
     outputs = view.job.outputs if view.job is not None and view.work.status is WorkStatus.COMPLETED else ()
     names = [f"{escape_to_one_line(file.path)} ({file.kind}, {format_byte_size(file.size_bytes)})" for file in outputs]
@@ -186,7 +186,7 @@ def _download_games(call: CliContext, out: str, config: str, test_id: str, kind:
 def _report_download_result(call: CliContext, result: Downloaded, out: str) -> None:
     """Print the result, unless the data went to a stream. Exit with an error if the download is incomplete."""
     if not is_stream(out):
-        call.emit(result, _format_download)
+        call.emit(result, _format_download_summary)
     if result.missing:
         missing_names = _format_truncated_name_list(result.missing)
         raise fail(
@@ -201,7 +201,7 @@ def _format_truncated_name_list(names: list[str]) -> str:
     return ", ".join(names[:MAX_LISTED_FILES]) + more or "none"
 
 
-def _format_download(result: Downloaded) -> Iterable[str]:
+def _format_download_summary(result: Downloaded) -> Iterable[str]:
     yield from result.files[:MAX_LISTED_FILES]
     if len(result.files) > MAX_LISTED_FILES:
         yield "..."

@@ -7,8 +7,8 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_under_parents
-from ringrift_cluster.cli.render.intervals import format_margin
+from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
+from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
 
@@ -29,23 +29,25 @@ def list_elo_ratings(
 
 
 def _format_elo_history(value: EloHistory, branches: Branches) -> Iterable[Printable]:
-    for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
+    for config, rows in group_branches_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
         yield format_config_label(config, branches)
         yield Table.from_objects(
-            rows, "generation elo:.0f 95%_CI games status model", {"95%_CI": lambda row: format_margin(row.stderr)}
+            rows,
+            "generation elo:.0f 95%_CI games status model",
+            {"95%_CI": lambda row: format_margin_of_error(row.stderr)},
         )
 
 
 def _format_ratings(value: RankingTable, branches: Branches) -> Iterable[Printable]:
     if not value.configs:
         yield "no game configs exist yet"
-    for config, rows in group_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
+    for config, rows in group_branches_under_parents(sorted(value.configs.items()), lambda row: row[0], branches):
         yield format_config_label(config, branches)
         yield Table.from_objects(
             rows,
             "elo:.0f 95%_CI games won=wins lost=losses drawn=draws player=participant generation status",
             {
-                "95%_CI": lambda row: format_margin(row.stderr),
+                "95%_CI": lambda row: format_margin_of_error(row.stderr),
                 "generation": lambda row: row.generation if row.model else "",
                 "status": lambda row: row.status if row.anchored else f"{row.status} not comparable".strip(),
             },

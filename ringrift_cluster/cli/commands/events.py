@@ -46,7 +46,7 @@ def list_cluster_events(
     key: Annotated[str, Option(help="Show only events for this work item, job, node or setting.")] = "",
 ) -> None:
     """List events, newest last."""
-    after, max_age_s = _parse_since(since)
+    after, max_age_s = _parse_since_option(since)
     if last is None:
         shows_all = call.as_json or since or not sys.stdout.isatty()
         last = 0 if shows_all else max(get_terminal_size().lines - 2, 1)
@@ -72,7 +72,7 @@ def list_cluster_events(
         click.echo("ringrift-node: no matching events", err=True)
 
 
-def _parse_since(since: str) -> tuple[int, float]:
+def _parse_since_option(since: str) -> tuple[int, float]:
     """Parse --since into (event number, maximum age in seconds). Exit with an error if the value is invalid."""
     if re.fullmatch("-?[0-9]+", since):
         return int(since), 0

@@ -132,7 +132,7 @@ def show_game(
     """Show a recorded game. With --json, the output contains all of its positions."""
     if game < 1:
         raise fail("The game number must be at least 1 (the newest game).", EXIT_USAGE)
-    file, number = _locate_game(call.client, config, game)
+    file, number = _find_file_containing_game(call.client, config, game)
     record = call.client.game(file.file, number)
     opening_moves = record.positions[0].ply
     moves = opening_moves + len(record.positions) - 1
@@ -140,10 +140,10 @@ def show_game(
         raise fail(f"--move is out of range: the game has {format_count(moves, 'move')}.", EXIT_USAGE)
     # The opening is not recorded, so show the first position after it.
     shown_move = max(move, opening_moves + 1) if move else moves + 1
-    call.emit(record, lambda value: _format_position(value, file, shown_move))
+    call.emit(record, lambda value: _format_board_position(value, file, shown_move))
 
 
-def _locate_game(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
+def _find_file_containing_game(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
     """Return the file that contains a game (1 is the newest game), and the game's number within that file."""
     remaining, after = game, ""
     while True:
@@ -162,7 +162,7 @@ def _locate_game(client: Client, config: str, game: int) -> tuple[GamesFile, int
     raise fail(f"{config} has {available} in its stored files.", EXIT_NOT_FOUND)
 
 
-def _format_position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
+def _format_board_position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
     opening_moves = value.positions[0].ply
     position, moves = value.positions[number - opening_moves - 1], opening_moves + len(value.positions) - 1
     by = f" by {file.model}" if file.model else ""

@@ -9,7 +9,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Config, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.id_prefixes import expand_id_prefix, fetch_all_pages
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.sprt import format_elo, format_elo_interval, format_sprt_history
 from ringrift_cluster.cli.render.table import Cells
 from ringrift_cluster.client.errors import NotFound
@@ -53,7 +53,7 @@ def start_gauntlet(
     )
     response = call.client.gauntlet_run(request)
     name, status = response.result["gauntlet"], response.result["status"]
-    call.emit(response, lambda _: format_start_result(name, status, "", f"gauntlet show {name}"))
+    call.emit(response, lambda _: format_start_command_result(name, status, "", f"gauntlet show {name}"))
 
 
 @app.command("list")
@@ -67,7 +67,7 @@ def list_gauntlets(
 ) -> None:
     """List gauntlets, newest first."""
     page = call.client.gauntlet_results(GauntletFilter(config=config, status=status, limit=limit))
-    call.emit_list(page, COLUMNS, _build_cell_formatters(page), config=config)
+    call.emit_list(page, COLUMNS, _build_table_cell_formatters(page), config=config)
 
 
 @app.command("show")
@@ -82,7 +82,7 @@ def show_gauntlet(
     for page in fetch_all_pages(call.client.gauntlet_results, GauntletFilter):
         if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:
             readings = {name: reading for name, reading in page.readings.items() if name == gauntlet_id}
-            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _build_cell_formatters(page))
+            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _build_table_cell_formatters(page))
             # Nodes of earlier releases have no history route.
             with suppress(NotFound):
                 if not call.as_json:
@@ -105,7 +105,7 @@ def cancel_gauntlet(
     call.emit(call.client.gauntlet_cancel(gauntlet_id, reason), make_outcome_renderer(f"{gauntlet_id} is cancelled"))
 
 
-def _build_cell_formatters(page: GauntletList) -> Cells:
+def _build_table_cell_formatters(page: GauntletList) -> Cells:
     def reading(row: Gauntlet) -> Statistic | None:
         """Return the candidate's Elo advantage with its confidence interval, or None if there are no results."""
         return page.readings.get(row.spec.gauntlet) if row.tally else None

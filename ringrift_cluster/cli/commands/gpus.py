@@ -37,12 +37,12 @@ def list_gpus(
         "busy": lambda row: f"{row.gpu.busy_percent} %",
         "temp": lambda row: f"{row.gpu.temperature_c} C",
         "jobs": lambda row: len(row.jobs),
-        "note": _format_drain_and_fault,
+        "note": _format_gpu_drain_and_fault_note,
     }
     call.emit_list(response, columns, cells, note=f"{response.offered} of {response.total} schedulable")
 
 
-def _format_drain_and_fault(row: GpuView) -> str:
+def _format_gpu_drain_and_fault_note(row: GpuView) -> str:
     duration = f" for {format_duration(row.drained_for_ms)}" if row.drained_for_ms else ""
     drained = f"drained{duration}: {row.drained}" if row.drained else ""
     return "; ".join(part for part in (drained, row.gpu.fault) if part)

@@ -27,14 +27,14 @@ def show_metric_history(
 ) -> None:
     """Show metrics for recent hours or a day of the past week."""
     patterns = series or [*DEFAULT_SERIES, "games_per_hour/*", "elo/*"]
-    begin, end = parse_day(day, datetime.now()) if day else (-round(hours * 3600), 0)
+    begin, end = parse_day_to_time_range(day, datetime.now()) if day else (-round(hours * 3600), 0)
     call.emit(
         call.client.history(*patterns, begin=begin, end=end, step=max((end - begin) // WIDTH, 60)),
         _format_history_report,
     )
 
 
-def parse_day(text: str, now: datetime) -> tuple[int, int]:
+def parse_day_to_time_range(text: str, now: datetime) -> tuple[int, int]:
     """Return the start and end of a local calendar day as Unix times, with the end capped at `now`.
 
     Exits with an error if `text` is not a valid day.

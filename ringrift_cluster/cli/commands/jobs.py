@@ -68,12 +68,12 @@ def build_jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
         "job type=work_type config node=peer wanted=desired actual for counts reason",
         {
             "for": lambda row: _format_job_duration(row, clock_ms),
-            "reason": lambda row: row.error or row.reason or _describe_restarts(row),
+            "reason": lambda row: row.error or row.reason or _describe_job_restarts(row),
         },
     )
 
 
-def _describe_restarts(row: Job) -> str:
+def _describe_job_restarts(row: Job) -> str:
     """Describe how many times a job's program was restarted, and its last error."""
     restarts = row.restarts
     return f"restart {restarts.count} after {restarts.error_class}: {restarts.error}" if restarts else ""
@@ -95,7 +95,7 @@ def _resolve_job_id(client: Client, name: str) -> str:
     return item.jobs[0].job
 
 
-def _find_job_id_for_rank(client: Client, job_id: str, rank: int) -> str:
+def _find_gang_job_id_by_rank(client: Client, job_id: str, rank: int) -> str:
     """Return the job with the given rank in the gang of `job_id`. Exit if there is no such rank."""
     job = client.job(job_id).job
     if rank >= job.needs.nodes:
@@ -122,13 +122,13 @@ def print_job_log(
     """
     job_id = _resolve_job_id(call.client, job_id)
     if rank is not None:
-        job_id = _find_job_id_for_rank(call.client, job_id, rank)
+        job_id = _find_gang_job_id_by_rank(call.client, job_id, rank)
     both_streams = not stream and not call.as_json
     follow_both = both_streams and follow and _is_stdout_a_terminal()
     with _stream_stderr_in_background(call, job_id, enabled=follow_both):
         printed = _print_log_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
     if both_streams and not follow_both and (_is_stdout_a_terminal() or _has_job_failed(call.client, job_id)):
-        printed |= _print_stderr(call.client, job_id, tail)
+        printed |= _print_job_stderr_tail(call.client, job_id, tail)
         if not printed and tail:
             print_text(f"ringrift-node: {job_id} has printed nothing to stdout or stderr", err=True)
     elif not printed and tail:
@@ -161,7 +161,7 @@ def _print_log_stream(call: CliContext, job_id: str, stream: str, tail: int, fol
     return bool(first)
 
 
-def _print_stderr(client: Client, job_id: str, tail: int) -> bool:
+def _print_job_stderr_tail(client: Client, job_id: str, tail: int) -> bool:
     """Copy the end of a job's stderr to standard error, and return whether it had any text."""
     try:
         text = b"".join(client.job_log(job_id, tail=tail, stream="stderr"))

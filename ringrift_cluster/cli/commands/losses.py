@@ -113,7 +113,7 @@ def _convert_loss_curves_to_points(report: JobLosses) -> list[ScalarPoint]:
 def _format_loss_report(runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
     def format_losses(row: TrainingLosses) -> str:
         return row.problem or ", ".join(
-            f"{name} {_format_loss_range(first, end)}" for name, (first, end) in row.losses.items()
+            f"{name} {_format_first_and_last_loss(first, end)}" for name, (first, end) in row.losses.items()
         )
 
     yield Table.from_objects(runs, "run node state steps losses", {"losses": format_losses})
@@ -121,6 +121,6 @@ def _format_loss_report(runs: list[TrainingLosses], folder: Path | None) -> Iter
         yield f"tensorboard --logdir {folder}"
 
 
-def _format_loss_range(first: float | None, end: float | None) -> str:
+def _format_first_and_last_loss(first: float | None, end: float | None) -> str:
     words = ["nan" if value is None else f"{value:.4g}" for value in (first, end)]
     return " to ".join(dict.fromkeys(words))

@@ -69,13 +69,13 @@ def survey_orphans(client: Client, only_holder: str = "") -> OrphanSurveyResult:
     copies: dict[str, dict[str, OrphanedCopy]] = {}
     for holder, nodes in sorted(candidates.items()):
         if only_holder in ("", holder):
-            for orphan in _list_holder_orphans(client, holder, sorted(nodes), result):
+            for orphan in _list_orphans_on_node_or_bucket(client, holder, sorted(nodes), result):
                 copies.setdefault(orphan.digest, {})[holder] = orphan
     result.files = sorted(map(merge_orphan_copies, copies.values()), key=_age_sort_key)
     return result
 
 
-def _list_holder_orphans(
+def _list_orphans_on_node_or_bucket(
     client: Client, holder: str, nodes: Sequence[str], result: OrphanSurveyResult
 ) -> list[OrphanedCopy]:
     """List a holder's orphans through the first of `nodes` that manages it, and record that node or the failure."""

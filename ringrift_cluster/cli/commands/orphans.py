@@ -47,7 +47,7 @@ class OrphanList(Struct, frozen=True):
     skipped: dict[str, str]
 
 
-class OrphanChanges(Struct, frozen=True):
+class OrphanRegisterOrPurgeResult(Struct, frozen=True):
     """The files that were registered or purged, or that would be in a dry run."""
 
     files: list[OrphanedFile]
@@ -98,7 +98,7 @@ def register_orphaned_files(
         if not is_described and not file.kind:
             raise fail(f"{file.digest[:12]} has no metadata; specify --kind and --config.", EXIT_USAGE)
     commands = (
-        [_build_manual_registration(file, kind, config, games, name) for file in files]
+        [_build_registration_from_options(file, kind, config, games, name) for file in files]
         if is_described
         else build_registration_commands(files, level)
     )
@@ -106,10 +106,11 @@ def register_orphaned_files(
     registered = [file for file in files if file.digest not in rejected]
     action = "would be registered" if dry_run else "registered"
     call.emit(
-        OrphanChanges(registered, result.skipped, dry_run, rejected), lambda _: _format_orphan_list(registered, action)
+        OrphanRegisterOrPurgeResult(registered, result.skipped, dry_run, rejected),
+        lambda _: _format_orphan_list(registered, action),
     )
     if not dry_run:
-        _print_promotion_hint(call, [command for command in commands if command.digest not in rejected])
+        _print_champion_promotion_hint(call, [command for command in commands if command.digest not in rejected])
     if level < ORPHAN_ORIGINS and any(file.kind == TRAINING_STATE for file in result.files):
         _print_notice(
             f"training continues from orphaned training states only if they are registered at feature level "
@@ -124,7 +125,9 @@ def register_orphaned_files(
         raise Exit(EXIT_REFUSED)
 
 
-def _build_manual_registration(file: OrphanedFile, kind: str, config: str, games: int, name: str) -> RegisterOrphan:
+def _build_registration_from_options(
+    file: OrphanedFile, kind: str, config: str, games: int, name: str
+) -> RegisterOrphan:
     name = name or (GAME_FILE_NAMES.get(file.file_format, "") if games else "")
     counts = {"games": games} if games else {}
     return RegisterOrphan(file.digest, file.size_bytes, kind, file.holders, config, name, counts)
@@ -140,7 +143,7 @@ def _register_orphans(call: CliContext, commands: Sequence[RegisterOrphan]) -> d
     return rejected
 
 
-def _print_promotion_hint(call: CliContext, commands: Sequence[RegisterOrphan]) -> None:
+def _print_champion_promotion_hint(call: CliContext, commands: Sequence[RegisterOrphan]) -> None:
     """Explain how to promote a former cluster's champion that did not become the champion here."""
     previous = [command for command in commands if command.status is ModelStatus.CHAMPION]
     champions = call.client.status().champions if previous else {}
@@ -166,7 +169,9 @@ def purge_orphaned_files(
     files = _filter_orphans(result.files, digests, kind, config)
     if dry_run or not files:
         action = "would be deleted" if dry_run else "deleted"
-        call.emit(OrphanChanges(files, result.skipped, dry_run), lambda _: _format_orphan_list(files, action))
+        call.emit(
+            OrphanRegisterOrPurgeResult(files, result.skipped, dry_run), lambda _: _format_orphan_list(files, action)
+        )
         return
     holders = sorted({holder for file in files for holder in file.holders})
     if unclaimed := [holder for holder in holders if holder in result.unclaimed]:
@@ -184,7 +189,10 @@ def purge_orphaned_files(
             batch = held[start : start + PAGE_FILES]
             deleted.update(call.client.purge_orphans(result.nodes[holder], batch, holder=holder).digests)
     purged = [file for file in files if file.digest in deleted]
-    call.emit(OrphanChanges(purged, result.skipped, dry_run), lambda _: [f"{_format_count_and_size(purged)} deleted"])
+    call.emit(
+        OrphanRegisterOrPurgeResult(purged, result.skipped, dry_run),
+        lambda _: [f"{_format_count_and_size(purged)} deleted"],
+    )
 
 
 def claim_bucket(

@@ -8,7 +8,7 @@ from typing import Annotated
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, NO_CONFIGS, CliContext, fail
 from ringrift_cluster.cli.core.parameters import Argument
-from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.pipeline import PipelineStatus
 
@@ -33,7 +33,7 @@ def _format_pipeline_table(value: PipelineStatus, branches: Branches) -> Iterabl
         ["config", "stage", "running", "pending", "state"],
         (
             [format_config_label(row.config, branches), stage.stage, stage.running, stage.pending, stage.state]
-            for row in group_under_parents(value.configs, lambda row: row.config, branches)
+            for row in group_branches_under_parents(value.configs, lambda row: row.config, branches)
             for stage in row.stages
         ),
     )

@@ -7,8 +7,8 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.context import NO_CONFIGS, CliContext, warn_unknown_config
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_under_parents
-from ringrift_cluster.cli.render.intervals import format_margin
+from ringrift_cluster.cli.render.branch_rows import Branches, format_config_label, group_branches_under_parents
+from ringrift_cluster.cli.render.intervals import format_margin_of_error
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, RankedNode, Schedule
 
@@ -61,7 +61,7 @@ def _list_ranking_penalties(row: RankedNode) -> Iterator[str]:
 
 def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]:
     cells: Cells = {"config": lambda row: format_config_label(row.config, branches)}
-    configs = group_under_parents(value.configs, lambda row: row.config, branches)
+    configs = group_branches_under_parents(value.configs, lambda row: row.config, branches)
     if value.disabled and not value.configs:
         first = value.disabled[0]
         advice = f"to enable {first}, run `ringrift-node settings change config/{first} enabled=true`"
@@ -73,7 +73,10 @@ def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]
             configs,
             "config wanted:.1% had:.1% running +weight=weight +elo=elo +curriculum=curriculum +boost=boost "
             "+starved=starvation elo/GPU_h=elo_per_gpu_hour 95%_CI",
-            {**cells, "95%_CI": lambda row: format_margin(None if row.elo_per_gpu_hour is None else row.error, 1)},
+            {
+                **cells,
+                "95%_CI": lambda row: format_margin_of_error(None if row.elo_per_gpu_hour is None else row.error, 1),
+            },
         )
     yield from (f"{row.config} is throttled: {row.held_back}" for row in configs if row.held_back)
     if value.kinds:
@@ -91,8 +94,8 @@ def _format_schedule(value: Schedule, branches: Branches) -> Iterable[Printable]
         yield ""
         yield f"recent self-play jobs ({recent.jobs}):"
         for name in ("boards", "players", "engines", "difficulty", "opponents"):
-            yield f"  {name}: {_format_shares(getattr(recent, name))}"
+            yield f"  {name}: {_format_shares_as_percentages(getattr(recent, name))}"
 
 
-def _format_shares(shares: Mapping[str, float]) -> str:
+def _format_shares_as_percentages(shares: Mapping[str, float]) -> str:
     return ", ".join(f"{name} {share:.0%}" for name, share in shares.items())

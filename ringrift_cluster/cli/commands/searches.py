@@ -23,9 +23,9 @@ from ringrift_cluster.cli.core.context import (
     read_text_argument,
 )
 from ringrift_cluster.cli.core.parameters import Argument, Option
-from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
-from ringrift_cluster.protocol.decoding import convert_string_values, normalize_json
+from ringrift_cluster.protocol.decoding import coerce_values_to_type, normalize_json
 from ringrift_cluster.protocol.ranges import parse_range
 from ringrift_cluster.protocol.searches import Estimate, Range, SearchFilter, SearchReport, SearchStart, SearchState
 from ringrift_cluster.protocol.work import NewWork
@@ -110,7 +110,7 @@ def start_parameter_search(
     if file is not None:
         try:
             definition = normalize_json(text_files.parse_json(read_text_argument(file)))
-            request = convert_string_values(definition, SearchStart)
+            request = coerce_values_to_type(definition, SearchStart)
         except ValueError as error:
             raise fail(f"invalid search definition in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
     else:
@@ -138,7 +138,7 @@ def start_parameter_search(
         request = replace(request, confirmations=confirmations)
     outcome = call.client.search_start(request)
     name, status = outcome.result["search"], outcome.result["status"]
-    call.emit(outcome, lambda _: format_start_result(name, status, "", f"search show {name}"))
+    call.emit(outcome, lambda _: format_start_command_result(name, status, "", f"search show {name}"))
 
 
 @app.command("list")
@@ -151,7 +151,7 @@ def list_searches(call: CliContext, limit: Limit = 50) -> None:
     cells: Cells = {
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
         "generation": lambda row: f"{row.generation}/{row.generations}",
-        "estimate_(95%_CI)": lambda row: row.estimate and _format_estimate(row.estimate),
+        "estimate_(95%_CI)": lambda row: row.estimate and _format_fitness_with_margin(row.estimate),
         "best_evaluation": lambda row: row.best and row.best.fitness,
         "parameters": lambda row: row.best and row.best.params,
     }
@@ -171,7 +171,7 @@ def show_search(
     call.emit(call.client.searches(SearchFilter(search_id=name)).searches[0], _format_search_details)
 
 
-def _format_estimate(estimate: Estimate) -> str:
+def _format_fitness_with_margin(estimate: Estimate) -> str:
     return f"{estimate.fitness:.6g} ± {estimate.high - estimate.fitness:.2g}"
 
 
@@ -186,7 +186,7 @@ def _format_search_details(row: SearchState) -> Iterable[Printable]:
     if row.best:
         if row.estimate:
             basis = f"95 % confidence interval from {row.estimate.evaluations} new evaluations"
-            yield f"estimated value of the best parameters: {_format_estimate(row.estimate)} ({basis})"
+            yield f"estimated value of the best parameters: {_format_fitness_with_margin(row.estimate)} ({basis})"
         elif row.confirmations and row.status == "running":
             yield f"the search will end with {row.confirmations} new evaluations of the best parameters"
         elif row.confirmations and row.status == "completed":

@@ -102,16 +102,18 @@ def change_setting_fields(
     by: By = "cli",
 ) -> None:
     """Change individual fields of a cluster setting."""
-    current = _read_setting_to_change(call.client, setting_storage_key(name))
+    current = _fetch_current_setting(call.client, setting_storage_key(name))
     value = msgspec.json.decode(bytes(current.value))
     for text in fields:
         path, new_value = parse_name_value_pair(text, "the field")
         if current.name.startswith("machine/") and path in PRICE_FIELDS:
             value = _replace_machine_price(value, path, new_value)
             continue
-        template_name = setting_fields.template_for_new_parameter(path, value)
+        template_name = setting_fields.find_template_name_if_parameter_is_new(path, value)
         template = _read_job_template(call.client, template_name) if template_name else None
-        if template is not None and (problem := setting_fields.unused_parameter_error(path, template_name, template)):
+        if template is not None and (
+            problem := setting_fields.explain_unused_template_parameter(path, template_name, template)
+        ):
             raise fail(f"{problem}. If the program reads spec.json directly, use `settings set`.", EXIT_USAGE)
         try:
             setting_fields.change_field(name, value, path, new_value)
@@ -130,7 +132,7 @@ def _replace_machine_price(machine: dict[str, Any], field: str, text: str) -> di
     return {name: value for name, value in machine.items() if name not in PRICE_FIELDS} | price
 
 
-def _read_setting_to_change(client: Client, name: str) -> SettingView:
+def _fetch_current_setting(client: Client, name: str) -> SettingView:
     """Return a setting. A node that is not in the machine inventory yet has an empty one. Raises NotFound."""
     view = View(consistency=Consistency.LINEARIZABLE)
     try:
@@ -165,7 +167,7 @@ def _read_job_template(client: Client, name: str) -> Template | None:
     return template
 
 
-class ProfileSeedResult(msgspec.Struct, frozen=True):
+class InitialSettingsResult(msgspec.Struct, frozen=True):
     """Which settings of a profile were created, and which existed already."""
 
     profile: str
@@ -195,10 +197,10 @@ def create_initial_settings(
             existing_names.append(name)
         else:
             created_names.append(name)
-    call.emit(ProfileSeedResult(str(profile), created_names, existing_names), _format_seed_result)
+    call.emit(InitialSettingsResult(str(profile), created_names, existing_names), _format_initial_settings_result)
 
 
-def _format_seed_result(value: ProfileSeedResult) -> Iterable[Printable]:
+def _format_initial_settings_result(value: InitialSettingsResult) -> Iterable[Printable]:
     yield f"settings created from profile {value.profile}: {len(value.made)}" + (
         f"; existing settings left unchanged: {len(value.kept)}" if value.kept else ""
     )

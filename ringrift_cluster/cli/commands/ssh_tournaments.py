@@ -54,10 +54,10 @@ def start_ssh_tournament(
         params=dict(parse_name_value_pair(text, "--param") for text in param or ()),
         dry_run=dry_run,
     )
-    call.emit(call.client.ssh_tournament_run(request), _format_tournament_started)
+    call.emit(call.client.ssh_tournament_run(request), _format_tournament_start_message)
 
 
-def _format_tournament_started(value: SshTournamentStarted) -> Iterable[Printable]:
+def _format_tournament_start_message(value: SshTournamentStarted) -> Iterable[Printable]:
     games = sum(item.games for item in value.items)
     items = format_count(len(value.items), "item")
     yield (
@@ -109,9 +109,9 @@ def cancel_ssh_tournament(
 
     Running games are stopped. Recorded results are kept.
     """
-    call.emit(call.client.ssh_tournament_cancel(run_id, reason), _format_tournament_cancelled)
+    call.emit(call.client.ssh_tournament_cancel(run_id, reason), _format_cancellation_message)
 
 
-def _format_tournament_cancelled(value: SshTournamentCancelled) -> Iterable[Printable]:
+def _format_cancellation_message(value: SshTournamentCancelled) -> Iterable[Printable]:
     summary = f"{format_count(value.cancelled, 'item')} cancelled, {value.stopping} still stopping on a host"
     yield f"{value.run_id} is {value.status}: {summary}"

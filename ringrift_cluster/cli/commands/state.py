@@ -61,7 +61,7 @@ def read_state_from_disk(data_dir: Path, index: int | None, name: str) -> Dump:
         if (data_dir / "raft" / "journal.db").exists() or not snapshot.exists():
             machine = read_state_offline(data_dir, index)
             metadata = read_metadata(data_dir)
-            return _build_dump(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
+            return _build_state_dump(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
         header, machine = load_snapshot(snapshot)
     except (RaftError, SnapshotDamaged, OSError) as error:
         raise fail(f"{describe_file_error(data_dir, error)}.", EXIT_USAGE) from error
@@ -69,10 +69,10 @@ def read_state_from_disk(data_dir: Path, index: int | None, name: str) -> Dump:
         raise fail(f"{error.args[0]}.", EXIT_NOT_FOUND) from error
     if index not in (None, header.index):
         raise fail(f"{snapshot} contains only the state at entry {header.index}.", EXIT_NOT_FOUND)
-    return _build_dump(machine, header.cluster_id, "", name)
+    return _build_state_dump(machine, header.cluster_id, "", name)
 
 
-def _build_dump(machine: StateMachine, cluster_id: str, node_id: str, name: str) -> Dump:
+def _build_state_dump(machine: StateMachine, cluster_id: str, node_id: str, name: str) -> Dump:
     tables = rows_of(machine.state, name)
     return Dump(cluster_id, node_id, machine.index, machine.term, machine.chain.hex(), tables)
 
@@ -80,7 +80,7 @@ def _build_dump(machine: StateMachine, cluster_id: str, node_id: str, name: str)
 def _format_table_rows(value: Dump, name: str) -> Iterable[Printable]:
     yield f"index {value.index}  term {value.term}  digest {value.digest}"
     rows = value.tables.get(name, {})
-    flat = [dict(_flatten_row("", row)) for row in rows.values()]
+    flat = [dict(_flatten_row_into_text_columns("", row)) for row in rows.values()]
     columns = list(dict.fromkeys(column for row in flat for column in row))
     yield Table(
         ["key", *columns], ([key, *(row.get(c, "") for c in columns)] for key, row in zip(rows, flat, strict=True))
@@ -88,10 +88,10 @@ def _format_table_rows(value: Dump, name: str) -> Iterable[Printable]:
     yield f"{len(rows)} rows"
 
 
-def _flatten_row(prefix: str, row: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _flatten_row_into_text_columns(prefix: str, row: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield a row's non-empty columns as text. The nested `spec` and `facts` objects get one column per field."""
     for name, value in row.items():
         if isinstance(value, dict) and prefix == "" and name in ("spec", "facts"):
-            yield from _flatten_row(f"{name}.", value)
+            yield from _flatten_row_into_text_columns(f"{name}.", value)
         elif value not in ("", None, [], {}):
             yield prefix + name, value if isinstance(value, str) else msgspec.json.encode(value).decode()

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from executors.text.plurals import format_count
 from ringrift_cluster.cli.core.context import CliContext
 from ringrift_cluster.cli.core.parameters import Option
-from ringrift_cluster.cli.render.branch_rows import format_config_label, group_under_parents
+from ringrift_cluster.cli.render.branch_rows import format_config_label, group_branches_under_parents
 from ringrift_cluster.cli.render.format import format_duration, format_key_values
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError
@@ -108,7 +108,9 @@ def format_cluster_status(
                         value.champion_names.get(key) or value.champions.get(key, "-"),
                     ),
                 )
-                for key, totals in group_under_parents(sorted(value.totals.items()), lambda row: row[0], value.branches)
+                for key, totals in group_branches_under_parents(
+                    sorted(value.totals.items()), lambda row: row[0], value.branches
+                )
                 if key  # Work items without a config are counted under the empty name.
             ),
         )
@@ -123,7 +125,7 @@ def list_problems(value: Status, unreachable_nodes: Sequence[Peer]) -> list[str]
         *_list_quorum_problems(value),
         *_describe_unreachable_nodes(value, other_nodes),
         *_list_cluster_problems(value),
-        *_list_responding_node_problems(value),
+        *_list_problems_of_queried_node(value),
     ]
 
 
@@ -165,7 +167,7 @@ def _list_cluster_problems(value: Status) -> Iterator[str]:
         yield alarm.sentence
 
 
-def _list_responding_node_problems(value: Status) -> Iterator[str]:
+def _list_problems_of_queried_node(value: Status) -> Iterator[str]:
     """Yield the problems of the node that responded."""
     agent, files = value.managers.job_manager, value.managers.sync_planner
     if value.leader_id is not None and not value.ready and value.halted is None:

@@ -52,16 +52,16 @@ def create_token(
     created = create_token_file(call.client, request, out)
     call.emit(
         msgspec.structs.replace(created, secret=""),
-        lambda value: [*_format_token_created(value), f"secret written to {out}"],
+        lambda value: [*_format_token_creation_message(value), f"secret written to {out}"],
     )
 
 
-def _format_token_created(value: Made) -> Iterable[str]:
+def _format_token_creation_message(value: Made) -> Iterable[str]:
     yield f"created token {value.name} with scope {value.scope} (entry {value.index})"
 
 
 def _format_token_with_secret(value: Made) -> Iterable[Printable]:
-    yield from _format_token_created(value)
+    yield from _format_token_creation_message(value)
     yield "secret (shown only once):"
     yield value.secret
 

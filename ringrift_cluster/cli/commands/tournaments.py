@@ -11,7 +11,7 @@ from ringrift_cluster.cli.core.context import CliContext, Config, Limit, OfConfi
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.brackets import draw_bracket
 from ringrift_cluster.cli.render.format import Quantity, shorten_digest
-from ringrift_cluster.cli.render.output import format_start_result, make_outcome_renderer
+from ringrift_cluster.cli.render.output import format_start_command_result, make_outcome_renderer
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.tournaments import MatchView, NewTournament, Tournament, TournamentStarted
@@ -59,12 +59,14 @@ def start_tournament(
         rounds=rounds,
         description=description,
     )
-    call.emit(call.client.tournament_start(request), _format_tournament_started)
+    call.emit(call.client.tournament_start(request), _format_tournament_start_message)
 
 
-def _format_tournament_started(value: TournamentStarted) -> Iterable[Printable]:
+def _format_tournament_start_message(value: TournamentStarted) -> Iterable[Printable]:
     details = f": {value.format} of {len(value.players)} players"
-    yield from format_start_result(value.tournament_id, value.status, details, f"tournament show {value.tournament_id}")
+    yield from format_start_command_result(
+        value.tournament_id, value.status, details, f"tournament show {value.tournament_id}"
+    )
 
 
 @app.command("show")
@@ -116,13 +118,13 @@ def _format_tournament_details(value: Tournament) -> Iterable[Printable]:
         yield Table(
             ["match", "players", "result", "note"],
             (
-                [match_view.match, *_format_match_cells(match_view, name), match_view.note]
+                [match_view.match, *_format_match_players_and_result(match_view, name), match_view.note]
                 for match_view in listed_matches
             ),
         )
 
 
-def _format_match_cells(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
+def _format_match_players_and_result(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
     """Return the `players` and `result` cells of a match."""
     if not match_view.b:
         return f"{name(match_view.a or '')} has no opponent", ""

@@ -32,7 +32,7 @@ def explain_idle_node_or_waiting_item(
     try:
         view = call.client.peer(name)
     except NotFound:
-        call.emit(_explain_item(call.client, name), format_explanation)
+        call.emit(_fetch_work_item_explanation(call.client, name), format_explanation)
         return
     if view.why is None:
         raise fail("the responding node runs an older release that does not support `why` for nodes.", EXIT_UNAVAILABLE)
@@ -41,7 +41,7 @@ def explain_idle_node_or_waiting_item(
     )
 
 
-def _explain_item(client: Client, name: str) -> Why:
+def _fetch_work_item_explanation(client: Client, name: str) -> Why:
     try:
         return client.why(name)
     except NotFound as error:

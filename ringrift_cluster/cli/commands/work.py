@@ -12,7 +12,7 @@ from click.exceptions import Exit
 
 from executors.text import files as text_files
 from executors.text import units
-from ringrift_cluster.cli.commands.downloads import download_work_outputs, format_outputs
+from ringrift_cluster.cli.commands.downloads import download_work_outputs, format_work_item_outputs
 from ringrift_cluster.cli.commands.jobs import build_jobs_table
 from ringrift_cluster.cli.commands.why import format_explanation
 from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
@@ -38,7 +38,7 @@ from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells, Printable
 from ringrift_cluster.client import Client
 from ringrift_cluster.compat import cli_names
-from ringrift_cluster.protocol.decoding import convert_string_values, describe_error, normalize_json
+from ringrift_cluster.protocol.decoding import coerce_values_to_type, describe_error, normalize_json
 from ringrift_cluster.protocol.work import (
     Added,
     AddedItems,
@@ -113,13 +113,13 @@ def add_work_items(
         )
     refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
     if input_:
-        inputs = tuple(_parse_input(text, config, call.client) for text in input_)
+        inputs = tuple(_parse_and_upload_work_input(text, config, call.client) for text in input_)
         items = [msgspec.structs.replace(item, inputs=(*item.inputs, *inputs)) for item in items]
     if len(items) == 1:
-        call.emit(call.client.work_add(items[0]), _format_added_item)
+        call.emit(call.client.work_add(items[0]), _format_queued_item_result)
         return
     response = call.client.work_add_many(items)
-    call.emit(response, _format_added_batch)
+    call.emit(response, _format_queued_batch_result)
     if response.rejected:
         raise Exit(EXIT_REFUSED)
 
@@ -152,7 +152,7 @@ def _parse_resource_needs(text: str) -> Needs | None:
         raise fail(f"invalid --needs: {describe_error(error, Needs, root='')}.", EXIT_USAGE) from error
 
 
-def _parse_input(text: str, config: str, client: Client) -> NewInput:
+def _parse_and_upload_work_input(text: str, config: str, client: Client) -> NewInput:
     """Parse NAME=DIGEST, NAME=FILE or NAME=ITEM:OUTPUT into an input, and upload the file if one is named."""
     name, value = parse_name_value_pair(text, "--input")
     if re.fullmatch(HEX, value):
@@ -175,14 +175,14 @@ def _read_work_items(file: str) -> list[NewWork]:
     try:
         values = normalize_json(text_files.parse_json_lines(read_text_argument(file)))
         if len(values) > 1 or not isinstance(values[0], list | dict):
-            return convert_string_values(values, list[NewWork])
+            return coerce_values_to_type(values, list[NewWork])
         document = values[0]
         if isinstance(document, list):
-            return convert_string_values(document, list[NewWork])
+            return coerce_values_to_type(document, list[NewWork])
         return (
-            convert_string_values(document, NewItems).items
+            coerce_values_to_type(document, NewItems).items
             if "items" in document
-            else [convert_string_values(document, NewWork)]
+            else [coerce_values_to_type(document, NewWork)]
         )
     except ValueError as error:
         raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
@@ -192,13 +192,13 @@ def _append_number_to_work_id(item: NewWork, number: int) -> NewWork:
     return msgspec.structs.replace(item, work_id=f"{item.work_id}-{number}") if item.work_id else item
 
 
-def _format_added_item(value: Added) -> Iterable[Printable]:
+def _format_queued_item_result(value: Added) -> Iterable[Printable]:
     yield f"{value.work_id} already exists" if value.repeat else f"{value.work_id} is queued"
     if value.note:
         yield value.note
 
 
-def _format_added_batch(value: AddedItems) -> Iterable[Printable]:
+def _format_queued_batch_result(value: AddedItems) -> Iterable[Printable]:
     for row in value.results:
         yield f"{row.work_id}: {row.code}: {row.detail}" if row.code else row.work_id
     yield from dict.fromkeys(row.note for row in value.results if row.note)
@@ -266,7 +266,7 @@ def _format_work_item_details(value: WorkView, clock_ms: int) -> Iterable[Printa
         "reason": "" if row.reason in value.why.sentence else escape_to_one_line(row.reason),
         "counts": format_key_values(row.counts),
         "metrics": format_key_values(row.metrics),
-        "outputs": format_outputs(value),
+        "outputs": format_work_item_outputs(value),
         "reproduces": _describe_model_reproduction(value),
         "model": " against ".join(value.names[i.digest] for i in spec.inputs if i.digest in value.names),
         **(

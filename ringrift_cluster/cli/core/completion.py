@@ -77,7 +77,7 @@ class BashCompletion(BashComplete):
         return f"{item.type},{item.value.removeprefix(self._before)}"
 
 
-def complete_for_legacy_script(cli: click.Command, shell: str) -> bool:
+def answer_legacy_completion_request(cli: click.Command, shell: str) -> bool:
     """Respond to a completion script installed by an earlier release, and return whether there are completions."""
     if shell == "bash":
         bash = BashCompletion(cli, {}, NAME, COMPLETE_VARIABLE)

@@ -8,6 +8,6 @@ from ringrift_cluster.cli.render.format import Quantity
 Z_95 = 1.96
 
 
-def format_margin(stderr: float | None, places: int = 0) -> Quantity:
+def format_margin_of_error(stderr: float | None, places: int = 0) -> Quantity:
     """Format the half-width of the 95 % confidence interval, for a column headed `95% CI`."""
     return Quantity("" if stderr is None else f"+/-{Z_95 * stderr:.{places}f}")

@@ -31,14 +31,15 @@ def format_provenance_lines(
         if {version.name for version in versions} - {"", value.version}:
             yield (
                 "versions",
-                format_version_count(len(versions)) + _format_game_sources(versions, {**labels, "": "unknown version"}),
+                format_code_version_count_prefix(len(versions))
+                + _format_game_sources(versions, {**labels, "": "unknown version"}),
             )
     if value.state:
         yield "state", f"continued from {shorten_digest(value.state)}"
     yield "machine", f"{value.node} ({value.device}): {describe_machine_cost(value.cost, currency)}"
 
 
-def format_version_count(count: int) -> str:
+def format_code_version_count_prefix(count: int) -> str:
     return f"games from {count} versions: " if count > 1 else ""
 
 

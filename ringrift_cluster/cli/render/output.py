@@ -23,7 +23,7 @@ T = TypeVar("T")
 MIN_WIDTH = 40
 
 
-def format_start_result(name: str, status: str, details: str, show: str) -> Iterable[str]:
+def format_start_command_result(name: str, status: str, details: str, show: str) -> Iterable[str]:
     """Yield the output of a `start` command, which is idempotent. `show` is the command that displays the details."""
     yield f"{name} is {status}{details}"
     if status != "running":

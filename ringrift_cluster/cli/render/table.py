@@ -76,7 +76,7 @@ class Table:
         widths = _measure_column_widths([names, *rows])
         empty = [not any(row[column] for row in rows) for column in range(len(names))]
         numeric_columns = {column for row in rows for column, text in enumerate(row) if isinstance(text, Quantity)}
-        inline_columns, last_width, gap = _fit_columns(widths, empty, width)
+        inline_columns, last_width, gap = _choose_columns_that_fit_width(widths, empty, width)
         for row in [names, *rows]:
             too_long = (
                 row is not names
@@ -121,7 +121,9 @@ def _format_cell(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
     return Quantity(format(value, format_spec))
 
 
-def _fit_columns(widths: Sequence[int], empty: Sequence[bool], width: int) -> tuple[list[int], int, str]:
+def _choose_columns_that_fit_width(
+    widths: Sequence[int], empty: Sequence[bool], width: int
+) -> tuple[list[int], int, str]:
     """Return the columns that fit on one line, the width available to the last of them, and the separator."""
     columns = list(range(len(widths)))
     while True:

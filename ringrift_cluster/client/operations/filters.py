@@ -24,7 +24,7 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-class FilterMethod(Protocol[Fields, F_contra, T_co]):
+class MethodWithFilterArguments(Protocol[Fields, F_contra, T_co]):
     """The type of a client method that takes a filter. `Fields` are the parameters of the filter's constructor."""
 
     @overload
@@ -35,7 +35,7 @@ class FilterMethod(Protocol[Fields, F_contra, T_co]):
     def __call__(self, *args: Fields.args, **fields: Fields.kwargs) -> T_co: ...
 
 
-class FilterOperation(Generic[Fields, F, T]):
+class FilteredOperationDescriptor(Generic[Fields, F, T]):
     """An `operation` whose only parameter is a filter with a default.
 
     Keyword arguments set the filter's fields. A string in place of the filter sets its `config` field.
@@ -73,9 +73,11 @@ class FilterOperation(Generic[Fields, F, T]):
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
-    def __get__(self, client: BlockingClientMarker, owner: type) -> FilterMethod[Fields, F, T]: ...
+    def __get__(self, client: BlockingClientMarker, owner: type) -> MethodWithFilterArguments[Fields, F, T]: ...
     @overload
-    def __get__(self, client: AsyncClientMarker, owner: type) -> FilterMethod[Fields, F, Coroutine[Any, Any, T]]: ...
+    def __get__(
+        self, client: AsyncClientMarker, owner: type
+    ) -> MethodWithFilterArguments[Fields, F, Coroutine[Any, Any, T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         method = owner.method(self._flow)
         return method if client is None else MethodType(method, client)
@@ -83,6 +85,6 @@ class FilterOperation(Generic[Fields, F, T]):
 
 def filter_operation(
     filter_type: Callable[Fields, F],
-) -> Callable[[Callable[[Any, F], Flow[T]]], FilterOperation[Fields, F, T]]:
+) -> Callable[[Callable[[Any, F], Flow[T]]], FilteredOperationDescriptor[Fields, F, T]]:
     """Return the decorator for an operation that takes `filter_type`, from which type checkers infer the keywords."""
-    return FilterOperation
+    return FilteredOperationDescriptor

@@ -135,7 +135,7 @@ class NodeOperations(OperationGroup):
     @operation
     def scaling(self) -> Flow[Recommendations]:
         """Return the autoscaler's current recommendations and the reasons for them."""
-        return self.session.get_of_leader("/autoscale/recommendations", Recommendations)
+        return self.session.get_from_leader("/autoscale/recommendations", Recommendations)
 
     @operation
     def change_machines(self, changes: Sequence[MachineChange], *, by: str = "") -> Flow[list[Settled]]:

@@ -66,7 +66,7 @@ class OutputOperations(OperationGroup):
             advice = "; to keep them, give the evaluation an output of kind `records`" if test_id else ""
             raise _build_not_found_error(f"{test_id or config} has no stored {kind or 'games'}{advice}")
         if join:
-            return (yield from _download_into_one_file(self.session, _select_joinable_files(files, path), path))
+            return (yield from _download_into_one_file(self.session, _select_files_to_concatenate(files, path), path))
         paths = [path / f"{file.digest[:12]}-{_sanitize_relative_path(file.path).name}" for file in files]
         return (yield from _download_as_separate_files(self.session, files, paths))
 
@@ -119,7 +119,7 @@ def _list_game_files(
             return files[::-1]
 
 
-def _select_joinable_files(files: Sequence[OutputFile], path: Path) -> Sequence[OutputFile]:
+def _select_files_to_concatenate(files: Sequence[OutputFile], path: Path) -> Sequence[OutputFile]:
     """Return the files that have the format of `path`, or all files if it has no extension. Raises Invalid."""
     suffixes = sorted({format_suffix(file.path) for file in files})
     suffix = format_suffix(path.name) or suffixes[0]

@@ -13,7 +13,7 @@ import pytest
 
 from executors.engines import modes as engine_modes
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.compat.variables import ignored_variable_warnings
+from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.node_settings import setting_variable_names
 from ringrift_cluster.config.settings_profiles import Profile, encode_profile_commands
 from tests.ringrift_cluster.api.refusals import UNKNOWN_PATH
@@ -91,7 +91,7 @@ async def test_a_tournament_can_be_played(form: str, client: httpx.AsyncClient) 
 
 @pytest.mark.parametrize("variable", NAMES["variables"])
 def test_a_variable_is_read_or_says_what_to_use(variable: str) -> None:
-    assert variable in setting_variable_names() or ignored_variable_warnings({variable: "1"})
+    assert variable in setting_variable_names() or list_ignored_env_var_warnings({variable: "1"})
     assert documented(variable)
 
 

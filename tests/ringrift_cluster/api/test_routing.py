@@ -88,7 +88,7 @@ async def test_unsupported_route_parameter_is_a_programming_error() -> None:
 
 
 async def test_the_document_has_the_docstring_the_types_the_example_and_the_problems(zoo: httpx.AsyncClient) -> None:
-    document = msgspec.json.decode(api.openapi_document_json.__wrapped__("1"))
+    document = msgspec.json.decode(api.build_openapi_json.__wrapped__("1"))
     built = document["paths"]["/zoo/cages"]["post"]
     assert built["summary"] == "Build a cage"
     assert built["description"].startswith("It is empty at first.")
@@ -139,4 +139,4 @@ def test_a_stock_fastapi_route_is_refused_instead_of_left_out(monkeypatch: pytes
     stock.get("/x")(check)
     monkeypatch.setattr(api, "ROUTERS", (stock,))
     with pytest.raises(TypeError):
-        api.all_api_routes()
+        api.list_api_routes()

@@ -18,7 +18,7 @@ from executors.jobs.job_dir import id_to_file_name
 from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.history import parse_day
+from ringrift_cluster.cli.commands.history import parse_day_to_time_range
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import FailJob
@@ -81,7 +81,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     (folder / "stdout.log").write_text("playing\n")
     (folder / "exit.json").write_text("{}")
     history = HistoryStore(tmp_path / "history.sqlite")
-    begin, end = (second // 60 for second in parse_day("yesterday", datetime.now()))
+    begin, end = (second // 60 for second in parse_day_to_time_range("yesterday", datetime.now()))
     for minute, games in ((begin, 100.0), (begin + 700, 1334.0), (end, 1334.0), (end + 1, 1400.0)):
         history.add_samples(minute, {f"games_per_hour/{HERE}": 60.0, f"games/{HERE}": games, f"elo/{HERE}": 500.0})
     services.files.logs = JobLogReader(tmp_path)

@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from ringrift_cluster.client.session import Send
-from ringrift_cluster.client.sockets import BrokenSocket, HttpConnectionPool
+from ringrift_cluster.client.sockets import HttpConnectionPool, HttpTransportError
 
 HELLO = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello"
 
@@ -63,7 +63,7 @@ def test_response_is_read_completely_with_any_framing(answer: bytes, found: tupl
 )
 def test_truncated_response_means_the_request_may_have_arrived(answer: bytes) -> None:
     with node([answer]) as url, closing(HttpConnectionPool(None)) as sockets:
-        with pytest.raises(BrokenSocket) as caught:
+        with pytest.raises(HttpTransportError) as caught:
             ask(sockets, url)
         assert caught.value.failed.sent
 
@@ -79,7 +79,7 @@ def test_a_connection_is_used_again_until_the_node_ends_it() -> None:
 def test_a_request_that_was_not_sent_is_known_as_such() -> None:
     with closing(HttpConnectionPool(None)) as sockets:
         for url, headers in (("http://127.0.0.1:1/", {}), ("http://127.0.0.1:1/", {"authorization": "a\r\nb: secret"})):
-            with pytest.raises(BrokenSocket) as caught:
+            with pytest.raises(HttpTransportError) as caught:
                 ask(sockets, url, **headers)
             assert not caught.value.failed.sent
             assert "secret" not in str(caught.value)

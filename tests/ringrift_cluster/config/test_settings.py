@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.compat.variables import ignored_variable_warnings
+from ringrift_cluster.compat.variables import list_ignored_env_var_warnings
 from ringrift_cluster.config.derived_config import (
     NodeConfig,
     load_node_config,
@@ -313,7 +313,7 @@ def test_a_variable_that_must_not_exist_any_more_is_one_warning_each() -> None:
 def test_no_variable_that_is_read_is_said_to_be_ignored() -> None:
     read = {str(name) for field in Settings.model_fields.values() for name in field.validation_alias.choices}  # type: ignore[union-attr]
     assert "RINGRIFT_P2P_PORT" in read
-    assert ignored_variable_warnings(dict.fromkeys(read, "1")) == []
+    assert list_ignored_env_var_warnings(dict.fromkeys(read, "1")) == []
 
 
 def test_an_even_number_of_voters_is_warned_about() -> None:

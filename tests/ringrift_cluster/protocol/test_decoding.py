@@ -8,10 +8,10 @@ from typing import Literal
 import msgspec
 import pytest
 
-from ringrift_cluster.api.routes.work import decode_items
+from ringrift_cluster.api.routes.work import decode_submitted_work_items
 from ringrift_cluster.protocol.decoding import (
     RequestDecodeError,
-    convert_string_values,
+    coerce_values_to_type,
     decode_json,
     decode_msgpack,
     decode_setting,
@@ -77,7 +77,7 @@ def test_an_unknown_field_names_the_known_ones_with_the_nearest_first(raw: bytes
 def test_field_aliases_are_accepted_at_any_depth() -> None:
     raw = b'{"config_key": "a", "rows": [{"config_key": "b"}, {}], "named": {"x": {"config_key": "c"}}}'
     assert read(raw) == Outer("a", None, [Inner("b"), Inner()], {"x": Inner("c")})
-    assert convert_string_values({"config_key": "a"}, Outer) == Outer("a")
+    assert coerce_values_to_type({"config_key": "a"}, Outer) == Outer("a")
     packed = msgspec.msgpack.encode({"job_id": "sp-1.1", "fence": 3})
     assert decode_msgpack(msgspec.msgpack.Decoder(CompleteJob).decode, packed, CompleteJob).job == "sp-1.1"
 
@@ -91,7 +91,7 @@ def test_field_aliases_are_accepted_at_any_depth() -> None:
     ],
 )
 def test_a_board_and_its_seats_are_a_config_wherever_one_is_taken(raw: bytes, config: str) -> None:
-    assert read(raw) == convert_string_values(msgspec.json.decode(raw), Outer) == Outer(config)
+    assert read(raw) == coerce_values_to_type(msgspec.json.decode(raw), Outer) == Outer(config)
 
 
 def test_seats_without_a_board_are_no_config() -> None:
@@ -114,8 +114,8 @@ def test_items_in_a_list_or_an_object_are_told_of_their_own_fields() -> None:
     kind = NewWork | list[NewWork] | NewItems
     for raw in (b'[{"work_type": "a", "paramz": {}}]', b'{"items": [{"work_type": "a", "paramz": {}}]}'):
         with pytest.raises(RequestDecodeError, match="params, work_type, "):
-            decode_json(decode_items, raw, kind)
-    (made,) = decode_json(decode_items, b'[{"type": "a", "config_key": "hex8_2p"}]', kind)
+            decode_json(decode_submitted_work_items, raw, kind)
+    (made,) = decode_json(decode_submitted_work_items, b'[{"type": "a", "config_key": "hex8_2p"}]', kind)
     assert (made.work_type, made.config) == ("a", "hex8_2p")
 
 

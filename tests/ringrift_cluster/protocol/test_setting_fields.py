@@ -63,16 +63,16 @@ def test_what_cannot_be_read_changes_nothing_and_says_why(path, given, said):
 
 def test_only_a_parameter_that_is_not_there_yet_has_to_be_one_that_the_template_reads():
     value, template = plain(), Template(("train", "{rate}", "{steps}"))
-    assert setting_fields.template_for_new_parameter("training.stage.params.rate", value) == ""
-    assert setting_fields.template_for_new_parameter("weight", value) == ""
-    assert setting_fields.template_for_new_parameter("steps.export.stage.params.size", value) == "train"
-    assert setting_fields.unused_parameter_error("training.stage.params.steps", "train", template) == ""
-    problem = setting_fields.unused_parameter_error("a.params.stesp", "train", template)
+    assert setting_fields.find_template_name_if_parameter_is_new("training.stage.params.rate", value) == ""
+    assert setting_fields.find_template_name_if_parameter_is_new("weight", value) == ""
+    assert setting_fields.find_template_name_if_parameter_is_new("steps.export.stage.params.size", value) == "train"
+    assert setting_fields.explain_unused_template_parameter("training.stage.params.steps", "train", template) == ""
+    problem = setting_fields.explain_unused_template_parameter("a.params.stesp", "train", template)
     assert "stesp" in problem
     assert "steps, rate" in problem
 
 
 def test_weights_is_a_parameter_only_of_programs_that_get_heuristic_weights():
     built_in = Template(("{python}", "-m", "executors.workloads.selfplay"))
-    assert setting_fields.unused_parameter_error("selfplay.stage.params.weights", "selfplay", built_in) == ""
-    assert setting_fields.unused_parameter_error("selfplay.stage.params.weights", "own", Template(("play",)))
+    assert setting_fields.explain_unused_template_parameter("selfplay.stage.params.weights", "selfplay", built_in) == ""
+    assert setting_fields.explain_unused_template_parameter("selfplay.stage.params.weights", "own", Template(("play",)))

@@ -21,7 +21,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.client import Client, Unreachable
-from ringrift_cluster.client.defaults import OwnCluster, describe_cluster_override
+from ringrift_cluster.client.defaults import OwnCluster, build_other_cluster_env_warning
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
@@ -99,7 +99,7 @@ def format_created_cluster(cluster: CreatedCluster) -> Iterator[str]:
     yield f"Trust:     import {browser_ca} into your browser as a certificate authority"
     yield "           (it is valid only for these voters)"
     yield f"Next:      {cluster.next}"
-    if warning := describe_cluster_override():
+    if warning := build_other_cluster_env_warning():
         yield f"! {warning}"
     if cluster.missing:
         yield ""

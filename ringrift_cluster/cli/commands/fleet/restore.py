@@ -10,7 +10,7 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.commands.backup_input import VerifiedBackup
 from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_REFUSED, CliContext, exit_on_fleet_error
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.client.defaults import OwnCluster, describe_cluster_override
+from ringrift_cluster.client.defaults import OwnCluster, build_other_cluster_env_warning
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.workflows.restore import RestoredClusterSummary, begin_restore
@@ -72,6 +72,6 @@ def _format_restore_summary(summary: RestoredClusterSummary) -> Iterator[str]:
             "the old voters would form the old cluster again; if one returns, run `ringrift-node fleet add-voter NAME` "
             "or `ringrift-node fleet uninstall NAME` at once"
         )
-    if warning := describe_cluster_override():
+    if warning := build_other_cluster_env_warning():
         yield f"! {warning}"
     yield "run `ringrift-node artifacts orphans` to find models and games that are newer than the backup"

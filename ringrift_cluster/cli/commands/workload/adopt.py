@@ -17,7 +17,11 @@ from ringrift_cluster.cli.commands.workload.adoption_output import (
     format_adoption_result,
     wait_for_first_job,
 )
-from ringrift_cluster.cli.commands.workload.adoption_trials import TrialGroup, run_trials, upload_initial_models
+from ringrift_cluster.cli.commands.workload.adoption_trials import (
+    TrialResultsForPlayerCount,
+    run_trials,
+    upload_initial_models,
+)
 from ringrift_cluster.cli.commands.workload.trial_output import start_trial_progress_printer
 from ringrift_cluster.cli.commands.workload.versions import publish_code_version
 from ringrift_cluster.cli.core.checks import wait_for_initial_feature_level
@@ -95,14 +99,14 @@ def register_project(
                 copy = adoption.project
             else:
                 copy = adoption.pack_project_files(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
-            trials: list[TrialGroup] = []
+            trials: list[TrialResultsForPlayerCount] = []
             if not dry_run:
                 trials += run_trials(copy, checkout, adoption.configs, adoption.python_path, call, client, run=trial)
             stages = code_versions.add_failure_hints(
                 [stage for trial_group in trials for stage in trial_group.stages], adoption.project, copy.checkout
             )
             jobs = _count_cluster_job_slots(client, adoption.gpus)
-            notes = adoption.fit_pipeline_to_capabilities(trials, jobs, reset=reset)
+            notes = adoption.size_pipeline_from_trial_results(trials, jobs, reset=reset)
             result = adoption.write_settings(stages, trials, notes, reset=reset, dry_run=dry_run)
             call.emit(result, format_adoption_result)
             succeeded = not any(stage.problem for stage in stages)
@@ -174,7 +178,9 @@ class _ProjectRegistration:
             self._packed = code_versions.pack_project(self.project, place)
             return code_versions.unpack_project(self.project, self._packed, place)
 
-    def fit_pipeline_to_capabilities(self, trials: list[TrialGroup], jobs: int, *, reset: bool) -> list[str]:
+    def size_pipeline_from_trial_results(
+        self, trials: list[TrialResultsForPlayerCount], jobs: int, *, reset: bool
+    ) -> list[str]:
         """Size the pipeline for the programs' capabilities, and return notes on the capabilities and the sizes."""
         if self.project.evaluation_only:
             return []
@@ -206,7 +212,13 @@ class _ProjectRegistration:
         return notes + [f"{key}: {sizing.describe_sizes(entry)}" for key, entry in self.configs.items()]
 
     def write_settings(
-        self, stages: list[StageResult], trials: list[TrialGroup], notes: list[str], *, reset: bool, dry_run: bool
+        self,
+        stages: list[StageResult],
+        trials: list[TrialResultsForPlayerCount],
+        notes: list[str],
+        *,
+        reset: bool,
+        dry_run: bool,
     ) -> AdoptionResult:
         """Write the settings that differ from the cluster's. If a stage failed, write only the working templates."""
         succeeded = not any(stage.problem for stage in stages)

@@ -28,7 +28,7 @@ from ringrift_cluster.protocol.models import ModelFilter
 from statemachine.settings.game_configs import GameConfig
 
 
-class TrialGroup(msgspec.Struct, frozen=True):
+class TrialResultsForPlayerCount(msgspec.Struct, frozen=True):
     """The game configs that have the same number of players, and the trial results for the first of them."""
 
     keys: list[str]
@@ -47,7 +47,7 @@ def run_trials(
     client: Client,
     *,
     run: bool,
-) -> Iterator[TrialGroup]:
+) -> Iterator[TrialResultsForPlayerCount]:
     """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
     config_by_digest: dict[str, str] = {}
     player_counts = sorted({game_config.players for game_config in configs.values()})
@@ -70,7 +70,9 @@ def run_trials(
                     and stage.file
                     and _should_trial_model_become_champion(client, project, keys[0])
                 ):
-                    _reject_model_of_other_config(client, keys[0], _pack_model_if_directory(stage), config_by_digest)
+                    _reject_model_owned_by_other_config(
+                        client, keys[0], _pack_model_if_directory(stage), config_by_digest
+                    )
             capabilities = None
             if passed and not any(stage.problem for stage in stages):
                 passed.delete_records()
@@ -80,12 +82,12 @@ def run_trials(
                 )
                 capabilities = capability_trials.detect_capabilities(configs[keys[0]].gate.baselines)
                 stages += capabilities.failed
-        yield TrialGroup(keys, trial_dir, stages, capabilities)
+        yield TrialResultsForPlayerCount(keys, trial_dir, stages, capabilities)
         if any(stage.problem for stage in stages):
             return
 
 
-def upload_initial_models(client: Client, project: Project, trials: list[TrialGroup]) -> dict[str, str]:
+def upload_initial_models(client: Client, project: Project, trials: list[TrialResultsForPlayerCount]) -> dict[str, str]:
     """Upload each trial's initial model for configs that have no champion, so that no job has to create another."""
     model_files = {
         trial_group.keys[0]: stage
@@ -126,7 +128,7 @@ def _should_trial_model_become_champion(client: Client, project: Project, key: s
     return not client.models(ModelFilter(config=key, status="champion", limit=1)).models
 
 
-def _reject_model_of_other_config(client: Client, key: str, file: Path, first: dict[str, str]) -> None:
+def _reject_model_owned_by_other_config(client: Client, key: str, file: Path, first: dict[str, str]) -> None:
     """Raise BadProject if the initial model already belongs to another game config.
 
     `first` maps the model digests of earlier trials to their configs. The check runs before the remaining stages so

@@ -107,7 +107,7 @@ def try_template(
             stop_after,
             grace,
         )
-        _try_on_node(request, call)
+        _run_template_trial_on_node(request, call)
         return
     inputs = {name: Path(path).expanduser() for name, path in input_paths.items()}
     for name, path in inputs.items():
@@ -117,7 +117,7 @@ def try_template(
     try:
         work_dir.mkdir(parents=True, exist_ok=True)
         if job_template.project:
-            job_template = _bind_template_to_build(job_template, work_dir, call)
+            job_template = _build_project_and_bind_template(job_template, work_dir, call)
         trial = Trial(work_dir, job_template, params, inputs, config=config, grace_s=grace)
     except (BadProject, TrialError, OSError) as error:
         raise fail(f"cannot run the template {template}: {error}.", EXIT_USAGE) from error
@@ -137,7 +137,7 @@ def try_template(
         raise Exit(EXIT_REFUSED)
 
 
-def _try_on_node(request: Try, call: CliContext) -> None:
+def _run_template_trial_on_node(request: Try, call: CliContext) -> None:
     """Run a trial on a cluster node, even if the node is behind NAT. Ctrl-C stops the remote program."""
     with call.connect() as client:
         for event in client.try_template(request):
@@ -186,7 +186,7 @@ def _load_job_template(template: str, call: CliContext) -> Template:
     return decoded
 
 
-def _bind_template_to_build(template: Template, work_dir: Path, call: CliContext) -> Template:
+def _build_project_and_bind_template(template: Template, work_dir: Path, call: CliContext) -> Template:
     """Download and build the project's selected code version, and return the template bound to it.
 
     Raises BadProject.

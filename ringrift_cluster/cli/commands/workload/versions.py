@@ -60,21 +60,21 @@ def _format_version_list(value: ProjectList) -> Iterable[Printable]:
     for project in value.projects:
         yield f"{project.name}, from {project.checkout}"
         names = ("version", "commit", "packed", "new jobs", "jobs", "ready on")
-        yield Table(names, [_format_version_cells(row) for row in project.versions])
+        yield Table(names, [_format_code_version_row(row) for row in project.versions])
         for node, error in {node: error for row in project.versions for node, error in row.failed.items()}.items():
             yield f"{node} cannot run this project: {error}"
 
 
-def _format_version_cells(row: VersionView) -> tuple[object, ...]:
+def _format_code_version_row(row: VersionView) -> tuple[object, ...]:
     version = row.version
     packed = format_time_ago(version.packed_at_ms, time.time_ns() // 1_000_000)
     selected = "selected" if row.selected else ""
-    jobs = _abbreviate_names(row.jobs, row.running)
-    nodes = _abbreviate_names(row.ready)
+    jobs = _format_truncated_name_list(row.jobs, row.running)
+    nodes = _format_truncated_name_list(row.ready)
     return version.digest[:12], version.revision(10) or "no git", packed, selected, jobs, nodes
 
 
-def _abbreviate_names(names: Sequence[str], total: int = 0) -> str:
+def _format_truncated_name_list(names: Sequence[str], total: int = 0) -> str:
     """Join the first few names, and append the number of omitted names."""
     more = max(total, len(names)) - MAX_NAMES_PER_CELL
     return ", ".join(names[:MAX_NAMES_PER_CELL]) + (f" and {more} more" if more > 0 else "")

@@ -10,7 +10,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.routes.metrics import collect_learning_metrics
+from ringrift_cluster.api.routes.metrics import collect_loss_and_plateau_metrics
 from ringrift_cluster.api.routes.raft import classify_connectivity
 from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.controllers.manager import POLICIES
@@ -202,7 +202,7 @@ async def test_the_champions_rating_is_exported_with_its_board(client: httpx.Asy
 
 def test_the_losses_of_each_configs_last_training_are_exported_and_other_texts_are_not() -> None:
     trainings = {CONFIG: {"validation_value_loss": "0.61", "policy_loss": "nan", "dead_units": "1 of 32"}}
-    losses, stuck = collect_learning_metrics(
+    losses, stuck = collect_loss_and_plateau_metrics(
         trainings, [Alarm("not_learning", "training", 2, 0, "2 configs learn nothing")]
     )
     (sample,) = losses.samples

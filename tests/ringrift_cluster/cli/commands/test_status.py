@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ringrift_cluster.api.examples import example_response
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.events import IMPORTANT, format_event_line
-from ringrift_cluster.cli.commands.history import parse_day
+from ringrift_cluster.cli.commands.history import parse_day_to_time_range
 from ringrift_cluster.cli.commands.status import format_cluster_status
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.event_kinds import KINDS
@@ -31,9 +31,12 @@ def test_a_day_is_one_of_the_calendar_and_today_ends_now() -> None:
     ends = [datetime(2026, 1, 30), datetime(2026, 1, 31), now]
     yesterday, today, moment = (round(one.timestamp()) for one in ends)
     assert (
-        parse_day("Yesterday", now) == parse_day("yesterday", now) == parse_day("2026-01-30", now) == (yesterday, today)
+        parse_day_to_time_range("Yesterday", now)
+        == parse_day_to_time_range("yesterday", now)
+        == parse_day_to_time_range("2026-01-30", now)
+        == (yesterday, today)
     )
-    assert parse_day("today", now) == (today, moment)
+    assert parse_day_to_time_range("today", now) == (today, moment)
     assert mentions(runner.invoke(app, ["history", "--day", "monday"]).output, "monday today yesterday")
 
 
@@ -176,7 +179,7 @@ def test_why_waits_only_briefly_for_the_gpus_of_a_node(cli: Any, monkeypatch: py
     retry_limits_s = []
 
     def unreachable(client: Client, node_id: str) -> None:
-        retry_limits_s.append(client.session._retry_budget_s())
+        retry_limits_s.append(client.session._get_retry_time_limit_s())
         raise Unavailable(Problem(detail="unreachable"))
 
     monkeypatch.setattr(Client, "gpu_use", unreachable)
