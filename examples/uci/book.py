@@ -23,7 +23,7 @@ def read_openings(path: Path, first: int, count: int) -> list[chess.Board]:
     content = path.read_bytes()
     text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
     is_pgn = path.suffix.lower() == ".pgn"
-    entries = list(_pgn_entries(text) if is_pgn else _position_entries(text))
+    entries = list(_iter_pgn_game_texts(text) if is_pgn else _iter_fen_or_epd_lines(text))
     if not entries:
         raise ValueError(f"the book {path} contains no openings")
     boards = []
@@ -31,7 +31,7 @@ def read_openings(path: Path, first: int, count: int) -> list[chess.Board]:
     for index in range(first, first + count):
         place, entry = entries[index % len(entries)]
         try:
-            board = _parse_game(entry) if is_pgn else _parse_position(entry)
+            board = _parse_pgn_opening(entry) if is_pgn else _parse_fen_or_epd(entry)
             if not board.is_valid() or board.is_game_over():
                 raise ValueError("the position is illegal or the game is over")
         except ValueError as error:
@@ -40,13 +40,13 @@ def read_openings(path: Path, first: int, count: int) -> list[chess.Board]:
     return boards
 
 
-def _position_entries(text: str) -> Iterator[tuple[str, str]]:
+def _iter_fen_or_epd_lines(text: str) -> Iterator[tuple[str, str]]:
     for number, line in enumerate(text.splitlines(), 1):
         if line.strip() and not line.lstrip().startswith("#"):
             yield f"line {number}", line
 
 
-def _pgn_entries(text: str) -> Iterator[tuple[str, str]]:
+def _iter_pgn_game_texts(text: str) -> Iterator[tuple[str, str]]:
     text = "\n".join(text.splitlines())
     stream, start, number = io.StringIO(text), 0, 1
     while chess.pgn.skip_game(stream):
@@ -54,7 +54,7 @@ def _pgn_entries(text: str) -> Iterator[tuple[str, str]]:
         start, number = stream.tell(), number + 1
 
 
-def _parse_position(line: str) -> chess.Board:
+def _parse_fen_or_epd(line: str) -> chess.Board:
     """Parse a FEN, or the position of an EPD line without its operations."""
     fields = line.partition(";")[0].split()
     if len(fields) < 4:
@@ -63,14 +63,14 @@ def _parse_position(line: str) -> chess.Board:
     return chess.Board(" ".join(fields[: 6 if has_move_counters else 4]))
 
 
-def _parse_game(text: str) -> chess.Board:
+def _parse_pgn_opening(text: str) -> chess.Board:
     game = chess.pgn.read_game(io.StringIO(text))
     if game is None or game.errors or not (game.variations or "FEN" in game.headers):
         raise ValueError(game.errors[0] if game and game.errors else "it has neither moves nor a position")
     return game.end().board()
 
 
-def generate(engine: chess.engine.SimpleEngine, count: int) -> Iterator[str]:
+def generate_balanced_openings(engine: chess.engine.SimpleEngine, count: int) -> Iterator[str]:
     """Yield distinct, roughly balanced positions that arise from random good moves."""
     generator, positions = random.Random(0), set[str]()
     good_moves: dict[str, list[tuple[chess.Move, int]]] = {}
@@ -92,4 +92,4 @@ if __name__ == "__main__":
     if len(sys.argv) != 3 or not sys.argv[2].isdecimal():
         sys.exit("usage: python book.py ENGINE COUNT > book.epd")
     with chess.engine.SimpleEngine.popen_uci(sys.argv[1]) as generating_engine:
-        print(*generate(generating_engine, int(sys.argv[2])), sep="\n")
+        print(*generate_balanced_openings(generating_engine, int(sys.argv[2])), sep="\n")

@@ -30,7 +30,7 @@ MATE_SCORE = 100_000
 NORMAL, ADJUDICATION, TIME_FORFEIT, CRASH = "normal", "adjudication", "time forfeit", "abandoned"
 
 
-class CannotPlayError(Exception):
+class EngineSetupError(Exception):
     """An engine cannot be started or configured. The cluster recognizes the message and blames that player."""
 
     def __init__(self, side: str, reason: object) -> None:
@@ -72,14 +72,14 @@ class Player:
         # These three options are for the referee. All others are UCI options.
         limits = [f"{name}={self.options.pop(name)}" for name in ("tc", "nodes", "depth") if name in self.options]
         if len(limits) > 1:
-            raise CannotPlayError(side, f"{' and '.join(limits)} conflict; set only one of them")
+            raise EngineSetupError(side, f"{' and '.join(limits)} conflict; set only one of them")
         try:
             self.control = TimeControl.parse(limits[0].removeprefix("tc=") if limits else args.tc, args.speed)
         except ValueError as error:
-            raise CannotPlayError(side, error) from error
+            raise EngineSetupError(side, error) from error
 
     async def start(self) -> None:
-        """Start the engine unless it is running, and wait until it is ready. Raises CannotPlayError."""
+        """Start the engine unless it is running, and wait until it is ready. Raises EngineSetupError."""
         if self.engine is not None:
             return
         try:
@@ -88,16 +88,16 @@ class Player:
             for name, value in self.options.items():
                 if name not in self.engine.options:
                     known_names = ", ".join(self.engine.options) or "none"
-                    raise CannotPlayError(self.side, f"the engine has no option {name!r}; its options: {known_names}")
+                    raise EngineSetupError(self.side, f"the engine has no option {name!r}; its options: {known_names}")
                 if self.engine.options[name].type == "check":
                     # The library reads every other text, including 0 and False, as true.
                     if value.lower() not in ("true", "false"):
-                        raise CannotPlayError(self.side, f"invalid {name}={value}; expected true or false")
+                        raise EngineSetupError(self.side, f"invalid {name}={value}; expected true or false")
                     self.options[name] = value.lower()
             await self.engine.configure(self.options)
             await asyncio.wait_for(self.engine.ping(), START_TIMEOUT_S)
         except (OSError, chess.engine.EngineError, asyncio.TimeoutError) as error:  # noqa: UP041 - for Python 3.10
-            raise CannotPlayError(self.side, str(error) or "the engine does not respond") from error
+            raise EngineSetupError(self.side, str(error) or "the engine does not respond") from error
 
     async def stop(self) -> None:
         engine, self.engine = self.engine, None
@@ -231,7 +231,7 @@ def main() -> None:
         TimeControl.parse(args.tc, args.speed)  # Neither player is to blame for an invalid default.
         openings = read_openings(args.book, args.first_opening, args.pairs)
         asyncio.run(play_match(openings, Player("a", args), Player("b", args), args))
-    except (CannotPlayError, OSError, ValueError) as error:
+    except (EngineSetupError, OSError, ValueError) as error:
         sys.exit(str(error))
 
 

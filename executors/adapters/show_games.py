@@ -25,7 +25,7 @@ PASS_MOVE_PREFIXES = ("no_", "skip_")
 HEXAGONS = ("hex8", "hexagonal")
 
 
-def read_game_line(file: Path, number: int) -> bytes:
+def read_game_json_line(file: Path, number: int) -> bytes:
     """Return the JSON line of a game, or empty bytes if the file is a database. Exit if the line does not exist."""
     with file.open("rb") as lines:
         if lines.read(6) == b"SQLite":
@@ -55,10 +55,10 @@ class CellLayout:
         self.size = size
         self.middle = size // 2 if self.hexagons else 0
 
-    def display_cell(self, x: int, y: int) -> list[int]:
+    def to_display_coordinates(self, x: int, y: int) -> list[int]:
         return [y + self.middle, x + self.middle]
 
-    def render_rows(self, board: Any) -> list[str]:
+    def render_board_rows(self, board: Any) -> list[str]:
         indexes = range(self.size)
         symbols = [
             [" " if self.hexagons and abs(row + column - 2 * self.middle) > self.middle else "." for column in indexes]
@@ -70,7 +70,7 @@ class CellLayout:
             **{key: str(stack.controlling_player) for key, stack in board.stacks.items()},
         }
         for key, symbol in owners.items():
-            row, column = self.display_cell(*self.parse_cell_key(key))
+            row, column = self.to_display_coordinates(*self.parse_cell_key(key))
             symbols[row][column] = symbol
         return ["".join(line) for line in symbols]
 
@@ -85,15 +85,19 @@ def replay_positions(initial: Any, moves: list[Any], winner: int | None, replay:
 
     def describe_board() -> dict[str, Any]:
         heights = [
-            [*board.display_cell(*board.parse_cell_key(key)), str(s.stack_height)]
+            [*board.to_display_coordinates(*board.parse_cell_key(key)), str(s.stack_height)]
             for key, s in state.board.stacks.items()
         ]
         grid = {"grid": "hex"} if board.hexagons else {}
-        return {"board": board.render_rows(state.board), **grid, "labels": heights}
+        return {"board": board.render_board_rows(state.board), **grid, "labels": heights}
 
     for move in moves:
         if not move.type.value.startswith(PASS_MOVE_PREFIXES):
-            cells = [board.display_cell(place.x, place.y) for place in (move.from_pos, move.to) if place is not None]
+            cells = [
+                board.to_display_coordinates(place.x, place.y)
+                for place in (move.from_pos, move.to)
+                if place is not None
+            ]
             yield {**describe_board(), "player": move.player, "move": cells, "text": move.type.value.replace("_", " ")}
         state = replay(state, move)
     # Use the recorded winner, because the rules cannot determine the winner of a truncated game.
@@ -145,7 +149,7 @@ def main() -> None:
     parser.add_argument("--board-type", required=True)
     parser.add_argument("--num-players", type=int, required=True)
     args = parser.parse_args()
-    line = read_game_line(args.file, args.number)
+    line = read_game_json_line(args.file, args.number)
     # Redirect stdout, because the checkout's modules also print to it.
     output, sys.stdout = sys.stdout, sys.stderr
     with tempfile.TemporaryDirectory() as folder:

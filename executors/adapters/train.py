@@ -51,13 +51,13 @@ def prune_old_checkpoints(directory: Path) -> None:
             (directory / match[0]).unlink(missing_ok=True)
 
 
-def delete_averaging_files(directory: Path) -> None:
+def delete_weight_averaging_files(directory: Path) -> None:
     """Delete the weight-averaging files of an earlier run. The trainer reads only the files from its current run."""
     for path in directory.glob("avg_ckpt_*.pt"):
         path.unlink()
 
 
-def prune_periodically(directory: Path) -> None:
+def prune_checkpoints_periodically(directory: Path) -> None:
     while True:
         time.sleep(PRUNE_EVERY_S)
         prune_old_checkpoints(directory)
@@ -76,8 +76,8 @@ def main() -> None:
     sys.argv[1:] = ["--checkpoint-dir", str(args.checkpoint_dir), *arguments, *resume]
     # Under torchrun, the processes of one node share the directory.
     if "--distributed" not in arguments or os.environ.get("LOCAL_RANK", "0") == "0":
-        delete_averaging_files(args.checkpoint_dir)
-        threading.Thread(target=prune_periodically, args=(args.checkpoint_dir,), daemon=True).start()
+        delete_weight_averaging_files(args.checkpoint_dir)
+        threading.Thread(target=prune_checkpoints_periodically, args=(args.checkpoint_dir,), daemon=True).start()
     runpy.run_module("app.training.train", run_name="__main__", alter_sys=True)
 
 

@@ -39,7 +39,7 @@ class SelfplayProgram(Struct, frozen=True):
     #: Arguments that pass heuristic weights, from the input `weights`, to the program.
     weights: tuple[str, ...] = ()
 
-    def engine_name_in_program(self, engine: str) -> str | None:
+    def translate_engine_name(self, engine: str) -> str | None:
         """Return the program's name for an engine, or None if the program does not support it."""
         return engine if engine in self.words else self.engines.get(canonical_engine_name(engine))
 
@@ -82,7 +82,7 @@ def find_program(argv: tuple[str, ...]) -> SelfplayProgram | None:
     return next((program for suffix, program in PROGRAMS.items() if any(text.endswith(suffix) for text in argv)), None)
 
 
-def unsupported_engine_error(
+def describe_unsupported_engine_error(
     argv: tuple[str, ...], engine: str, templates_for_engine: Callable[[str], Iterable[str]] = lambda _: ()
 ) -> str:
     """Return an error message if the program does not support `engine`, with the templates that do.
@@ -91,7 +91,7 @@ def unsupported_engine_error(
     templates that support a given engine.
     """
     program = find_program(argv)
-    if program is None or not engine or program.engine_name_in_program(engine) is not None:
+    if program is None or not engine or program.translate_engine_name(engine) is not None:
         return ""
     name = canonical_engine_name(engine)
     if name not in ENGINES:
@@ -105,19 +105,19 @@ def unsupported_engine_error(
     )
 
 
-def program_preference_rank(program: SelfplayProgram) -> int:
+def get_program_preference_rank(program: SelfplayProgram) -> int:
     """Return a known program's preference rank. If several programs support an engine, the lowest rank is used."""
     return [*PROGRAMS.values()].index(program)
 
 
-def translate_engine_param(argv: tuple[str, ...], params: Mapping[str, str]) -> Mapping[str, str]:
+def translate_engine_name_in_params(argv: tuple[str, ...], params: Mapping[str, str]) -> Mapping[str, str]:
     """Return the parameters with the engine name translated to the program's spelling."""
     program = find_program(argv)
-    word = program.engine_name_in_program(params["engine"]) if program is not None and "engine" in params else None
+    word = program.translate_engine_name(params["engine"]) if program is not None and "engine" in params else None
     return params if word is None else {**params, "engine": word}
 
 
-def effective_engine(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
+def resolve_effective_engine_name(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
     """Return the canonical name of the engine that a program uses with these parameters, or "" if it is unknown."""
     program = find_program(argv)
     if "engine" in params:
@@ -128,5 +128,5 @@ def effective_engine(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
 def get_heuristic_weight_arguments(argv: tuple[str, ...], params: Mapping[str, str]) -> tuple[str, ...]:
     """Return the arguments that pass heuristic weights to a program, or an empty tuple if it does not use them."""
     program = find_program(argv)
-    uses_heuristic = effective_engine(argv, params) in ("heuristic", "mixed", "diverse")
+    uses_heuristic = resolve_effective_engine_name(argv, params) in ("heuristic", "mixed", "diverse")
     return program.weights if program is not None and uses_heuristic else ()

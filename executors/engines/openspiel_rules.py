@@ -26,7 +26,7 @@ class UnsupportedGameError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class GameFacts:
+class OpenSpielGameProperties:
     """The properties of a game from which its default settings are derived."""
 
     #: OpenSpiel's game string in its canonical spelling, and the game's full name.
@@ -45,8 +45,10 @@ def load(rules: str) -> Any:
     pyspiel = _import_pyspiel()
     name = rules.partition("(")[0].strip()
     if name not in pyspiel.registered_names():
-        similar = get_close_matches(name.lower(), supported_names(), 1)
-        hint = f"did you mean {similar[0]}?" if similar else f"supported games: {', '.join(supported_names())}."
+        similar = get_close_matches(name.lower(), list_supported_game_names(), 1)
+        hint = (
+            f"did you mean {similar[0]}?" if similar else f"supported games: {', '.join(list_supported_game_names())}."
+        )
         raise UnsupportedGameError(f"OpenSpiel has no game named {name!r}; {hint}")
     try:
         with _suppress_stderr():
@@ -66,7 +68,7 @@ def load(rules: str) -> Any:
     return game
 
 
-def measure_game_properties(rules: str) -> GameFacts:
+def measure_game_properties(rules: str) -> OpenSpielGameProperties:
     """Load a game and measure it by playing random games. Raises UnsupportedGameError."""
     game = load("".join(rules.split()) if "fen=" not in rules else rules)
     generator, plies, most_choices = random.Random(0), 0, 0
@@ -83,8 +85,8 @@ def measure_game_properties(rules: str) -> GameFacts:
         raise UnsupportedGameError(f"OpenSpiel failed in a random game of {rules}: {error}") from None
     if not plies:
         raise UnsupportedGameError(f"The OpenSpiel game {rules} is over before the first move; check its parameters.")
-    planes, height, width = board_shape(game)
-    return GameFacts(
+    planes, height, width = infer_observation_shape(game)
+    return OpenSpielGameProperties(
         str(game),
         game.get_type().long_name,
         game.num_players(),
@@ -94,7 +96,7 @@ def measure_game_properties(rules: str) -> GameFacts:
     )
 
 
-def board_shape(game: Any) -> tuple[int, int, int]:
+def infer_observation_shape(game: Any) -> tuple[int, int, int]:
     """Interpret the shape of a game's observation tensor as (planes, height, width)."""
     shape = game.observation_tensor_shape()
     if len(shape) == 3:
@@ -105,7 +107,7 @@ def board_shape(game: Any) -> tuple[int, int, int]:
     return prod(shape), 1, 1
 
 
-def supported_names() -> list[str]:
+def list_supported_game_names() -> list[str]:
     """Return the names of the installed OpenSpiel's games that are supported. Raises UnsupportedGameError."""
     return sorted(
         game_type.short_name

@@ -26,12 +26,12 @@ def parse_player(text: str) -> tuple[str, dict[str, str]]:
         if name in options:
             raise ValueError(f"the option {name!r} is set twice")
         options[name] = value
-    if len(options) > MAX_OPTIONS or len(encode_options(options)) > MAX_JSON_CHARS:
+    if len(options) > MAX_OPTIONS or len(encode_options_as_json(options)) > MAX_JSON_CHARS:
         raise ValueError(f"too many options; the limit is {MAX_OPTIONS} options and {MAX_JSON_CHARS} characters")
     return player, options
 
 
-def regroup_players(parts: tuple[str, ...]) -> list[str]:
+def rejoin_players_with_options(parts: tuple[str, ...]) -> list[str]:
     """Return the players of a list that was split at every comma, with each option attached to its player again."""
     players: list[str] = []
     for part in parts:
@@ -42,14 +42,14 @@ def regroup_players(parts: tuple[str, ...]) -> list[str]:
     return players
 
 
-def encode_options(options: Mapping[str, str]) -> str:
+def encode_options_as_json(options: Mapping[str, str]) -> str:
     """Return the JSON object that the evaluation program receives."""
     return msgspec.json.encode(options, order="sorted").decode()
 
 
 def format_player_with_options(player: str, options: Mapping[str, str]) -> str:
     """Return the full name of a player with options. The order of the options does not matter."""
-    digest = hashlib.sha256(encode_options(options).encode()).hexdigest()
+    digest = hashlib.sha256(encode_options_as_json(options).encode()).hexdigest()
     return f"{player}{SEPARATOR}{digest[:12]}" if options else player
 
 

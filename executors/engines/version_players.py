@@ -33,7 +33,7 @@ def extract_version_digest_prefix(participant: str) -> str:
     return engine.removeprefix(ENGINE) if engine.startswith(ENGINE) else ""
 
 
-def build_player_name(version: str) -> str:
+def format_code_version_player_name(version: str) -> str:
     """Return the name of the player that is the code version with the given digest."""
     return f"{BUILD}{version[:DIGEST_PREFIX_LENGTH]}"
 

@@ -38,11 +38,11 @@ def count_records(path: Path, method: str) -> int:
         case "lines":
             return count_lines(path)
         case "rows":
-            return count_rows(path, argument)
+            return count_sqlite_rows(path, argument)
         case "npz":
             return count_npz_array_rows(path, argument)
         case "json":
-            return read_json_count(path, argument)
+            return read_count_from_json_file(path, argument)
     raise RecordCountError(f"unknown count method {method!r}")
 
 
@@ -71,7 +71,7 @@ def truncate_partial_line(path: Path) -> None:
         file.truncate(0)
 
 
-def count_rows(path: Path, spec: str) -> int:
+def count_sqlite_rows(path: Path, spec: str) -> int:
     """Count the rows of a table, after merging any write-ahead log that a killed process left behind."""
     table, _, condition = spec.partition(":")
     column, _, value = condition.partition("=")
@@ -120,7 +120,7 @@ def _parse_npy_shape(head: bytes) -> tuple[int, ...]:
     return shape
 
 
-def read_json_count(path: Path, key: str) -> int:
+def read_count_from_json_file(path: Path, key: str) -> int:
     """Return the non-negative integer stored under `key` in a JSON file."""
     with path.open("rb") as file:
         raw = file.read(MAX_JSON_BYTES + 1)

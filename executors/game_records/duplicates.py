@@ -42,7 +42,7 @@ def hash_games_in_file(path: Path, moves_location: str) -> Iterator[bytes]:
                     game = json.loads(line)
                 except RecursionError:
                     raise ValueError(_TOO_DEEP) from None
-                yield digest_moves(game[moves_location])
+                yield hash_game_moves(game[moves_location])
 
 
 def hash_games_in_database(database: sqlite3.Connection, moves_location: str, game_query: str = "") -> Iterator[bytes]:
@@ -53,9 +53,9 @@ def hash_games_in_database(database: sqlite3.Connection, moves_location: str, ga
     for _, moves in groupby(rows, key=lambda row: row[0]):
         texts = [text for _, text in moves]
         try:
-            game_digest = digest_moves([_parse_json_or_keep(text) for text in texts])
+            game_digest = hash_game_moves([_parse_json_if_valid(text) for text in texts])
         except ValueError:
-            game_digest = digest_moves(texts)  # Hash the raw text, as for moves that are not JSON.
+            game_digest = hash_game_moves(texts)  # Hash the raw text, as for moves that are not JSON.
         yield game_digest
 
 
@@ -64,14 +64,14 @@ def quote_identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def _parse_json_or_keep(text: Any) -> Any:
+def _parse_json_if_valid(text: Any) -> Any:
     try:
         return json.loads(text)
     except (TypeError, ValueError, RecursionError):
         return text
 
 
-def digest_moves(moves: Any) -> bytes:
+def hash_game_moves(moves: Any) -> bytes:
     """Return a digest of a game's moves. Raises ValueError if they are nested too deeply."""
     try:
         return hashlib.blake2b(

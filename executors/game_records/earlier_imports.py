@@ -23,7 +23,7 @@ class ImportedFile(NamedTuple):
     download: Callable[[Path], object]
 
 
-def find_imported_prefix(path: Path, earlier: Sequence[ImportedFile]) -> list[ImportedFile]:
+def find_imports_matching_file_start(path: Path, earlier: Sequence[ImportedFile]) -> list[ImportedFile]:
     """Return the earlier imports whose contents, joined in this order, are the start of a file."""
     parts: list[ImportedFile] = []
     with path.open("rb") as file:

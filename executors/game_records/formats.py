@@ -41,7 +41,7 @@ _FORMAT_BY_SUFFIX = {
 }
 
 
-def read_head(path: Path) -> bytes:
+def read_first_bytes(path: Path) -> bytes:
     with path.open("rb") as file:
         return file.read(HEAD_BYTES)
 
@@ -79,37 +79,37 @@ def decompress(path: Path, head: bytes, folder: Path, max_bytes: int) -> Path:
         with copy.open("wb") as output:
             for chunk in read_decompressed(path, compression.opener):
                 output.write(chunk)
-                check_size(output.tell(), max_bytes, "the decompressed file")
+                check_file_size_limit(output.tell(), max_bytes, "the decompressed file")
     except DecompressionError as error:
         raise GameImportError(f"cannot decompress the file: {error}") from error
     return copy
 
 
-def check_size(size: int, max_bytes: int, subject: str = "the file") -> None:
+def check_file_size_limit(size: int, max_bytes: int, subject: str = "the file") -> None:
     if size > max_bytes:
         raise GameImportError(f"{subject} exceeds the limit of {max_bytes:,} bytes; split the file")
 
 
-def get_rule_file_extension(rule: OutputRule) -> str:
+def get_output_rule_extension(rule: OutputRule) -> str:
     """Return the extension that all files of a rule have, in lower case, or "" if the pattern leaves it open."""
     suffix = PurePath(rule.glob).suffix.lower()
     return "" if {*"*?[]"} & {*suffix} else suffix
 
 
-def infer_rule_file_format(rule: OutputRule) -> GameFileFormat | None:
+def infer_output_rule_format(rule: OutputRule) -> GameFileFormat | None:
     """Return the format of a rule's files, if its count method or its extension implies one."""
     by_method = {"rows": GameFileFormat.SQLITE, "npz": GameFileFormat.ZIP, "json": GameFileFormat.JSON}
-    return by_method.get(rule.count.partition(":")[0]) or _FORMAT_BY_SUFFIX.get(get_rule_file_extension(rule))
+    return by_method.get(rule.count.partition(":")[0]) or _FORMAT_BY_SUFFIX.get(get_output_rule_extension(rule))
 
 
-def select_rule(name: str, file_format: GameFileFormat, rules: Sequence[OutputRule]) -> OutputRule | None:
+def find_output_rule_for_file(name: str, file_format: GameFileFormat, rules: Sequence[OutputRule]) -> OutputRule | None:
     """Return the rule that describes files like this one, or None. A matching name is preferred."""
 
     def has_suffix(rule: OutputRule) -> bool:
-        return name.lower().endswith(get_rule_file_extension(rule))
+        return name.lower().endswith(get_output_rule_extension(rule))
 
     def matches_file_format(rule: OutputRule) -> bool:
-        expected = infer_rule_file_format(rule)
+        expected = infer_output_rule_format(rule)
         if expected is None:
             return has_suffix(rule) and (
                 rule.count != "lines" or file_format in (GameFileFormat.JSON, GameFileFormat.TEXT)

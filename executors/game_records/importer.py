@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from executors.game_records import counting as file_counts
 from executors.game_records import duplicates, formats
 from executors.game_records.duplicates import quote_identifier
-from executors.game_records.earlier_imports import ImportedFile, delete_imported_rows, find_imported_prefix
+from executors.game_records.earlier_imports import ImportedFile, delete_imported_rows, find_imports_matching_file_start
 from executors.game_records.formats import GameFileFormat, GameImportError
 from executors.jobs.templates import parse_config_key
 from executors.text import files as text_files
@@ -85,23 +85,23 @@ def inspect_game_file(
     """
     rules = [rule for rule in rules if rule.kind == "games"]
     try:
-        formats.check_size(path.stat().st_size, max_bytes)
-        if not _may_be_compressed_by_selfplay(path, rules, declared_games):
-            path = formats.decompress(path, formats.read_head(path), folder, max_bytes)
-        head = formats.read_head(path)
+        formats.check_file_size_limit(path.stat().st_size, max_bytes)
+        if not _should_keep_file_compressed(path, rules, declared_games):
+            path = formats.decompress(path, formats.read_first_bytes(path), folder, max_bytes)
+        head = formats.read_first_bytes(path)
         if problem := formats.describe_unusable_content(head):
             raise GameImportError(problem)
         file_format = formats.detect_format(head)
         rule = _select_output_rule(path.name, file_format, rules, is_ringrift=is_ringrift)
-        suffix = formats.get_rule_file_extension(rule) if rule else ""
+        suffix = formats.get_output_rule_extension(rule) if rule else ""
         name = path.name if path.name.endswith(suffix) else path.stem + suffix
         if file_format is GameFileFormat.SQLITE:
             same_name = [imported for imported in earlier if imported.name == name]
-            result = _read_database(path, config, rule, seen, folder, same_name, declared_games)
+            result = _inspect_game_database(path, config, rule, seen, folder, same_name, declared_games)
         else:
-            result = _read_flat_file(path, file_format, config, rule, seen, folder, declared_games)
-            result = _skip_imported_prefix(
-                result, folder, earlier, is_stream=_can_split_between_games(name, file_format, rule)
+            result = _inspect_non_database_game_file(path, file_format, config, rule, seen, folder, declared_games)
+            result = _strip_already_imported_games(
+                result, folder, earlier, is_stream=_is_splittable_at_game_boundaries(name, file_format, rule)
             )
     except (OSError, UnicodeError) as error:
         raise GameImportError(getattr(error, "strerror", None) or str(error)) from error
@@ -113,19 +113,19 @@ def inspect_game_file(
     return GameFile(result.path, result.games, result.left_out, name)
 
 
-def _may_be_compressed_by_selfplay(path: Path, rules: Sequence[OutputRule], declared_games: int) -> bool:
+def _should_keep_file_compressed(path: Path, rules: Sequence[OutputRule], declared_games: int) -> bool:
     """Return whether compression may be part of the config's format, in which case the file must stay compressed."""
     if not rules:
         return declared_games > 0
-    opaque_rules = (rule for rule in rules if not rule.count and formats.infer_rule_file_format(rule) is None)
-    return any(path.name.lower().endswith(formats.get_rule_file_extension(rule)) for rule in opaque_rules)
+    opaque_rules = (rule for rule in rules if not rule.count and formats.infer_output_rule_format(rule) is None)
+    return any(path.name.lower().endswith(formats.get_output_rule_extension(rule)) for rule in opaque_rules)
 
 
 def _select_output_rule(
     name: str, file_format: GameFileFormat, rules: Sequence[OutputRule], *, is_ringrift: bool
 ) -> OutputRule | None:
     """Return the output rule for a file, or None if the defaults apply. Reject a file of another format."""
-    rule = formats.select_rule(name, file_format, rules)
+    rule = formats.find_output_rule_for_file(name, file_format, rules)
     if rule is not None:
         return rule if rule.unit in ("", "games") else replace(rule, count=rule.counts.get("games", ""), distinct="")
     # RingRift's export stage reads both of its formats, whichever the self-play template writes.
@@ -137,18 +137,18 @@ def _select_output_rule(
     )
 
 
-def _get_count_method(rule: OutputRule | None) -> str:
+def _get_game_counting_method(rule: OutputRule | None) -> str:
     return rule.count if rule else ""
 
 
-def _can_split_between_games(name: str, file_format: GameFileFormat, rule: OutputRule | None) -> bool:
+def _is_splittable_at_game_boundaries(name: str, file_format: GameFileFormat, rule: OutputRule | None) -> bool:
     """Return whether the end of a file is a valid file without its start."""
     if file_format not in (GameFileFormat.JSON, GameFileFormat.TEXT) or name.endswith((".csv", ".tsv")):
         return False
-    return _get_count_method(rule) == "lines" or name.endswith(formats.STREAM_SUFFIXES)
+    return _get_game_counting_method(rule) == "lines" or name.endswith(formats.STREAM_SUFFIXES)
 
 
-def _read_flat_file(
+def _inspect_non_database_game_file(
     path: Path,
     file_format: GameFileFormat,
     config: str,
@@ -158,13 +158,13 @@ def _read_flat_file(
     declared_games: int,
 ) -> GameFile:
     """Count the games in any file other than a database."""
-    method, copy = _get_count_method(rule), folder / path.name
+    method, copy = _get_game_counting_method(rule), folder / path.name
     if rule is not None and method == "lines":
-        if not _PGN_TAG_LINE.match(formats.read_head(path)):
-            is_json = bool(rule.distinct) or formats.infer_rule_file_format(rule) is GameFileFormat.JSON
+        if not _PGN_TAG_LINE.match(formats.read_first_bytes(path)):
+            is_json = bool(rule.distinct) or formats.infer_output_rule_format(rule) is GameFileFormat.JSON
             is_json = is_json or path.suffix.lower() in formats.JSON_SUFFIXES
-            return _read_lines(path, config, rule.distinct, seen, copy, declared_games, is_json=is_json)
-        if formats.get_rule_file_extension(rule) != ".pgn":
+            return _copy_accepted_game_lines(path, config, rule.distinct, seen, copy, declared_games, is_json=is_json)
+        if formats.get_output_rule_extension(rule) != ".pgn":
             raise GameImportError("the file is PGN, but the config's files have one game per line")
         method = ""
     if method:
@@ -172,22 +172,22 @@ def _read_flat_file(
     if file_format is GameFileFormat.ZIP and (shard_info := inspect_npz_shard(path)):
         shard_config, games = shard_info
         return GameFile(path, games, {}) if shard_config == config else GameFile(path, 0, {SKIP_OTHER_CONFIG: games})
-    if file_format is GameFileFormat.JSON and (rule is None or formats.get_rule_file_extension(rule) != ".json"):
+    if file_format is GameFileFormat.JSON and (rule is None or formats.get_output_rule_extension(rule) != ".json"):
         # Without a rule, a line is known to be a game only if it has moves. It might otherwise be a position.
-        result = _read_lines(path, config, MOVES["lines"], seen, copy, declared_games, is_json=True)
+        result = _copy_accepted_game_lines(path, config, MOVES["lines"], seen, copy, declared_games, is_json=True)
         if result.games or not result.left_out.get(SKIP_NO_MOVES):
             return result
-        path = _read_lines(path, config, "", seen, copy, declared_games, is_json=True).path
+        path = _copy_accepted_game_lines(path, config, "", seen, copy, declared_games, is_json=True).path
     if not declared_games:
         raise UnknownFormatError("no output rule specifies how to count the games in this file")
     return GameFile(path, declared_games, {})
 
 
-def _skip_imported_prefix(
+def _strip_already_imported_games(
     result: GameFile, folder: Path, earlier: Sequence[ImportedFile], *, is_stream: bool
 ) -> GameFile:
     """Remove the start of a file if it was imported before the file grew."""
-    parts = find_imported_prefix(result.path, earlier)
+    parts = find_imports_matching_file_start(result.path, earlier)
     if not parts:
         return result
     offset, games = sum(part.size_bytes for part in parts), sum(part.games for part in parts)
@@ -211,20 +211,20 @@ def _get_fields_identifying_config(config: str) -> dict[str, str]:
     return {"board_type": board["board"], "num_players": board["players"]} if board else {}
 
 
-def _read_lines(
+def _copy_accepted_game_lines(
     path: Path, config: str, moves_key: str, seen: set[bytes], copy: Path, declared_games: int, *, is_json: bool
 ) -> GameFile:
     """Write the accepted lines to `copy`. Duplicates are skipped if `moves_key` locates the moves."""
     expected_fields = _get_fields_identifying_config(config)
-    encoding = text_files.detect_encoding(formats.read_head(path))
+    encoding = text_files.detect_encoding(formats.read_first_bytes(path))
     games, skipped = 0, Counter[str]()
     with path.open(encoding=encoding, errors="replace") as source, copy.open("w", encoding="utf-8") as output:
         # Joining files can leave a byte order mark at the start of any line.
         lines = filter(str.strip, (line.lstrip("\ufeff") for line in source))
         for line in lines:
-            game = _parse_game(line)
+            game = _parse_game_json_line(line)
             if is_json and not games and not skipped:
-                _reject_json_document(path, line, game, declared_games)
+                _reject_json_that_is_not_jsonl(path, line, game, declared_games)
             if game is None:
                 skip_reason = SKIP_UNREADABLE if is_json else ""
             else:
@@ -241,7 +241,7 @@ def _read_lines(
     return GameFile(copy, games, skipped)
 
 
-def _reject_json_document(path: Path, first_line: str, value: object, declared_games: int) -> None:
+def _reject_json_that_is_not_jsonl(path: Path, first_line: str, value: object, declared_games: int) -> None:
     """Reject an indented JSON document, and a file whose only line is an array of objects."""
     if first_line.strip() in ("[", "{"):
         raise GameImportError(f"the file is an indented JSON document; {_ONE_GAME_PER_LINE}")
@@ -250,7 +250,7 @@ def _reject_json_document(path: Path, first_line: str, value: object, declared_g
         raise GameImportError(f"the file is one JSON array; {_ONE_GAME_PER_LINE}, or pass --games 1 if it is one game")
 
 
-def _parse_game(line: str) -> dict[str, Any] | list[Any] | None:
+def _parse_game_json_line(line: str) -> dict[str, Any] | list[Any] | None:
     try:
         value = json.loads(line)
     except (ValueError, RecursionError):
@@ -273,7 +273,7 @@ def _find_reason_to_skip_game(
     if not game.get(moves_key):
         return SKIP_NO_MOVES
     try:
-        moves = duplicates.digest_moves(game[moves_key])
+        moves = duplicates.hash_game_moves(game[moves_key])
     except ValueError:
         return SKIP_UNREADABLE
     if moves in seen:
@@ -301,14 +301,14 @@ def _copy_database(path: Path, copy: Path) -> None:
 
 
 def _is_in_wal_mode(path: Path) -> bool:
-    return formats.read_head(path)[18:19] == b"\2"
+    return formats.read_first_bytes(path)[18:19] == b"\2"
 
 
 def _open_read_only(path: Path) -> sqlite3.Connection:
     return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=5.0)
 
 
-def _read_database(
+def _inspect_game_database(
     path: Path,
     config: str,
     rule: OutputRule | None,
@@ -318,7 +318,7 @@ def _read_database(
     declared_games: int,
 ) -> GameFile:
     """Count the games in a database, without those of its `earlier` versions."""
-    table, _, condition = (_get_count_method(rule).removeprefix("rows:") or "games").partition(":")
+    table, _, condition = (_get_game_counting_method(rule).removeprefix("rows:") or "games").partition(":")
     if earlier or _is_in_wal_mode(path):
         _copy_database(path, folder / path.name)
         path = folder / path.name
@@ -330,7 +330,7 @@ def _read_database(
     with contextlib.closing(_open_read_only(path)) as database:
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if table not in tables:
-            if declared_games and not _get_count_method(rule):
+            if declared_games and not _get_game_counting_method(rule):
                 return GameFile(path, declared_games, {})
             raise GameImportError(
                 f"the database has no table {table!r} (tables: {', '.join(sorted(tables)) or 'none'})"

@@ -324,7 +324,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
     if template.private:
         built_in |= {"home": str(paths.job_dir / "home"), "tmp": str(paths.job_dir / "tmp")}
 
-    params = engine_modes.translate_engine_param(template.argv, work.params)
+    params = engine_modes.translate_engine_name_in_params(template.argv, work.params)
 
     def resolve_placeholder(name: str) -> str | None:
         if name.startswith("inputs:"):

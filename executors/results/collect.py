@@ -31,7 +31,7 @@ from executors.process import shim_client
 from executors.process.shim_client import ExitRecord
 from executors.results import outcome, summary
 from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
-from executors.results.summary import SummaryValues
+from executors.results.summary import SummaryCountsAndMetrics
 from executors.storage import directory_archive
 from executors.text import decoder_errors
 from executors.text.natural_order import numeric_sort_key
@@ -62,7 +62,7 @@ class NoUsableResult(Exception):  # noqa: N818
     """A job produced no usable result. The message gives the reason."""
 
 
-def defines_result_collection(template: Template) -> bool:
+def has_result_collection_rules(template: Template) -> bool:
     """Return whether the template defines how to collect a result without a result.json."""
     return bool(template.outputs or template.summary or template.result)
 
@@ -96,9 +96,9 @@ def determine_job_outcome(
         # The shim can fail on a full disk, for example.
         return Failure("infrastructure", error_summary.summarize("the job's shim process failed", trace))
     result, no_result_error = folder.read_result_file(), outcome.NO_RESULT
-    if result is None and exit_record is not None and defines_result_collection(template):
+    if result is None and exit_record is not None and has_result_collection_rules(template):
         try:
-            required_counts = summary.required_count_names(work.spec, template)
+            required_counts = summary.get_strictly_validated_count_names(work.spec, template)
             result = collect_result(folder.path, template, exit_record, stop_cause, run_command, required_counts)
         except NoUsableResult as error:
             no_result_error = str(error)
@@ -122,14 +122,14 @@ def collect_result(
 
     Return None if the way the program exited rules out a result. `needed` lists the counts that the work item requires.
     """
-    if not outcome.may_have_result(ended, template, stop_cause):
+    if not outcome.does_exit_allow_result(ended, template, stop_cause):
         return None
-    stopped = outcome.was_stopped(ended, stop_cause)
-    completed = outcome.has_succeeded(ended, template) and not stopped
+    stopped = outcome.was_program_stopped(ended, stop_cause)
+    completed = outcome.has_exited_successfully(ended, template) and not stopped
     try:
         result = ResultFile()
         if completed and template.result:
-            result = _parse_command_result(template.result[0], run_command())
+            result = _parse_result_command_output(template.result[0], run_command())
         summary_values, line = _parse_last_summary_line(folder, template)
         result = _add_files_to_result(
             folder, template.outputs, _merge_summary_values(result, summary_values), completed
@@ -179,8 +179,8 @@ def _add_files_to_result(
     seen_games: set[bytes] = set()
     if not completed:
         rules = tuple(rule for rule in rules if rule.partial)
-    for rule, files in match_files(folder, rules):
-        rule_outputs = _collect_rule_outputs(folder, rule, files, completed, seen_games)
+    for rule, files in match_files_to_output_rules(folder, rules):
+        rule_outputs = _collect_files_as_outputs(folder, rule, files, completed, seen_games)
         rule_counts = record_counts if rule.kind == RECORDS else counts
         total = sum(output.counts.get(rule.unit, 0) for output in rule_outputs)
         for output in rule_outputs:
@@ -209,7 +209,7 @@ def _add_files_to_result(
     )
 
 
-def _collect_rule_outputs(
+def _collect_files_as_outputs(
     folder: Path, rule: OutputRule, files: list[Path], completed: bool, seen_games: set[bytes]
 ) -> list[ResultOutput]:
     """Count the files that a rule matched, move them into out/, and return them as outputs.
@@ -239,7 +239,7 @@ def _collect_rule_outputs(
                 continue  # The stopped program left this file incomplete. Other files may be complete.
         elif not rule.directory and path.stat().st_size == 0:
             continue
-        outputs.append(ResultOutput(_move_to_out(folder, path), rule.kind, counts))
+        outputs.append(ResultOutput(_move_file_into_output_dir(folder, path), rule.kind, counts))
     return outputs
 
 
@@ -255,7 +255,7 @@ def _count_duplicate_games(path: Path, moves_location: str, seen_games: set[byte
     return duplicate_count
 
 
-def match_files(folder: Path, rules: tuple[OutputRule, ...]) -> list[tuple[OutputRule, list[Path]]]:
+def match_files_to_output_rules(folder: Path, rules: tuple[OutputRule, ...]) -> list[tuple[OutputRule, list[Path]]]:
     """Pair each rule with the files that it matches. A file belongs only to the first rule that it matches."""
     matched_paths: set[Path] = set()
     matches = []
@@ -306,7 +306,7 @@ def _describe_invalid_output_name(name: str) -> str:
     return ""
 
 
-def _move_to_out(folder: Path, path: Path) -> str:
+def _move_file_into_output_dir(folder: Path, path: Path) -> str:
     """Move a file into out/ unless it is already there, and return its path relative to out/."""
     relative_path = _get_path_relative_to_out_dir(folder, path)
     target = folder / "out" / relative_path
@@ -316,7 +316,7 @@ def _move_to_out(folder: Path, path: Path) -> str:
     return str(relative_path)
 
 
-def _parse_last_summary_line(folder: Path, template: Template) -> tuple[SummaryValues, str]:
+def _parse_last_summary_line(folder: Path, template: Template) -> tuple[SummaryCountsAndMetrics, str]:
     """Return the values from the last output line that matches the `summary` pattern, and the line itself."""
     if template.summary:
         pattern = regex.compile(template.summary)
@@ -324,22 +324,24 @@ def _parse_last_summary_line(folder: Path, template: Template) -> tuple[SummaryV
             lines = output_patterns.split_output_lines(pattern, logs.tail_file(folder, stream, 100_000))
             if match := output_patterns.find_last_match(pattern, lines, SUMMARY_SEARCH_TIMEOUT_S):
                 groups = {name: text for name, text in match.groupdict().items() if text is not None}
-                return summary.parse_summary(groups, template.require_counts), match.string
-    return SummaryValues({}, {}), ""
+                return summary.parse_summary_counts_and_metrics(groups, template.require_counts), match.string
+    return SummaryCountsAndMetrics({}, {}), ""
 
 
-def _merge_summary_values(result: ResultFile, printed: SummaryValues) -> ResultFile:
+def _merge_summary_values(result: ResultFile, printed: SummaryCountsAndMetrics) -> ResultFile:
     return msgspec.structs.replace(
         result, counts=printed.counts | result.counts, metrics={**printed.metrics, **result.metrics}
     )
 
 
-def _describe_invalid_summary(summary_values: SummaryValues, result: ResultFile, needed: Collection[str]) -> str:
+def _describe_invalid_summary(
+    summary_values: SummaryCountsAndMetrics, result: ResultFile, needed: Collection[str]
+) -> str:
     """Return an error message if the summary line's values are invalid for this result, or an empty string."""
     for name in sorted(needed):
         if name in summary_values.metrics and name not in result.counts and not result.tally:
             return f"the {name} count {summary_values.metrics[name]!r} is not a whole number"
-    contradiction = summary.describe_count_mismatch(summary_values.counts)
+    contradiction = summary.describe_game_count_mismatch(summary_values.counts)
     return f"inconsistent counts: {contradiction}" if contradiction else ""
 
 
@@ -351,7 +353,7 @@ def run_result_command(folder: Path, argv: tuple[str, ...]) -> bytes:
         raise NoUsableResult(str(error)) from error
 
 
-def _parse_command_result(program: str, printed: bytes) -> ResultFile:
+def _parse_result_command_output(program: str, printed: bytes) -> ResultFile:
     for text in (printed, printed.rstrip().rpartition(b"\n")[2]):
         try:
             return outcome.decode_result(text)

@@ -181,16 +181,16 @@ def classify_job_outcome(
         if stop_cause:
             return Failure("stopped", "the job was asked to stop; its shim was killed before recording an exit code")
         return Failure("infrastructure", "another process killed the job's shim, so the job was terminated")
-    succeeded = has_succeeded(ended, template)
+    succeeded = has_exited_successfully(ended, template)
     failure = _classify_failure(ended, template, stderr, notice)
     if failure.error_class == "user" and stdout:
         # Some programs print hardware errors to stdout, and only library warnings to stderr.
         stdout_failure = _classify_failure(ended, template, stdout, notice)
         if stdout_failure.error_class != "user":
             failure = stdout_failure
-    stopped = was_stopped(ended, stop_cause)
+    stopped = was_program_stopped(ended, stop_cause)
     if succeeded or (result is not None and (stopped or code == TERMINATED)):
-        checked = _validate_result(result, work, template, code, absent, whole=succeeded and not stopped)
+        checked = _parse_and_validate_result_file(result, work, template, code, absent, whole=succeeded and not stopped)
         if isinstance(checked, Success):
             # A program that was stopped has only a partial result.
             return checked if succeeded else replace(checked, stopped=True)
@@ -247,22 +247,26 @@ def get_terminating_signal(ended: ExitRecord) -> int:
     return ended.signal or (encoded_signal if encoded_signal in _EXIT_CODE_SIGNALS else 0)
 
 
-def has_succeeded(ended: ExitRecord, template: Template) -> bool:
+def has_exited_successfully(ended: ExitRecord, template: Template) -> bool:
     """Return whether the program exited with code 0, or with a code that the template maps to `verdict`."""
     return ended.signal == 0 and (ended.code == 0 or template.exit_codes.get(ended.code) == "verdict")
 
 
-def was_stopped(ended: ExitRecord, stop_cause: str) -> bool:
+def was_program_stopped(ended: ExitRecord, stop_cause: str) -> bool:
     """Return whether the agent or the shim stopped the program."""
     return bool(stop_cause) or ended.cause in ("stop", "kill", "lease")
 
 
-def may_have_result(ended: ExitRecord, template: Template, stop_cause: str) -> bool:
+def does_exit_allow_result(ended: ExitRecord, template: Template, stop_cause: str) -> bool:
     """Return whether the way the program exited allows its result to be accepted."""
-    return has_succeeded(ended, template) or was_stopped(ended, stop_cause) or get_exit_code(ended) == TERMINATED
+    return (
+        has_exited_successfully(ended, template)
+        or was_program_stopped(ended, stop_cause)
+        or get_exit_code(ended) == TERMINATED
+    )
 
 
-def _validate_result(
+def _parse_and_validate_result_file(
     result: bytes | None, work: Work, template: Template, exit_code: int, absent: str, *, whole: bool
 ) -> Success | Failure:
     def build_no_output_failure(text: str) -> Failure:
@@ -289,7 +293,7 @@ def _validate_result(
         )
     if summary.PENTANOMIAL in result_file.metrics and not result_file.tally:
         try:
-            result_file = _add_pair_counts(result_file, work)
+            result_file = _add_game_counts_from_pentanomial(result_file, work)
         except ValueError as error:
             return build_no_output_failure(f"{error}; fix the program or the template's `summary` pattern")
     missing_counts = [name for name in template.require_counts if not result_file.counts.get(name)]
@@ -312,7 +316,7 @@ def _validate_result(
                 f"the job reported wins ({result_file.counts['wins']}) but not how many games were lost; "
                 f"{MISSING_LOSSES_ADVICE}"
             )
-        result_file = _add_match_tally(
+        result_file = _add_win_draw_loss_tally(
             result_file, int(parse_config_key(work.spec.config).get("players", "2")), template.seats_a
         )
     has_match_games = any(t.games for t in result_file.tally)
@@ -334,21 +338,21 @@ def _describe_inconsistent_counts(value: ResultFile) -> str:
     tallied_games = sum(tally.games for tally in value.tally)
     if tallied_games > value.counts.get("games", tallied_games):
         return f"{value.counts['games']} games and a tally of {tallied_games}"
-    return summary.describe_count_mismatch(value.counts)
+    return summary.describe_game_count_mismatch(value.counts)
 
 
-def _add_pair_counts(value: ResultFile, work: Work) -> ResultFile:
+def _add_game_counts_from_pentanomial(value: ResultFile, work: Work) -> ResultFile:
     """Add the game counts that the printed pair counts imply and, for a match, its tally. Raises ValueError."""
     if parse_config_key(work.spec.config).get("players", "2") != "2":
         raise ValueError(f"{summary.PENTANOMIAL} counts require two players, but the config is {work.spec.config}")
-    pairs, counts = summary.apply_pair_counts(str(value.metrics[summary.PENTANOMIAL]), value.counts)
+    pairs, counts = summary.parse_pentanomial_counts(str(value.metrics[summary.PENTANOMIAL]), value.counts)
     if not (work.spec.params.get("participant_a") and work.spec.params.get("participant_b")):
         return structs.replace(value, counts=counts)
     tally = Tally(1, 1, counts["wins"], counts["losses"], counts["draws"])
     return structs.replace(value, counts=counts, tally=(tally,), histogram=pairs)
 
 
-def _add_match_tally(value: ResultFile, players: int, seats_a: int | str | None) -> ResultFile:
+def _add_win_draw_loss_tally(value: ResultFile, players: int, seats_a: int | str | None) -> ResultFile:
     """Add a tally of player a against player b, built from the program's `wins`, `losses` and `draws` counts.
 
     The counts do not show which games shared an opening, so each game is treated as independent.

@@ -10,7 +10,7 @@ from pathlib import Path
 import regex
 
 from executors.jobs import output_patterns
-from executors.results.collect import MAX_QUOTED_CHARS, match_files
+from executors.results.collect import MAX_QUOTED_CHARS, match_files_to_output_rules
 from executors.text import numbers, terminal
 from executors.types import Progress
 from statemachine.settings.templates import Template
@@ -72,7 +72,7 @@ class ProgressReader:
         counts: dict[str, int] = dict(self._last.counts) if self._last else {}
         total: dict[str, int] = dict(self._last.total) if self._last else {}
         line_counts: Counter[str] = Counter()
-        for rule, files in match_files(self._folder, self._rules):
+        for rule, files in match_files_to_output_rules(self._folder, self._rules):
             if rule.count == "lines":
                 line_counts[rule.unit] += sum(self._count_new_lines(path) for path in files)
         counts |= +line_counts

@@ -16,19 +16,21 @@ COUNT_NAMES = frozenset({"games", "positions", "wins", "losses", "draws"})
 PENTANOMIAL = "pentanomial"
 
 
-class SummaryValues(NamedTuple):
+class SummaryCountsAndMetrics(NamedTuple):
     counts: dict[str, int]
     #: Plain numbers are normalized to Python notation. Other values, including numbers with a unit, are kept as
     #: printed.
     metrics: dict[str, str]
 
 
-def parse_summary(groups: Mapping[str, str], required: Collection[str] = ()) -> SummaryValues:
+def parse_summary_counts_and_metrics(
+    groups: Mapping[str, str], required: Collection[str] = ()
+) -> SummaryCountsAndMetrics:
     """Split a match's named groups into counts and metrics. `required` lists additional names that are counts."""
     parsed = {name: numbers.parse_number(text) for name, text in groups.items() if name != PENTANOMIAL}
     # If the line contains a value such as 0,01, the comma in 1,234 may also be a decimal separator.
     has_decimal_comma = any(number.comma for number in parsed.values() if number)
-    values = SummaryValues({}, {})
+    values = SummaryCountsAndMetrics({}, {})
     for name, text in groups.items():
         number, count = parsed.get(name), numbers.parse_count(text)
         if name == PENTANOMIAL:
@@ -44,7 +46,7 @@ def parse_summary(groups: Mapping[str, str], required: Collection[str] = ()) -> 
     return values
 
 
-def apply_pair_counts(text: str, counts: Mapping[str, int]) -> tuple[tuple[int, ...], dict[str, int]]:
+def parse_pentanomial_counts(text: str, counts: Mapping[str, int]) -> tuple[tuple[int, ...], dict[str, int]]:
     """Parse five pair counts, such as `[1, 20, 41, 22, 0]`, and return them with the game counts that they imply.
 
     Pair counts do not show whether a pair with one point was two draws or a win and a loss. It counts as two draws
@@ -73,7 +75,7 @@ def apply_pair_counts(text: str, counts: Mapping[str, int]) -> tuple[tuple[int, 
     return pairs, {**counts, **implied}
 
 
-def required_count_names(item: AddWork, template: Template) -> frozenset[str]:
+def get_strictly_validated_count_names(item: AddWork, template: Template) -> frozenset[str]:
     """Return the names of the counts that must be valid whole numbers if a work item's program prints them."""
     names = {*template.require_counts}
     if item.work_type == "selfplay":
@@ -83,7 +85,7 @@ def required_count_names(item: AddWork, template: Template) -> frozenset[str]:
     return frozenset(names)
 
 
-def describe_count_mismatch(counts: Mapping[str, int]) -> str:
+def describe_game_count_mismatch(counts: Mapping[str, int]) -> str:
     """Describe the mismatch if wins, draws and losses exceed the number of games. Otherwise return an empty string."""
     results = {name: counts[name] for name in ("wins", "draws", "losses") if name in counts}
     if "games" not in counts or sum(results.values()) <= counts["games"]:

@@ -116,18 +116,18 @@ def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
 
 
 def _parse_json_values(text: str, max_values: int | None) -> Iterator[Any]:
-    decoder = json.JSONDecoder(object_pairs_hook=_build_json_object, parse_constant=_reject_constant)
+    decoder = json.JSONDecoder(object_pairs_hook=_build_json_object, parse_constant=_reject_nan_or_infinity)
     position = count = 0
     while position < len(text) or not count:
         if count == max_values:
             raise json.JSONDecodeError("Extra data", text, position)
-        value, position = decoder.raw_decode(text, position + _count_whitespace(text, position))
-        position += _count_whitespace(text, position)
+        value, position = decoder.raw_decode(text, position + _count_whitespace_at_position(text, position))
+        position += _count_whitespace_at_position(text, position)
         count += 1
         yield value
 
 
-def _count_whitespace(text: str, position: int) -> int:
+def _count_whitespace_at_position(text: str, position: int) -> int:
     """Return the number of consecutive whitespace characters at a position."""
     match = _WHITESPACE.match(text, position)
     return len(match[0]) if match else 0
@@ -141,7 +141,7 @@ def _build_json_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return members
 
 
-def _reject_constant(word: str) -> NoReturn:
+def _reject_nan_or_infinity(word: str) -> NoReturn:
     raise InvalidTextError(f"{word} is not a valid JSON number")
 
 

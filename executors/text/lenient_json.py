@@ -39,7 +39,7 @@ def create_lenient_decoder(kind: type[T]) -> Callable[[bytes], T]:
                 value = None
             if value is None:
                 raise  # The data is not JSON at all, and msgspec's error gives the position.
-        value = _convert_counts(value)
+        value = _convert_count_strings_to_ints(value)
         try:
             return decode(dumps(value, whole=True))
         except msgspec.ValidationError as error:
@@ -48,22 +48,22 @@ def create_lenient_decoder(kind: type[T]) -> Callable[[bytes], T]:
     return read
 
 
-def _convert_counts(value: Any) -> Any:
+def _convert_count_strings_to_ints(value: Any) -> Any:
     """Return a copy of `value` in which count strings such as "12,345" are converted to integers."""
     if isinstance(value, list):
-        return [_convert_counts(item) for item in value]
+        return [_convert_count_strings_to_ints(item) for item in value]
     if not isinstance(value, dict):
         return value
     converted = {}
     for key, inner in value.items():
         if key in COUNTS and isinstance(inner, dict):
-            converted[key] = {name: _parse_count_or_keep(text) for name, text in inner.items()}
+            converted[key] = {name: _parse_count_if_valid(text) for name, text in inner.items()}
         else:
-            converted[key] = _convert_counts(inner)
+            converted[key] = _convert_count_strings_to_ints(inner)
     return converted
 
 
-def _parse_count_or_keep(value: Any) -> Any:
+def _parse_count_if_valid(value: Any) -> Any:
     count = numbers.parse_count(value) if isinstance(value, str) else None
     return value if count is None else count
 

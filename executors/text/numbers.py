@@ -60,25 +60,29 @@ def parse_number(text: str) -> ParsedNumber | None:
     match = _NUMBER.fullmatch(text.strip()) if len(text) <= MAX_CHARS else None
     if match is None:
         return None
-    sign, unit = _to_ascii(match["sign"]), match["unit"]
+    sign, unit = _convert_digits_to_ascii(match["sign"]), match["unit"]
     if match["other"]:
         return ParsedNumber(sign + match["other"], unit)
     thousands, separator, fraction = match["thousands"], match["mark"], match["part"]
     if thousands and (separator != "." or fraction is not None or thousands.count(".") > 1):
-        integer_part = sign + _to_ascii(thousands.replace(separator, ""))
+        integer_part = sign + _convert_digits_to_ascii(thousands.replace(separator, ""))
         if fraction:
-            return ParsedNumber(f"{integer_part}.{_to_ascii(fraction)}", unit, comma=match["point"] == ",")
+            return ParsedNumber(
+                f"{integer_part}.{_convert_digits_to_ascii(fraction)}", unit, comma=match["point"] == ","
+            )
         if separator == ",":
             return ParsedNumber(
                 integer_part, unit, "" if thousands.count(",") > 1 else sign + thousands.replace(",", ".")
             )
         return ParsedNumber(integer_part, unit, "a version or an address" if separator == "." else "")
     mantissa = (match["plain"] or thousands).removesuffix(",")
-    exponent = f"e{_to_ascii(match['exponent'])}" if match["exponent"] else ""
-    return ParsedNumber(sign + _to_ascii(mantissa.replace(",", ".")) + exponent, unit, comma="," in mantissa)
+    exponent = f"e{_convert_digits_to_ascii(match['exponent'])}" if match["exponent"] else ""
+    return ParsedNumber(
+        sign + _convert_digits_to_ascii(mantissa.replace(",", ".")) + exponent, unit, comma="," in mantissa
+    )
 
 
-def _to_ascii(part: str) -> str:
+def _convert_digits_to_ascii(part: str) -> str:
     """Convert a Unicode minus sign and digits of any script to ASCII."""
     if part.isascii():
         return part

@@ -12,11 +12,11 @@ MAX_SUGGESTED = 200
 
 def find_similar_names(given: str, names: Iterable[str], most: int = 4, least: float = 0.6) -> list[str]:
     """Return the names most similar to `given`, ignoring case. `least` is the minimum similarity, from 0 to 1."""
-    return list(_cached_close_matches(given[:64].lower(), tuple(names), most, least))
+    return list(_find_similar_names_cached(given[:64].lower(), tuple(names), most, least))
 
 
 @lru_cache(maxsize=1024)
-def _cached_close_matches(given: str, names: tuple[str, ...], max_results: int, cutoff: float) -> tuple[str, ...]:
+def _find_similar_names_cached(given: str, names: tuple[str, ...], max_results: int, cutoff: float) -> tuple[str, ...]:
     """Find close matches. Results are cached, because thousands of queued work items often share the same names."""
     if not names:
         return ()

@@ -44,7 +44,7 @@ def parse_size(text: str, *, base: Literal[1000, 1024]) -> ParsedSize:
     unit = _SIZE_UNIT.fullmatch(parts[2].lower()) if parts else None
     if parts is None or unit is None:
         raise ValueError(_SIZE_EXPECTED)
-    amount = _parse_amount(text, parts[1].strip(), base)
+    amount = _parse_numeric_part_of_size(text, parts[1].strip(), base)
     if unit["binary"]:
         base = 1024
     elif unit["suffix"]:
@@ -57,7 +57,7 @@ def parse_size(text: str, *, base: Literal[1000, 1024]) -> ParsedSize:
     return ParsedSize(amount, bytes_per_unit)
 
 
-def _parse_amount(size: str, amount: str, base: int) -> float:
+def _parse_numeric_part_of_size(size: str, amount: str, base: int) -> float:
     """Parse the number in a size. Raises ValueError."""
     if re.fullmatch(_PLAIN_NUMBER, amount):
         return float(amount)

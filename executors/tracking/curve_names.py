@@ -21,7 +21,7 @@ _NO_LOSS = re.compile(
 )
 
 
-def normalize_name(text: str) -> str:
+def normalize_curve_name(text: str) -> str:
     """Normalize a name for use as a curve name, such as `Train Loss` to `train_loss`."""
     return re.sub(r"[\s()\[\]-]+", "_", text.strip(" ./-()[]").lower())[:MAX_NAME_CHARS]
 
@@ -51,11 +51,11 @@ def add_data_split_prefix(name: str, split: str) -> str:
     return f"{split}_{name}"[:MAX_NAME_CHARS] if split not in ("", TRAIN) and not detect_data_split(name) else name
 
 
-def strip_data_split(name: str) -> str:
+def strip_train_val_label(name: str) -> str:
     """Return a curve name without its split, such as `loss` for `Loss/train` and for `val_loss`."""
     return re.sub(r"[_./]+", "_", _SPLIT_WORD.sub("", name)).strip("_")
 
 
 def build_canonical_curve_key(name: str) -> str:
     """Return a key that is equal for all spellings of a curve. A loss without a split counts as a training loss."""
-    return f"{detect_data_split(name) or TRAIN}:{strip_data_split(name)}"
+    return f"{detect_data_split(name) or TRAIN}:{strip_train_val_label(name)}"

@@ -19,7 +19,7 @@ from executors.tracking.curve_names import (
     add_data_split_prefix,
     detect_data_split,
     is_loss_name,
-    normalize_name,
+    normalize_curve_name,
 )
 from executors.tracking.steps import COUNTERS
 
@@ -110,16 +110,20 @@ def parse_line(line: str) -> LossReport | None:
     line = line[:MAX_LINE_CHARS]
     if not mentions_loss(line) or _RUN_SUMMARY in line:
         return None
-    match_results = {name: value for _, name, value in _find_values(_MATCH_RESULT, line)}
+    match_results = {name: value for _, name, value in _iter_named_numbers_in_line(_MATCH_RESULT, line)}
     values = [
         (start, name, value)
-        for start, name, value in _find_values(_LOSS, line)
+        for start, name, value in _iter_named_numbers_in_line(_LOSS, line)
         if is_loss_name(name) and not _is_count_of_lost_games(name, value, match_results)
     ]
     # An integer after `value` or `total` is a count, not a loss.
-    parts = [(start, name, value) for start, name, value in _find_values(_PART, line) if not value.is_integer()]
+    parts = [
+        (start, name, value)
+        for start, name, value in _iter_named_numbers_in_line(_PART, line)
+        if not value.is_integer()
+    ]
     if not values and (split_list := _SPLIT_LIST.search(line)):
-        parts += [part for part in _find_values(_SPLIT_VALUE, line) if part[0] >= split_list.end()]
+        parts += [part for part in _iter_named_numbers_in_line(_SPLIT_VALUE, line) if part[0] >= split_list.end()]
     labels = [(match.start(), detect_data_split(match[0])) for match in _SPLIT_LABEL.finditer(line)]
 
     def build_curve_name(start: int, name: str) -> str:
@@ -136,14 +140,14 @@ def parse_line(line: str) -> LossReport | None:
         losses.setdefault(build_curve_name(start, f"{name}_loss"), value)
     if not losses:
         return None
-    return LossReport(losses, _find_printed_counters(line, min(start for start, _, _ in values + parts)))
+    return LossReport(losses, _parse_step_and_epoch_counters(line, min(start for start, _, _ in values + parts)))
 
 
-def _find_values(pattern: re.Pattern[str], line: str) -> Iterator[tuple[int, str, float]]:
+def _iter_named_numbers_in_line(pattern: re.Pattern[str], line: str) -> Iterator[tuple[int, str, float]]:
     """Yield the position, name and value of each match."""
     for match in pattern.finditer(line):
         if (value := parse_loss_value(match["value"])) is not None:
-            yield match.start(), normalize_name(match["name"]), value
+            yield match.start(), normalize_curve_name(match["name"]), value
 
 
 def _is_count_of_lost_games(name: str, value: float, match_results: Mapping[str, float]) -> bool:
@@ -154,7 +158,7 @@ def _is_count_of_lost_games(name: str, value: float, match_results: Mapping[str,
     return value.is_integer() or (len(match_results) > 1 and (abs(total - 1) < 0.02 or abs(total - 100) < 2))
 
 
-def _find_printed_counters(line: str, first_loss_at: int) -> dict[str, int]:
+def _parse_step_and_epoch_counters(line: str, first_loss_at: int) -> dict[str, int]:
     matches = list(_COUNTER.finditer(line))
     counters = _extract_progress_counters((match["name"], match["value"].rstrip(",.'")) for match in matches)
     if counters.keys() == {"epoch"} and (position := _POSITION.search(line, matches[0].end(), first_loss_at)):
@@ -181,7 +185,7 @@ def parse_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
         if (count := parse_loss_value(leaves.get(key))) is not None
     }
     losses = {
-        add_data_split_prefix(normalize_name(name), split): value
+        add_data_split_prefix(normalize_curve_name(name), split): value
         for name, raw_value in leaves.items()
         if is_loss_name(name)
         and (value := parse_loss_value(raw_value)) is not None
@@ -190,7 +194,7 @@ def parse_row(row: Mapping[str, Any], split: str = "") -> LossReport | None:
     return LossReport(losses, _extract_progress_counters(leaves.items())) if losses else None
 
 
-def parse_pattern_groups(groups: Mapping[str, str | None]) -> LossReport | None:
+def parse_losses_from_regex_groups(groups: Mapping[str, str | None]) -> LossReport | None:
     """Extract the losses from the named groups of a template's pattern, or return None if there are none."""
     return parse_row({name: text for name, text in groups.items() if text})
 

@@ -10,7 +10,7 @@ from threading import Lock
 from msgspec import Struct
 
 from executors.tracking import tensorboard
-from executors.tracking.curve_names import strip_data_split
+from executors.tracking.curve_names import strip_train_val_label
 from executors.tracking.recorder import FOLDER, run_folder
 from executors.tracking.tensorboard import ScalarPoint
 from executors.types import Curve
@@ -74,10 +74,10 @@ def build_loss_curves(points: Sequence[ScalarPoint], max_points: int) -> dict[st
         for name in point.values:
             by_name.setdefault(name, []).append(point)
     shown = sorted(
-        by_name, key=lambda name: (strip_data_split(name) not in ("loss", "total_loss"), -len(by_name[name]))
+        by_name, key=lambda name: (strip_train_val_label(name) not in ("loss", "total_loss"), -len(by_name[name]))
     )
     return {
-        name: _build_curve(name, downsample(by_name[name], max_points), points[0].at_s)
+        name: _build_loss_curve(name, downsample(by_name[name], max_points), points[0].at_s)
         for name in sorted(shown[:MAX_CURVES])
     }
 
@@ -92,7 +92,7 @@ def downsample(points: Sequence[ScalarPoint], max_points: int) -> list[ScalarPoi
     return [points[0], *(point for _, point in sorted(spans.items()))]
 
 
-def _build_curve(name: str, points: Sequence[ScalarPoint], since_s: float) -> Curve:
+def _build_loss_curve(name: str, points: Sequence[ScalarPoint], since_s: float) -> Curve:
     values = [point.values[name] for point in points]
     return Curve(
         [point.step for point in points],

@@ -151,7 +151,7 @@ class LossRecorder:
             points = [
                 point
                 for source in self._list_loss_source_files()
-                for point in self._read_new_points(source, now_s, ended)
+                for point in self._read_new_loss_points(source, now_s, ended)
             ]
             if ended:
                 points += self._skipped.values()
@@ -171,7 +171,7 @@ class LossRecorder:
         self._started = True
         with contextlib.suppress(OSError, *UNDECODABLE):
             self._state = msgspec.json.decode((self._job_dir / STATE).read_bytes(), type=_RecorderState)
-            tensorboard.repair_file(self._run / self._state.file)
+            tensorboard.repair_event_file(self._run / self._state.file)
 
     def _list_loss_source_files(self) -> Iterator[str]:
         """Yield the files that may contain losses, most precise source first."""
@@ -179,13 +179,13 @@ class LossRecorder:
         yield from sources.find_metrics_files(self._job_dir)
         yield from OUTPUT_LOGS
 
-    def _read_new_points(self, source: str, now_s: float, ended: bool) -> list[ScalarPoint]:
+    def _read_new_loss_points(self, source: str, now_s: float, ended: bool) -> list[ScalarPoint]:
         """Read the new reports from a source and return the points that remain after downsampling."""
         reports = list(
             filter(
                 None,
                 (
-                    self._drop_losses_of_other_sources(source, report)
+                    self._drop_losses_recorded_elsewhere(source, report)
                     for report in self._read_loss_reports(source, ended)
                 ),
             )
@@ -214,7 +214,7 @@ class LossRecorder:
         key = source if split in ("", curve_names.TRAIN) else f"{source}\n{split}"
         return self._state.steps.setdefault(key, StepCounter()).assign_next_step(report.counters, report.losses)
 
-    def _drop_losses_of_other_sources(self, source: str, report: LossReport) -> LossReport | None:
+    def _drop_losses_recorded_elsewhere(self, source: str, report: LossReport) -> LossReport | None:
         """Remove the losses that are recorded from another source. Return None if no losses remain in the report."""
         # A trainer may continue a curve in a new event file of the same directory.
         source = f"{Path(source).parent}/" if sources.is_event_file(source) else source
@@ -248,21 +248,25 @@ class LossRecorder:
         if sources.is_event_file(source):
             yield from self._read_event_file(source, split, ended)
             return
-        header = self._read_table_header(source) if sources.is_table(source) else ""
+        header = self._read_table_header(source) if sources.is_csv_or_tsv_file(source) else ""
         data = self._read_new_output(source, ended)
         if not data:
             return
         reports: Iterator[LossReport | None]
         if source in OUTPUT_LOGS:
             lines = losses.flatten_multiline_reports(terminal.split_visible_lines(data.decode("utf-8", "replace")))
-            reports = map(self._parse_printed_line, _sample_lines(list(filter(self._may_contain_loss, lines))))
+            reports = map(
+                self._parse_printed_line, _downsample_output_lines(list(filter(self._line_may_contain_loss, lines)))
+            )
         else:
             rows = data.decode("utf-8-sig", "replace").splitlines()
-            parsed_rows = _parse_table_rows(header, rows) if sources.is_table(source) else _parse_json_rows(rows)
+            parsed_rows = (
+                _parse_table_rows(header, rows) if sources.is_csv_or_tsv_file(source) else _parse_json_rows(rows)
+            )
             reports = (losses.parse_row(row, split) for row in parsed_rows)
         yield from filter(None, reports)
 
-    def _may_contain_loss(self, line: str) -> bool:
+    def _line_may_contain_loss(self, line: str) -> bool:
         if line.startswith(output_patterns.PROGRESS_WARNING_PREFIX):
             return False
         return bool(self._patterns) or losses.mentions_loss(line)
@@ -271,7 +275,7 @@ class LossRecorder:
         """Parse a printed line, trying the template's patterns before the generic loss parser."""
         for pattern in self._patterns:
             match = output_patterns.search_line_with_timeout(pattern, line)
-            if match and (report := losses.parse_pattern_groups(match.groupdict())):
+            if match and (report := losses.parse_losses_from_regex_groups(match.groupdict())):
                 return report
         return losses.parse_line(line)
 
@@ -283,10 +287,10 @@ class LossRecorder:
                 self._state.read_to[source] = file.tell()
         except OSError:
             return
-        sample = _sample_by_kind(records, tensorboard.extract_first_tag)
+        sample = _downsample_each_record_kind(records, tensorboard.extract_first_summary_tag)
         for point in tensorboard.decode_points(b"".join(sample))[0]:
             values = {
-                curve_names.add_data_split_prefix(curve_names.normalize_name(tag), split): value
+                curve_names.add_data_split_prefix(curve_names.normalize_curve_name(tag), split): value
                 for tag, value in point.values.items()
                 if curve_names.is_loss_name(tag)
             }
@@ -387,7 +391,7 @@ def find_curve_names(job_dir: Path, template: Template | None) -> list[str]:
 
 
 def _parse_json_rows(lines: Sequence[str]) -> Iterator[dict[str, object]]:
-    for line in _sample_lines([line for line in lines if losses.mentions_loss(line)]):
+    for line in _downsample_output_lines([line for line in lines if losses.mentions_loss(line)]):
         with contextlib.suppress(ValueError, RecursionError):
             if isinstance(row := json.loads(line), dict):
                 yield row
@@ -399,17 +403,17 @@ def _parse_table_rows(header: str, lines: Sequence[str]) -> Iterator[dict[str, s
     delimiter = next((delimiter for delimiter in "\t;" if delimiter in header), ",")
     with contextlib.suppress(csv.Error):
         names = next(csv.reader([header], delimiter=delimiter, skipinitialspace=True))
-        for line in _sample_lines([line for line in lines if line.strip() != header]):
+        for line in _downsample_output_lines([line for line in lines if line.strip() != header]):
             with contextlib.suppress(csv.Error):
                 row = next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), [])
                 yield dict(zip(names, row, strict=False))
 
 
-def _sample_lines(lines: Sequence[str]) -> Sequence[str]:
-    return _sample_by_kind(lines, lambda line: _VARYING_TEXT.sub("#", line))
+def _downsample_output_lines(lines: Sequence[str]) -> Sequence[str]:
+    return _downsample_each_record_kind(lines, lambda line: _VARYING_TEXT.sub("#", line))
 
 
-def _sample_by_kind(lines: Sequence[T], kind_of: Callable[[T], object]) -> Sequence[T]:
+def _downsample_each_record_kind(lines: Sequence[T], kind_of: Callable[[T], object]) -> Sequence[T]:
     """Sample each kind of line or record separately, so that rare ones such as validation results are kept."""
     if len(lines) <= MAX_LINES_PER_POLL:
         return lines
@@ -442,5 +446,5 @@ def repair_idle_files(folder: Path, wall_ms: Callable[[], int]) -> Iterator[None
         for path in folder.glob("*/*/*tfevents*"):
             with contextlib.suppress(OSError):
                 if wall_ms() / 1000 - path.stat().st_mtime > IDLE_S:
-                    tensorboard.repair_file(path)
+                    tensorboard.repair_event_file(path)
             yield

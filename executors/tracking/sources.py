@@ -29,7 +29,7 @@ def is_event_file(path: str) -> bool:
     return "tfevents" in Path(path).name
 
 
-def is_table(path: str) -> bool:
+def is_csv_or_tsv_file(path: str) -> bool:
     return path.endswith((".csv", ".tsv"))
 
 
@@ -50,7 +50,7 @@ def find_metrics_files(job_dir: Path, limit: int | None = MAX_FILES) -> list[str
             is_log_directory = _LOG_DIRECTORY.fullmatch(entry.name) and entry.is_dir(follow_symlinks=False)
             entries += islice(_walk_breadth_first(Path(entry.path)), MAX_ENTRIES) if is_log_directory else [entry]
     paths = []
-    for entry in filter(_has_metrics_format, entries):
+    for entry in filter(_looks_like_metrics_file, entries):
         path = os.path.relpath(entry.path, job_dir)
         with contextlib.suppress(OSError):
             # Older files came with the code, the checkpoint or the training state, and describe other runs.
@@ -67,11 +67,11 @@ def checksum_bytes_before_offset(path: Path, offset: int) -> int:
         return zlib.crc32(file.read(offset - start))
 
 
-def _has_metrics_format(entry: os.DirEntry[str]) -> bool:
+def _looks_like_metrics_file(entry: os.DirEntry[str]) -> bool:
     name = entry.name
     if name.endswith(".json"):  # Most JSON files are configurations or models.
         return _METRICS_NAME.search(name) is not None
-    return name.endswith(".jsonl") or is_table(name) or is_event_file(name)
+    return name.endswith(".jsonl") or is_csv_or_tsv_file(name) or is_event_file(name)
 
 
 def _walk_breadth_first(root: Path) -> Iterator[os.DirEntry[str]]:

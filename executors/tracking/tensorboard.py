@@ -4,7 +4,7 @@ A file is a sequence of records, each consisting of a length, a checksum of the 
 data. The data is a TensorFlow `Event` protocol buffer, of which only the fields for scalar values are supported.
 
 A killed node can leave a partial record at the end, and a failing disk can corrupt any record. Readers here skip
-corrupt records. `repair_file` removes them, because TensorBoard stops reading at the first corrupt record.
+corrupt records. `repair_event_file` removes them, because TensorBoard stops reading at the first corrupt record.
 """
 
 from __future__ import annotations
@@ -92,23 +92,23 @@ def read_loss_records(file: BinaryIO, max_records: int) -> list[bytes]:
     return records
 
 
-def extract_first_tag(record: bytes) -> bytes:
+def extract_first_summary_tag(record: bytes) -> bytes:
     """Return the tag of a record's first value without decoding the record, or b"" if it is not recognized."""
     match = _FIRST_TAG.search(record, _HEAD.size)
     return record[match.end() : match.end() + match[1][0]] if match else b""
 
 
-def repair_file(path: Path) -> bool:
+def repair_event_file(path: Path) -> bool:
     """Remove corrupt records from a file that has no writer. Return whether the file changed. Raises OSError."""
     data = path.read_bytes()
-    repaired = repair_records(data)
+    repaired = drop_corrupt_records(data)
     if repaired == data:
         return False
     write_atomically(path, repaired)
     return True
 
 
-def repair_records(data: bytes) -> bytes:
+def drop_corrupt_records(data: bytes) -> bytes:
     """Return only the valid records of an event file, adding a version record if it is missing."""
     records = [record for _, record in _iter_valid_records(data)]
     if not records or not any(number == _VERSION for number, _ in _iter_protobuf_fields(records[0])):
@@ -182,7 +182,7 @@ def _encode_point_event(point: ScalarPoint) -> bytes:
         _encode_bytes_field(
             _VALUE,
             _encode_bytes_field(_TAG, name.encode())
-            + _encode_field(_NUMBER, _FLOAT, struct.pack("<f", _overflow_to_infinity(value))),
+            + _encode_field(_NUMBER, _FLOAT, struct.pack("<f", _convert_float32_overflow_to_inf(value))),
         )
         for name, value in point.values.items()
     )
@@ -190,7 +190,7 @@ def _encode_point_event(point: ScalarPoint) -> bytes:
     return _encode_field(_AT, _DOUBLE, struct.pack("<d", point.at_s)) + step + _encode_bytes_field(_SUMMARY, values)
 
 
-def _overflow_to_infinity(value: float) -> float:
+def _convert_float32_overflow_to_inf(value: float) -> float:
     """Convert a value that is too large for a 32-bit float to infinity."""
     return value if not math.isfinite(value) or abs(value) < 3.4e38 else math.copysign(math.inf, value)
 

@@ -94,20 +94,20 @@ class Cube:
         """Return the parameter values of a solution, in the order of the search space's dimensions."""
         values = {
             dimension.name: text_at(dimension, position)
-            for dimension, position in zip(self.metrics, _to_list(solution.x), strict=True)
+            for dimension, position in zip(self.metrics, _convert_optional_array_to_list(solution.x), strict=True)
         }
         values |= {
             dimension.name: text_at(dimension, position)
-            for dimension, position in zip(self.whole, _to_list(solution.z), strict=True)
+            for dimension, position in zip(self.whole, _convert_optional_array_to_list(solution.z), strict=True)
         }
         values |= {
             dimension.name: dimension.choices[position.index(True)]
-            for dimension, position in zip(self.chosen, _to_list(solution.c), strict=True)
+            for dimension, position in zip(self.chosen, _convert_optional_array_to_list(solution.c), strict=True)
         }
         return tuple(values[dimension.name] for dimension in self.search.space)
 
 
-def _to_list(values: Any) -> list[Any]:
+def _convert_optional_array_to_list(values: Any) -> list[Any]:
     return [] if values is None else values.tolist()
 
 
@@ -120,7 +120,7 @@ def answer(question: CandidatesRequest) -> CandidatesResponse:
     if question.optimizer:
         solutions = _restore_optimizer_state(optimizer, question.optimizer)
         results = list(zip(solutions, _results_to_costs(question.values, search.maximize), strict=True))
-        _update_optimizer(
+        _feed_results_to_optimizer(
             optimizer, [(solution, cost) for solution, cost in results if cost is not None][: optimizer.population_size]
         )
         converged = bool(cube.metrics or cube.whole) and bool(optimizer.should_stop())
@@ -128,12 +128,12 @@ def answer(question: CandidatesRequest) -> CandidatesResponse:
     next_solutions = [optimizer.ask() for _ in range(optimizer.population_size + search.spare)]
     return CandidatesResponse(
         tuple(map(cube.candidate, next_solutions)),
-        _serialize_state(cube.optimizer(), optimizer, next_solutions),
+        _serialize_optimizer_state(cube.optimizer(), optimizer, next_solutions),
         converged,
     )
 
 
-def _update_optimizer(optimizer: Any, results: list[tuple[Any, float]]) -> None:
+def _feed_results_to_optimizer(optimizer: Any, results: list[tuple[Any, float]]) -> None:
     costs = sorted(cost for _, cost in results)
     if costs[len(costs) // 4] == costs[3 * len(costs) // 4] and getattr(optimizer, "_iqhist_values", None) == []:
         # cmaes takes the median of the interquartile ranges recorded so far, and does not handle an empty history.
@@ -157,7 +157,7 @@ def _results_to_costs(values: Sequence[str], maximize: bool) -> list[float | Non
     return costs
 
 
-def _serialize_state(fresh: Any, optimizer: Any, solutions: Sequence[Any]) -> str:
+def _serialize_optimizer_state(fresh: Any, optimizer: Any, solutions: Sequence[Any]) -> str:
     """Serialize, without loss of precision, the sampled solutions and the attributes that differ from `fresh`."""
     initial_attributes = vars(fresh)
     changed = {

@@ -124,7 +124,7 @@ class ProcessGroup(SingleProcess):
         part = [tensor[self._rank :: self._size] for tensor in batch]
         norms = [module for module in network.modules() if isinstance(module, nn.BatchNorm2d)]
         for norm in norms:
-            vars(norm)["forward"] = partial(_normalize_across_processes, norm)
+            vars(norm)["forward"] = partial(_apply_synchronized_batch_norm, norm)
         try:
             local_losses = torch.stack(function(self._parallel, *part))
         finally:
@@ -173,7 +173,7 @@ class _SumAcrossProcesses(torch.autograd.Function):
         return _SumAcrossProcesses.forward(context, gradients[0])
 
 
-def _normalize_across_processes(norm: nn.BatchNorm2d, features: Tensor) -> Tensor:
+def _apply_synchronized_batch_norm(norm: nn.BatchNorm2d, features: Tensor) -> Tensor:
     """Apply batch normalization with the statistics of all processes. torch's SyncBatchNorm does not run on CPUs."""
     local_variance, local_mean = (value.double() for value in torch.var_mean(features, (0, 2, 3), correction=0))
     moments = torch.stack([torch.ones_like(local_mean), local_mean, local_variance + local_mean**2])

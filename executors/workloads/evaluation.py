@@ -81,7 +81,7 @@ class Openings:
         """Return ``count`` unused openings. Raises WorkloadError if nearly all games end during the opening."""
         batches: list[State] = []
         for _ in range(OPENING_TRIES):
-            state = self._sample_positions(count)
+            state = self._sample_random_openings(count)
             identity = self.game.identity(state)
             unique_rows = np.sort(np.unique(identity, return_index=True)[1])
             new_rows = unique_rows[~np.isin(identity[unique_rows], self.dealt)]
@@ -99,7 +99,7 @@ class Openings:
             "lower --opening-plies."
         )
 
-    def _sample_positions(self, count: int) -> State:
+    def _sample_random_openings(self, count: int) -> State:
         game = self.game
         state: State = game.start(count)
         for _ in range(self.plies):

@@ -138,7 +138,7 @@ def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) ->
     """Return an inference function that uses torch on a GPU, or ONNX Runtime on the CPU."""
     use_gpu = on_gpu(chosen.device)
     if isinstance(model, Path) and not use_gpu:
-        return _compile_model(modelfile.read_for(model, game), game, chosen.threads, model)
+        return _compile_model_for_onnx_runtime(modelfile.read_for(model, game), game, chosen.threads, model)
     from executors.workloads.nn import net  # Imported lazily, because importing torch takes seconds.
     from executors.workloads.nn.general import GeneralNet
 
@@ -147,10 +147,10 @@ def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) ->
         return net.playing(torch_net, net.prepare(chosen.threads, "cuda"))
     weights = {name: value.numpy() for name, value in torch_net.state_dict().items()}
     graph = torch_net.export() if isinstance(torch_net, GeneralNet) else b""
-    return _compile_model(Model(torch_net.spec, 0, weights, graph), game, chosen.threads, model)
+    return _compile_model_for_onnx_runtime(Model(torch_net.spec, 0, weights, graph), game, chosen.threads, model)
 
 
-def _compile_model(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
+def _compile_model_for_onnx_runtime(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
     from executors.workloads.nn.compiled import Compiled  # Baselines and GPU inference do not need ONNX Runtime.
     from executors.workloads.nn.exported import Exported
 

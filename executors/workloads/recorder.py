@@ -88,7 +88,7 @@ def targets(score: Array, belief: Array, ply: Array, mover: Array | None = None)
     """
     target = score.copy()
     is_last_ply = np.append(ply[1:] == 0, True)
-    seats = _map_players_to_next_ply_columns(score, ply, mover)
+    seats = _compute_player_indices_at_next_ply(score, ply, mover)
     for turn in range(int(ply.max(initial=-1)), -1, -1):
         rows = np.flatnonzero((ply == turn) & ~np.isnan(belief))
         following = np.take_along_axis(target[(rows + 1) % len(target)], seats[rows], 1)
@@ -108,13 +108,13 @@ def beliefs(score: Array, target: Array, ply: Array, mover: Array | None = None)
     Positions that were not searched get NaN.
     """
     is_last_ply = np.append(ply[1:] == 0, True)
-    following = np.take_along_axis(np.roll(target, -1, 0), _map_players_to_next_ply_columns(score, ply, mover), 1)
+    following = np.take_along_axis(np.roll(target, -1, 0), _compute_player_indices_at_next_ply(score, ply, mover), 1)
     next_target = np.where(is_last_ply[:, None], score, following)
     estimates = (target - (1 - SEARCH_SHARE) * next_target) / SEARCH_SHARE
     return np.where((target == score).all(1, keepdims=True), np.nan, estimates)
 
 
-def _map_players_to_next_ply_columns(score: Array, ply: Array, mover: Array | None) -> Array:
+def _compute_player_indices_at_next_ply(score: Array, ply: Array, mover: Array | None) -> Array:
     """Return the column that each player of a row has in the next row, int64 [rows, players]."""
     mover = ply if mover is None else mover
     players = score.shape[1]

@@ -102,7 +102,7 @@ class GumbelSearch(Generic[S]):
         With an `AsyncNetwork`, the halves of the batch take turns: one is searched while the other is evaluated.
         """
         lanes = np.array_split(np.arange(len(noise)), 2 if self._overlaps and len(noise) >= OVERLAP_FROM else 1)
-        searches = {lane: self._search(root.take(rows), noise[rows]) for lane, rows in enumerate(lanes)}
+        searches = {lane: self._run_search_coroutine(root.take(rows), noise[rows]) for lane, rows in enumerate(lanes)}
         results: dict[int, tuple[Array, Array, Array]] = {}
         while searches:
             for lane, search in list(searches.items()):
@@ -113,7 +113,7 @@ class GumbelSearch(Generic[S]):
                     del searches[lane]
         return Improved(*map(np.concatenate, zip(*(results[lane] for lane in sorted(results)), strict=True)))
 
-    def _search(self, root: S, noise: Array) -> Generator[None, None, tuple[Array, Array, Array]]:
+    def _run_search_coroutine(self, root: S, noise: Array) -> Generator[None, None, tuple[Array, Array, Array]]:
         """Search a batch, yielding whenever it has to wait for the network. Return the fields of `Improved`."""
         pending = self._submit(root)
         yield
@@ -194,7 +194,7 @@ class _SearchTreeBatch(Generic[S]):
         self.children = np.full(nodes * width, -1)
         # Cache each node's next edge, which changes only when a simulation passes through the node.
         self.next_edge = np.zeros(nodes, np.int64)
-        self._store_nodes(self.origin, evaluation, root, preference)
+        self._store_node_evaluations(self.origin, evaluation, root, preference)
 
     def get_node_statistics(self, nodes: Array) -> tuple[Array, Array, Array]:
         """Return the logits, visit counts and completed Q-values of the nodes, each of shape [nodes, width]."""
@@ -232,7 +232,7 @@ class _SearchTreeBatch(Generic[S]):
             paths_by_depth.append(paths)
         unexpanded = np.flatnonzero(self.children[last_edge] < 0)
         if len(unexpanded):
-            yield from self._expand(last_edge[unexpanded], new_nodes[unexpanded])
+            yield from self._expand_leaf_nodes(last_edge[unexpanded], new_nodes[unexpanded])
         # No edge occurs on two paths, so plain indexed addition is correct.
         path_edges, leaves = np.concatenate(edges), self.children[last_edge][np.concatenate(paths_by_depth)]
         parents = path_edges // width
@@ -241,7 +241,7 @@ class _SearchTreeBatch(Generic[S]):
         # Skip the roots, whose next action is chosen by sequential halving.
         self._select_actions(parents[len(roots) :])
 
-    def _expand(self, edge: Array, new_nodes: Array) -> Generator[None, None, None]:
+    def _expand_leaf_nodes(self, edge: Array, new_nodes: Array) -> Generator[None, None, None]:
         """Add the nodes to which the edges lead."""
         action = edge % self.width if self.edge_actions is None else self.edge_actions.take(edge)
         state = self.game.step(self.states.take(edge // self.width), action)
@@ -251,9 +251,9 @@ class _SearchTreeBatch(Generic[S]):
         self.children[edge] = new_nodes
         yield
         evaluation = pending()
-        self._store_nodes(new_nodes, evaluation, state, evaluation.logits)
+        self._store_node_evaluations(new_nodes, evaluation, state, evaluation.logits)
 
-    def _store_nodes(self, nodes: Array, evaluation: Evaluation, state: S, preference: Array) -> None:
+    def _store_node_evaluations(self, nodes: Array, evaluation: Evaluation, state: S, preference: Array) -> None:
         """Store the evaluation of new nodes. Until a node is visited, its improved policy is the network's policy."""
         mover, logits = self.game.mover(state), evaluation.logits
         if self.edge_actions is not None:

@@ -138,7 +138,7 @@ def read(path: Path, config: str, height: int, width: int, players: int) -> Posi
 
     Raises WorkloadError if the shard is missing or corrupt, belongs to another game, or has arrays of the wrong shape.
     """
-    arrays = _read_arrays(path, config, "")
+    arrays = _read_shard_arrays(path, config, "")
     shapes = {"observation": (height, width), "policy": (width,), "score": (players,), "target": (players,)}
     _validate_shard_arrays(path, arrays, _DTYPES, shapes)
     return Positions(**arrays)
@@ -148,7 +148,7 @@ def read_for(path: Path, game: AnyGame) -> Positions:
     """Read and validate a shard of any game. Raises WorkloadError like `read`."""
     if not game.openspiel:
         return read(path, game.key, game.height, game.width, game.players)
-    arrays = _read_arrays(path, game.key, game.openspiel)
+    arrays = _read_shard_arrays(path, game.key, game.openspiel)
     shapes = {"observation": game.observe(game.start(0)).shape[1:], "moves": arrays["moves"].shape[1:2] or (1,)}
     shapes |= dict.fromkeys(("policy", "choices"), arrays["choices"].shape[1:2] or (1,))
     shapes |= dict.fromkeys(("score", "target"), (game.players,))
@@ -179,7 +179,7 @@ def _decode_text_array(array: Array | None) -> str:
     return "" if array is None else array.tobytes().decode(errors="replace")
 
 
-def _read_arrays(path: Path, config: str, openspiel: str) -> dict[str, Array]:
+def _read_shard_arrays(path: Path, config: str, openspiel: str) -> dict[str, Array]:
     with _open_shard(path) as archive:
         if archive["format"].tolist() not in (FORMAT, OPENSPIEL_FORMAT):
             raise WorkloadError(f"The data file {path} has a format version that this release does not support.")

@@ -37,7 +37,7 @@ def read(path: Path, number: int) -> list[Position]:
     start, end = np.append(game_starts, len(rows))[number - 1 :][:2]
     rows = rows.take(np.arange(start, end))
     if isinstance(game, DropK):
-        return _build_game_positions(game, rows)
+        return _build_display_positions(game, rows)
     assert isinstance(rows, shards.OpenSpielPositions)  # `read_for` returns these for an OpenSpiel game.
     return _replay_openspiel_game(game, rows)
 
@@ -67,7 +67,7 @@ def _replay_openspiel_game(game: OpenSpielGame, rows: shards.OpenSpielPositions)
     return [*positions, replace(view.position(states[-1]), value=shares(game.scores(states[-1])[0]))]
 
 
-def _build_game_positions(game: DropK, rows: shards.Positions) -> list[Position]:
+def _build_display_positions(game: DropK, rows: shards.Positions) -> list[Position]:
     states = game.restore(rows.observation)
     last_state = states.take(np.array([-1]))
     # The shard does not store the last action. Infer it: that action either won the game or filled the board.

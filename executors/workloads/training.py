@@ -215,7 +215,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     """Train and write ``out/model.pt``. On SIGTERM, write a checkpoint from which the next attempt resumes exactly."""
     arg_parser = parser()
     args = arg_parser.parse_args(arguments)
-    paths = [*args.data, *(_read_data_list(args.data_list) if args.data_list else [])]
+    paths = [*args.data, *(_read_shard_paths_from_file(args.data_list) if args.data_list else [])]
     if not 0 < len(paths) <= MAX_SHARDS:
         arg_parser.error(f"expected 1 to {MAX_SHARDS} data files, got {len(paths)}")
     if (exit_code := distributed.launch("executors.workloads.training", arguments)) is not None:
@@ -285,7 +285,7 @@ def _compute_training_fingerprint(args: argparse.Namespace, initial_model: bytes
     return hashlib.sha256(json.dumps([OPTIMIZER, settings, rows]).encode() + initial_model).hexdigest()
 
 
-def _read_data_list(path: Path) -> list[Path]:
+def _read_shard_paths_from_file(path: Path) -> list[Path]:
     try:
         return [Path(line) for line in text_files.read(path).splitlines() if line.strip()]
     except (OSError, text_files.InvalidTextError) as error:

@@ -133,7 +133,7 @@ def _find_code_choices_in_players(
         base, digest = player_options.strip_player_options(player), participant_model_digest(player)
         values = {"participant_": player} | ({} if digest else {"": base})
         if player in options:
-            values["options_"] = player_options.encode_options(options[player])
+            values["options_"] = player_options.encode_options_as_json(options[player])
         params = {f"{prefix}{side}": value for prefix, value in values.items() for side in "ab"}
         if (engine := base.partition("@")[2]) and (config is None or engine != config.gate.harness):
             params["engine"] = engine

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from executors.engines.openspiel_rules import GameFacts
+from executors.engines.openspiel_rules import OpenSpielGameProperties
 from ringrift_cluster.config.settings_profiles import (
     PipelineHyperparameters,
     build_builtin_game_config,
@@ -31,7 +31,9 @@ def build_openspiel_job_templates() -> dict[str, Template]:
     }
 
 
-def build_openspiel_game_config(facts: GameFacts, sizes: PipelineHyperparameters, *, gpu: bool = False) -> GameConfig:
+def build_openspiel_game_config(
+    facts: OpenSpielGameProperties, sizes: PipelineHyperparameters, *, gpu: bool = False
+) -> GameConfig:
     """Return the game config that trains an OpenSpiel game."""
     needs = Needs(gpus=1, vram_bytes=4 * GIB, ram_bytes=8 * GIB) if gpu else Needs(cpu_slots=1)
     config = build_builtin_game_config(sizes, needs, replace(needs, ram_bytes=16 * GIB) if gpu else needs)
@@ -51,7 +53,7 @@ def build_openspiel_game_config(facts: GameFacts, sizes: PipelineHyperparameters
     )
 
 
-def choose_default_hyperparameters(facts: GameFacts, *, gpu: bool = False) -> PipelineHyperparameters:
+def choose_default_hyperparameters(facts: OpenSpielGameProperties, *, gpu: bool = False) -> PipelineHyperparameters:
     """Return the default hyperparameters. Amounts are chosen in positions and converted with the game's length."""
 
     def convert_positions_to_games(positions: int, max_games: int = 10**7) -> int:

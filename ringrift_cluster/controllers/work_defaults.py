@@ -136,7 +136,7 @@ def explain_unsupported_engine(state: State, name: str, params: Mapping[str, str
     template = state.template(name)
     if template is None:
         return ""
-    reason = engine_modes.unsupported_engine_error(
+    reason = engine_modes.describe_unsupported_engine_error(
         template.argv, params.get("engine", ""), lambda engine: list_templates_supporting_engine(state, engine, name)
     )
     return f"template {name!r}: {reason}" if reason else ""
@@ -170,7 +170,7 @@ def list_templates_supporting_engine(state: State, engine: str, template: str) -
     for name, candidate in state.templates().items():
         program = engine_modes.find_program(candidate.argv)
         if program is not None and engine in program.engines:
-            ranked.append((engine_modes.program_preference_rank(program), name))
+            ranked.append((engine_modes.get_program_preference_rank(program), name))
     names = [name for _, name in sorted(ranked)]
     names_in_project = [name for name in names if _are_from_same_project(state, name, template)]
     return names_in_project or names
@@ -185,7 +185,7 @@ def _apply_stage_defaults(state: State, command: AddWork, stage: Stage) -> AddWo
     params = rename_obsolete_params(template, command.params)
     program = engine_modes.find_program(template.argv) if template is not None else None
     engine = params.get("engine", "")
-    if engine and program is not None and program.engine_name_in_program(engine) is None:
+    if engine and program is not None and program.translate_engine_name(engine) is None:
         alternatives = list_templates_supporting_engine(
             state, engine_modes.canonical_engine_name(engine), stage.template
         )

@@ -61,7 +61,7 @@ class Trial:
         """Validate the template and prepare the job directory. Raises TrialError."""
         if problems := templates.validate(template) or output_patterns.describe_slow_patterns(template):
             raise TrialError("; ".join(problems))
-        if engine_error := engine_modes.unsupported_engine_error(template.argv, params.get("engine", "")):
+        if engine_error := engine_modes.describe_unsupported_engine_error(template.argv, params.get("engine", "")):
             raise TrialError(engine_error)
         if machine_speed.needs_measurement(template):
             template = machine_speed.add_speed_to_template(template, machine_speed.measure_locally())

@@ -85,22 +85,22 @@ class DropK:
         return (state.heights < self._capacity) & ~self.done(state)[:, None]
 
     def winning(self, state: Drop) -> Array:
-        landing, mover = self._find_landing_cells(state), self.mover(state)
+        landing, mover = self._find_disc_landing_cells(state), self.mover(state)
         # Chunks keep the index arrays in the processor's cache.
         wins = [
-            self._completes_line(state.cells[rows], mover[rows], landing[rows])
+            self._would_complete_winning_line(state.cells[rows], mover[rows], landing[rows])
             for rows in (slice(start, start + self._chunk) for start in range(0, max(len(landing), 1), self._chunk))
         ]
         mask: Array = np.concatenate(wins) & self.legal(state)
         return mask
 
     def lines(self, state: Drop) -> tuple[Array, Array]:
-        landing = self._find_landing_cells(state)
+        landing = self._find_disc_landing_cells(state)
         neighbors = self._gather_neighbor_cell_contents(state.cells, landing)
         free = _pack_bits(neighbors == 0)
         seats = [(self.mover(state) + turn) % self.players + 1 for turn in range(self.players)]
         progress = [
-            self._line_progress_table[_pack_bits(neighbors == seat.astype(np.int8)[:, None, None]), free].sum(0)
+            self._partial_line_score_table[_pack_bits(neighbors == seat.astype(np.int8)[:, None, None]), free].sum(0)
             for seat in seats
         ]
         return progress[0], np.add.reduce(progress[1:])
@@ -111,7 +111,7 @@ class DropK:
         # For a finished game, the move writes OFF_BOARD to the sentinel cell, which changes nothing.
         landing = np.where(active, self._landing_cells[action, state.heights[rows, action]], self._sentinel)
         seat = self.mover(state)
-        won = self._completes_line(state.cells, seat, landing[:, None])[:, 0] & active
+        won = self._would_complete_winning_line(state.cells, seat, landing[:, None])[:, 0] & active
         cells, heights = state.cells.copy(), state.heights.copy()
         cells[rows, landing] = np.where(active, seat + 1, OFF_BOARD)
         heights[rows, action] += active
@@ -128,7 +128,7 @@ class DropK:
         cells, mover = state.cells, self.mover(state).astype(np.int8)[:, None]
         wraps = (cells <= mover).view(np.int8) * np.int8(self.players)
         codes: Array = cells + (wraps + (1 - mover)) * (cells > 0).view(np.int8)
-        codes.reshape(-1)[self._find_landing_cells(state) + (np.arange(len(codes)) * codes.shape[1])[:, None]] = 1
+        codes.reshape(-1)[self._find_disc_landing_cells(state) + (np.arange(len(codes)) * codes.shape[1])[:, None]] = 1
         return codes[:, :-1].reshape(-1, self.height, self.width)
 
     def restore(self, observation: Array) -> Drop:
@@ -162,12 +162,12 @@ class DropK:
         wins = state.winner[:, None] == np.arange(self.players)
         return np.where((state.winner == NOBODY)[:, None], np.float32(1 / self.players), wins.astype(np.float32))
 
-    def _find_landing_cells(self, state: Drop) -> Array:
+    def _find_disc_landing_cells(self, state: Drop) -> Array:
         """Return the cell in which each column's next disc lands, int64 [batch, columns]."""
         cells: Array = self._landing_cells.take(state.heights + self._columns * self._landing_cells.shape[1])
         return cells
 
-    def _completes_line(self, cells: Array, mover: Array, landing: Array) -> Array:
+    def _would_complete_winning_line(self, cells: Array, mover: Array, landing: Array) -> Array:
         """Return whether the current player would complete a line at each ``landing`` cell, bool [batch, n]."""
         own_discs = self._gather_neighbor_cell_contents(cells, landing) == (mover + 1).astype(np.int8)[:, None, None]
         completes_line: Array = np.logical_or.reduce(self._completes.take(_pack_bits(own_discs)))
@@ -182,7 +182,7 @@ class DropK:
         return neighbors
 
     @cached_property
-    def _line_progress_table(self) -> Array:
+    def _partial_line_score_table(self) -> Array:
         """Lookup table, float [256, 256], of the squared disc counts summed over all length-k lines through a cell.
 
         The indices are bitmasks of the neighboring cells: the player's own discs and the empty cells. A line that

@@ -63,7 +63,7 @@ class OpenSpielGame:
         self.actions: int = self._game.num_distinct_actions()
         self.longest: int = min(self._game.max_game_length(), openspiel_rules.MAX_PLIES)
         self._observer = make_observation(self._game)
-        self.tensor_planes, self.height, self.width = openspiel_rules.board_shape(self._game)
+        self.tensor_planes, self.height, self.width = openspiel_rules.infer_observation_shape(self._game)
         self.cells = self.height * self.width
         per_cell, other_actions = divmod(self.actions, self.cells)
         self.actions_per_cell = per_cell if self.cells > 1 and other_actions <= 2 else 0

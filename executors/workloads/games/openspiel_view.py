@@ -32,7 +32,7 @@ class OpenSpielView:
         self._game = game
         has_grid = game.actions_per_cell == 1 and game.width <= len(ascii_lowercase)
         self._grid = GRIDS.get(game.openspiel.partition("(")[0]) if has_grid else None
-        self._owners = self._find_plane_owners() if self._grid else np.zeros(0)
+        self._owners = self._map_observation_planes_to_players() if self._grid else np.zeros(0)
 
     def position(self, state: OpenSpielState) -> Position:
         """Return the board and the player to move."""
@@ -85,7 +85,7 @@ class OpenSpielView:
         """Return the observation tensor of the first seat, bool [planes, cells]."""
         return np.array(position.observation_tensor(0)).reshape(-1, self._game.cells) > 0
 
-    def _find_plane_owners(self) -> Array:
+    def _map_observation_planes_to_players(self) -> Array:
         """Return the player (from 1) whose stones each plane shows, or 0, by watching random games."""
         game, generator = self._game, np.random.default_rng(0)
         owners = np.zeros(game.tensor_planes, np.int64)

@@ -46,11 +46,11 @@ def discover_symmetries(game: CellActionGame[S]) -> tuple[Symmetry, ...]:
     images = [grid[::-1], grid[:, ::-1], grid[::-1, ::-1]]
     if game.height == game.width:
         images += [image.T for image in (grid, *images)]
-    candidates = (_verify_symmetry(game, image.ravel()) for image in images)
+    candidates = (_build_symmetry_if_valid(game, image.ravel()) for image in images)
     return tuple(symmetry for symmetry in candidates if symmetry is not None)
 
 
-def _verify_symmetry(game: CellActionGame[S], cells: Array) -> Symmetry | None:
+def _build_symmetry_if_valid(game: CellActionGame[S], cells: Array) -> Symmetry | None:
     """Return the symmetry with the cell permutation ``cells``, or None if a mirrored game contradicts it."""
     generator = np.random.default_rng(0)
     # The image of each of a cell's actions. For example, a reflection exchanges the moves to the left and to the right.
@@ -58,10 +58,12 @@ def _verify_symmetry(game: CellActionGame[S], cells: Array) -> Symmetry | None:
     state = mirrored = game.start(min(max(CELLS_IN_ALL_GAMES // game.cells, FEWEST_GAMES), MOST_GAMES))
     for ply in range(game.longest + 1):
         is_over = game.done(state).all()
-        if (is_over or ply % COMPARE_EVERY == 0) and not _compare_with_mirrored(game, cells, state, mirrored).all():
+        if (is_over or ply % COMPARE_EVERY == 0) and not _check_mirrored_observations_match(
+            game, cells, state, mirrored
+        ).all():
             return None
         if is_over:
-            images = _map_actions_to_images(game, cells, kinds)
+            images = _build_action_permutation(game, cells, kinds)
             is_valid = len(set(images)) == game.actions and (game.scores(state) == game.scores(mirrored)).all()
             return Symmetry(cells, np.argsort(images)) if is_valid else None
         legal = game.legal(state)
@@ -73,7 +75,7 @@ def _verify_symmetry(game: CellActionGame[S], cells: Array) -> Symmetry | None:
                 if image is None:
                     return None
                 kinds[action % len(kinds)] = image % len(kinds)
-        images = _map_actions_to_images(game, cells, kinds)
+        images = _build_action_permutation(game, cells, kinds)
         mirrored_legal = game.legal(mirrored)
         if (legal & ~mirrored_legal[:, images]).any() or (legal.sum(1) != mirrored_legal.sum(1)).any():
             return None
@@ -88,18 +90,18 @@ def _find_mirrored_action(game: CellActionGame[S], cells: Array, state: S, mirro
     options = options[options // game.actions_per_cell == np.argsort(cells)[action // game.actions_per_cell]]
     copies = np.zeros(len(options), np.int64)
     child = game.step(state, np.array([action])).take(copies)
-    matches = options[_compare_with_mirrored(game, cells, child, game.step(mirrored.take(copies), options))]
+    matches = options[_check_mirrored_observations_match(game, cells, child, game.step(mirrored.take(copies), options))]
     return int(matches[0]) if len(matches) == 1 else None
 
 
-def _map_actions_to_images(game: CellActionGame[S], cells: Array, kinds: Array) -> Array:
+def _build_action_permutation(game: CellActionGame[S], cells: Array, kinds: Array) -> Array:
     """Return the image of each action. Kinds that never occurred and actions without a cell map to themselves."""
     kinds = np.where(kinds == UNKNOWN, np.arange(len(kinds)), kinds)
     on_board = (np.argsort(cells)[:, None] * len(kinds) + kinds).ravel()
     return np.concatenate([on_board, np.arange(len(on_board), game.actions)])
 
 
-def _compare_with_mirrored(game: CellActionGame[S], cells: Array, state: S, mirrored: S) -> Array:
+def _check_mirrored_observations_match(game: CellActionGame[S], cells: Array, state: S, mirrored: S) -> Array:
     """Return whether each mirrored position shows the transformed observation, bool [batch]."""
     original, image = (game.observe(batch).reshape(-1, game.planes, game.cells) for batch in (state, mirrored))
     matches: Array = (original[:, :, cells] == image).all((1, 2)) & (game.done(state) == game.done(mirrored))

@@ -41,7 +41,7 @@ class Compiled:
                 raise ValueError(f"{name} has shape {weights[name].shape}, expected {shape}")
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = options.inter_op_num_threads = 1
-        graph = _build_graph(game, weights, spec)
+        graph = _build_onnx_graph(game, weights, spec)
         self.session = onnxruntime.InferenceSession(graph, options, providers=["CPUExecutionProvider"])
         self.part = max(32, CELLS_AT_A_TIME // (game.height * game.width))
         self.inside = existing_cells(game)
@@ -51,11 +51,15 @@ class Compiled:
 
     def __call__(self, observation: Array) -> tuple[Array, Array]:
         chunks = [observation[start : start + self.part] for start in range(0, len(observation), self.part)]
-        results = self.pool.map(self._infer_chunk, chunks) if self.pool else map(self._infer_chunk, chunks)
+        results = (
+            self.pool.map(self._run_inference_on_chunk, chunks)
+            if self.pool
+            else map(self._run_inference_on_chunk, chunks)
+        )
         logits, scores = zip(*results, strict=True)
         return np.concatenate(logits), np.concatenate(scores)
 
-    def _infer_chunk(self, observation: Array) -> tuple[Array, Array]:
+    def _run_inference_on_chunk(self, observation: Array) -> tuple[Array, Array]:
         # The last row represents all cells outside the board.
         board = np.full((len(self.inside) + 1, len(observation)), OFF_BOARD, np.int8)
         board[:-1] = observation.reshape(len(observation), -1).T[self.inside]
@@ -93,14 +97,16 @@ def _list_expected_weight_shapes(game: LineGame, spec: NetSpec) -> dict[str, tup
     return shapes
 
 
-def _build_graph(game: LineGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
+def _build_onnx_graph(game: LineGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     """Build the ONNX equivalent of `net.Net`, with each batch normalization folded into the preceding convolution.
 
     All intermediate tensors have the batch as their last axis, so each operation is a multiplication by a constant
     matrix.
     """
     graph = Graph()
-    rows, columns = (_WinogradTiles.build_for_axis(size, spec.channels) for size in (game.height, game.width))
+    rows, columns = (
+        _WinogradTransformMatrices.build_for_axis(size, spec.channels) for size in (game.height, game.width)
+    )
     shaped = graph.shaped
 
     def fold_batch_norm(name: str) -> tuple[Array, Array]:
@@ -170,7 +176,7 @@ def _build_graph(game: LineGame, weights: Mapping[str, Array], spec: NetSpec) ->
 
 
 @dataclass(frozen=True, slots=True)
-class _WinogradTiles:
+class _WinogradTransformMatrices:
     """Winograd transform matrices for a size-3 convolution along one axis of the board.
 
     The axis is split into ``count`` tiles. ``into`` [points of all tiles, cells] and ``kernel`` [points per tile, 3]
@@ -185,7 +191,7 @@ class _WinogradTiles:
     back: Array
 
     @classmethod
-    def build_for_axis(cls, size: int, channels: int) -> _WinogradTiles:
+    def build_for_axis(cls, size: int, channels: int) -> _WinogradTransformMatrices:
         """Build the transforms for an axis of ``size`` cells."""
         count = -(-size // (TILE if channels <= WIDE else WIDE_TILE))
         cells = -(-size // count)

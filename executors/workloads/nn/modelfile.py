@@ -86,7 +86,7 @@ def read(path: Path, config: str) -> Model:
         raise WorkloadError(f"The file {path} is not a model in the built-in format.") from error
     if not isinstance(content, dict):
         raise WorkloadError(f"The file {path} is not a model in the built-in format.")
-    spec, steps = _parse_spec(path, content)
+    spec, steps = _parse_architecture_and_step_count(path, content)
     if spec.config != config:
         raise WorkloadError(f"The model {path} is for config {spec.config}, not {config}; use a model for {config}.")
     weights = content.get("weights")
@@ -145,7 +145,7 @@ def _rebuild_tensor(storage: Array, offset: int, shape: tuple[int, ...], strides
     ).copy()
 
 
-def _parse_spec(path: Path, content: dict[str, Any]) -> tuple[NetSpec, int]:
+def _parse_architecture_and_step_count(path: Path, content: dict[str, Any]) -> tuple[NetSpec, int]:
     if content.get("format") not in (FORMAT, OPENSPIEL_FORMAT):
         raise WorkloadError(
             f"The model {path} has format {content.get('format')!r}, "

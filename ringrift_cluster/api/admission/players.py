@@ -125,13 +125,15 @@ class PlayerNameResolver:
             # An older node would not build the version, and might play the template's default in its place.
             raise Problem(Code.INVALID, f"the player {name!r} {level_required_message(AUTOMATIC_PLACEHOLDERS, level)}")
         if name == CURRENT:
-            return version_players.build_player_name(str(version_for_new_job(self._state, template, self._key)))
+            return version_players.format_code_version_player_name(
+                str(version_for_new_job(self._state, template, self._key))
+            )
         try:
             _, version = versions.resolve_code_version(self._state, name.partition(":")[2], template.project)
         except Problem as problem:
             advice = "to upload a branch, tag or commit, run the command in a checkout that has it"
             raise Problem(problem.code, f"player {name!r}: {problem}; {advice}") from None
-        return version_players.build_player_name(version.digest)
+        return version_players.format_code_version_player_name(version.digest)
 
     def _assign_code_versions(self, players: list[str]) -> list[str]:
         """Assign the current code version to each model that uses the default engine.

@@ -189,7 +189,7 @@ def _get_job_params_and_game_count(state: State, job: Job) -> tuple[dict[str, st
     spec = state.work[job.work].spec
     template = state.template(spec.template)
     params = {**(template.defaults if template else {}), **spec.params, **parse_config_key(spec.config)}
-    engine = engine_modes.effective_engine(template.argv if template else (), params)
+    engine = engine_modes.resolve_effective_engine_name(template.argv if template else (), params)
     return {**params, **({"engine": engine} if engine else {})}, job.counts.get("games", 0)
 
 

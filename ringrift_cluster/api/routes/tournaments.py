@@ -7,7 +7,7 @@ import asyncio
 from fastapi import APIRouter
 from msgspec import structs
 
-from executors.engines.player_options import regroup_players
+from executors.engines.player_options import rejoin_players_with_options
 from ringrift_cluster.api.admission.match_plans import (
     PlanDisplayData,
     cancel_plan,
@@ -64,7 +64,7 @@ async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> Tour
     """
     plan_format = parse_tournament_format(body.format)
     player_list = body.players if isinstance(body.players, str) else ",".join(body.players)
-    player_names = regroup_players(split_commas(player_list))
+    player_names = rejoin_players_with_options(split_commas(player_list))
     if body.rounds and plan_format is not Format.SWISS:
         raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
     command, outcome = await start_plan(

@@ -246,8 +246,8 @@ def import_model(
 def _explain_why_model_is_invalid(path: Path) -> str:
     """Return the reason why a file or directory cannot be a model, or an empty string. Raises OSError."""
     if path.is_file():
-        return formats.describe_unusable_content(formats.read_head(path))
-    files = [file for file in path.rglob("*") if file.is_file() and formats.read_head(file).strip()]
+        return formats.describe_unusable_content(formats.read_first_bytes(path))
+    files = [file for file in path.rglob("*") if file.is_file() and formats.read_first_bytes(file).strip()]
     problems = (f"{file.name}: {problem}" for file in files if (problem := _explain_why_model_is_invalid(file)))
     return next(problems, "" if files else "the directory is empty")
 

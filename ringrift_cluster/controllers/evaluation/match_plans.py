@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from executors.engines import version_players
-from executors.engines.player_options import encode_options
+from executors.engines.player_options import encode_options_as_json
 from ringrift_cluster.controllers.evaluation import concurrency
 from ringrift_cluster.controllers.evaluation.pairings import (
     PRIORITY_REDUCTION,
@@ -187,7 +187,7 @@ def _advance_match(
     params = {MEETING: meeting.name}
     for side, player in (("a", a), ("b", b)):
         if plan.options and player in plan.options:
-            params[f"options_{side}"] = encode_options(plan.options[player])
+            params[f"options_{side}"] = encode_options_as_json(plan.options[player])
     pairing = Pairing(plan.spec.config, a, b, meeting.missing, name, priority, groups, params)
     names = generate_next_evaluation_names(state, stem, free_slots)
     new_items = build_next_evaluation_items(state, pairing, names, items)

@@ -48,7 +48,7 @@ def test_games_are_counted_by_board_and_players(tmp_path: Path) -> None:
         rows = [("a", "square8", 2, 1), ("b", "hex8", 2, 2), ("c", "SQUARE8", 2, None)]
         made.executemany("INSERT INTO games VALUES (?, ?, ?, ?)", rows)
     made.close()
-    assert show_games.read_game_line(path, 2) == b""
+    assert show_games.read_game_json_line(path, 2) == b""
     assert show_games.find_game(path, "square8", 2, 2) == ("c", None)
     with pytest.raises(SystemExit, match=r"\b3\b"):
         show_games.find_game(path, "square8", 2, 3)
@@ -57,6 +57,6 @@ def test_games_are_counted_by_board_and_players(tmp_path: Path) -> None:
 def test_missing_line_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "games.jsonl"
     path.write_text('\n{"moves": []}\n\n')
-    assert show_games.read_game_line(path, 1) == b'{"moves": []}\n'
+    assert show_games.read_game_json_line(path, 1) == b'{"moves": []}\n'
     with pytest.raises(SystemExit, match=r"\b2\b"):
-        show_games.read_game_line(path, 2)
+        show_games.read_game_json_line(path, 2)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.adapters.train import delete_averaging_files, find_resume_checkpoint, prune_old_checkpoints
+from executors.adapters.train import delete_weight_averaging_files, find_resume_checkpoint, prune_old_checkpoints
 
 
 @pytest.mark.parametrize(
@@ -39,5 +39,5 @@ def test_only_periodic_checkpoints_with_two_complete_successors_are_deleted(tmp_
         (tmp_path / name).touch()
     prune_old_checkpoints(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == needed
-    delete_averaging_files(tmp_path)
+    delete_weight_averaging_files(tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == needed - {"avg_ckpt_1.pt"}

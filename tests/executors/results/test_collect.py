@@ -17,7 +17,7 @@ from executors.game_records.counting import RecordCountError, count_records
 from executors.jobs import output_patterns
 from executors.jobs.job_dir import JobDir
 from executors.process.shim_client import ExitRecord
-from executors.results.collect import collect_result, match_files
+from executors.results.collect import collect_result, match_files_to_output_rules
 from executors.results.progress import WINDOW_BYTES, ProgressReader
 from executors.types import Progress
 from statemachine.commands.jobs import StopJob
@@ -32,7 +32,7 @@ def test_outputs_are_ordered_by_name_with_numbers_compared_by_value(tmp_path: Pa
     for name in names:
         (path := tmp_path / "out" / name).parent.mkdir(exist_ok=True)
         path.touch()
-    ((_, files),) = match_files(tmp_path, (OutputRule("**/*.pt", "model"),))
+    ((_, files),) = match_files_to_output_rules(tmp_path, (OutputRule("**/*.pt", "model"),))
     assert files == [tmp_path / "out" / name for name in names]
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from executors.process.shim_client import ExitRecord
 from executors.results import collect, outcome
-from executors.results.summary import apply_pair_counts
+from executors.results.summary import parse_pentanomial_counts
 from statemachine.commands.work import AddWork
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings.templates import Template
@@ -29,7 +29,7 @@ def test_printed_pair_counts_become_the_histogram_of_the_match(tmp_path: Path, t
 
 @pytest.mark.parametrize("counts", [{"wins": 8}, {"losses": 6}, {"draws": 6}, {"games": 20, "wins": 8, "losses": 6}])
 def test_game_counts_show_how_many_level_pairs_were_a_win_and_a_loss(counts: dict[str, int]) -> None:
-    assert apply_pair_counts("1 2 3 2 2", counts)[1] == {"games": 20, "wins": 8, "draws": 6, "losses": 6}
+    assert parse_pentanomial_counts("1 2 3 2 2", counts)[1] == {"games": 20, "wins": 8, "draws": 6, "losses": 6}
 
 
 @pytest.mark.parametrize(
@@ -45,4 +45,4 @@ def test_game_counts_show_how_many_level_pairs_were_a_win_and_a_loss(counts: dic
 )
 def test_invalid_or_contradictory_pair_counts_are_refused(text: str, counts: dict[str, int]) -> None:
     with pytest.raises(ValueError, match=text):
-        apply_pair_counts(text, counts)
+        parse_pentanomial_counts(text, counts)

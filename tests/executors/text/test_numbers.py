@@ -47,10 +47,11 @@ def test_what_a_program_prints_is_kept_and_a_decimal_comma_changes_nothing(numbe
     if len(text) > numbers.MAX_CHARS:
         return
     assert numbers.parse_number(text).digits == text
-    assert summary.parse_summary({"loss": text}) == ({}, {"loss": text})
-    assert summary.parse_summary({"loss": text.replace(".", ",", 1)}) == ({}, {"loss": text}) or re.search(
-        r"^-?[1-9]\d{0,2}\.\d{3}$", text
-    )
+    assert summary.parse_summary_counts_and_metrics({"loss": text}) == ({}, {"loss": text})
+    assert summary.parse_summary_counts_and_metrics({"loss": text.replace(".", ",", 1)}) == (
+        {},
+        {"loss": text},
+    ) or re.search(r"^-?[1-9]\d{0,2}\.\d{3}$", text)
 
 
 @given(texts)
@@ -67,7 +68,7 @@ def test_any_text_is_a_number_or_is_refused(text):
     elif abs(number.exact_value) < 10**300:
         assert math.isclose(numbers.parse_finite_number(text, percent=True), number.exact_value)
         assert whole is None or whole == numbers.parse_finite_number(text)
-    found = summary.parse_summary({"n": text})
+    found = summary.parse_summary_counts_and_metrics({"n": text})
     assert len(found.counts) + len(found.metrics) == 1
 
 
@@ -100,7 +101,10 @@ def test_invalid_or_ambiguous_number_is_rejected(text, meanings):
 
 def test_a_percentage_is_no_count_and_no_share_but_can_be_compared():
     assert [numbers.parse_finite_number(text, percent=True) for text in ("85 %", "85,5%")] == [85, 85.5]
-    assert summary.parse_summary({"wins": "55%", "score": "85 %"}) == ({}, {"wins": "55%", "score": "85 %"})
+    assert summary.parse_summary_counts_and_metrics({"wins": "55%", "score": "85 %"}) == (
+        {},
+        {"wins": "55%", "score": "85 %"},
+    )
     with pytest.raises(ValueError):
         numbers.parse_finite_number("85 %")
 
@@ -119,7 +123,7 @@ def test_a_percentage_is_no_count_and_no_share_but_can_be_compared():
     ],
 )
 def test_a_summary_has_whole_numbers_as_counts_and_the_others_as_metrics(groups, found):
-    assert summary.parse_summary(groups) == found
+    assert summary.parse_summary_counts_and_metrics(groups) == found
 
 
 @pytest.mark.parametrize(
@@ -139,7 +143,14 @@ def test_a_summary_has_whole_numbers_as_counts_and_the_others_as_metrics(groups,
 def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, line, wrong):
     (tmp_path / "stdout.log").write_text(f"{line}\n")
     template = Template(argv=("p",), summary=r"(?P<games>\S+) games (?P<wins>\S+) wins")
-    given = (tmp_path, template, ExitRecord(0, 0, "exited"), "", bytes, summary.required_count_names(item, template))
+    given = (
+        tmp_path,
+        template,
+        ExitRecord(0, 0, "exited"),
+        "",
+        bytes,
+        summary.get_strictly_validated_count_names(item, template),
+    )
     if wrong:
         with pytest.raises(collect.NoUsableResult, match=wrong) as raised:
             collect.collect_result(*given)

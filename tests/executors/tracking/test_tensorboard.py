@@ -87,19 +87,19 @@ def test_any_corrupted_file_is_valid_after_repair(flips: list[tuple[int, int]], 
     data = bytearray(written(points))
     for at, bits in flips:
         data[at % len(data)] ^= bits
-    whole = tensorboard.repair_records(data[: cut % len(data)] + written(points[:2]))
+    whole = tensorboard.drop_corrupt_records(data[: cut % len(data)] + written(points[:2]))
     assert b"brain.Event:2" in next(records(whole))
     found, end = tensorboard.decode_points(whole)
     assert end == len(whole)
     assert all(point.values == {"loss": point.step / 8} for point in found)
     assert [point.step for point in found[-2:]] == [0, 1]
-    assert tensorboard.repair_records(whole) == whole
+    assert tensorboard.drop_corrupt_records(whole) == whole
 
 
 def test_a_file_is_replaced_only_when_it_is_damaged(tmp_path: Path) -> None:
     path = tmp_path / "events"
     path.write_bytes(written(POINTS))
-    assert not tensorboard.repair_file(path)
+    assert not tensorboard.repair_event_file(path)
     path.write_bytes(written(POINTS)[:-1])
-    assert tensorboard.repair_file(path)
+    assert tensorboard.repair_event_file(path)
     assert path.read_bytes() == written(POINTS[:2])

@@ -58,7 +58,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
                 print_text(f"{GIT}{reference} is commit {commit[:10]}", err=True)
                 packed_commits[commit] = _pack_commit(project, commit, Path(temp_dir, commit))
             digest = packed_commits[commit].version.digest
-            resolved.append(f"{version_players.build_player_name(digest)}{comma}{options}")
+            resolved.append(f"{version_players.format_code_version_player_name(digest)}{comma}{options}")
         _add_missing_versions(call.client, name, [*packed_commits.values()])
     return resolved
 

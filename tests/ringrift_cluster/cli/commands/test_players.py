@@ -154,7 +154,7 @@ def test_options_survive_any_order_and_spacing() -> None:
         texts = [
             f"{name}{rng.choice(('=', ' = '))}{value}" for name, value in rng.sample([*options.items()], len(options))
         ]
-        (text, _) = player_options.regroup_players(("base", *texts, "other"))
+        (text, _) = player_options.rejoin_players_with_options(("base", *texts, "other"))
         player, parsed = player_options.parse_player(text)
         assert (player, parsed) == ("base", options)
         assert player_options.format_player_with_options(player, parsed) == player_options.format_player_with_options(
