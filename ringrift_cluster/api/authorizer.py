@@ -75,7 +75,7 @@ class IncomingRequest(Protocol):
     def scope(self) -> Mapping[str, Any]: ...
 
 
-def node_authorization_header(node_id: str, sha256: str, path: str) -> str:
+def build_node_authorization_header(node_id: str, sha256: str, path: str) -> str:
     """Return the Authorization header for a node's request to `path`. `sha256` is the node secret's hex digest."""
     mac = hmac.digest(bytes.fromhex(sha256), f"ringrift read {node_id} {path}".encode(), hashlib.sha256)
     return f"{PROOF} {node_id} {mac.hex()}"
@@ -173,7 +173,7 @@ class Authorizer:
         token = state.tokens.get(node_token_name(node))
         header = f"{PROOF} ".encode() + credentials
         if token is None or not hmac.compare_digest(
-            header, node_authorization_header(node, token.sha256, request.scope["path"]).encode()
+            header, build_node_authorization_header(node, token.sha256, request.scope["path"]).encode()
         ):
             raise self._build_unknown_token_error(
                 request, route, "the proof does not match any node token known to this node"

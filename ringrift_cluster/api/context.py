@@ -152,7 +152,7 @@ class NodeFileServices:
 
 
 @dataclass(slots=True)
-class NodeLinks:
+class InterNodeConnections:
     """The connections between this node and other nodes."""
 
     #: Client for requests that are forwarded to other nodes.
@@ -190,7 +190,7 @@ class Services:
     agent: Callable[[], AgentStatus]
     process: NodeProcessControl
     files: NodeFileServices
-    links: NodeLinks = field(default_factory=NodeLinks)
+    links: InterNodeConnections = field(default_factory=InterNodeConnections)
     load: RequestUsageCounters = field(default_factory=RequestUsageCounters, init=False)
     limits: ApiLimits = field(default_factory=ApiLimits)
     #: The "http://host:port" address of each of the cluster's initial voters, by node ID.

@@ -15,8 +15,8 @@ from ringrift_cluster.protocol.problems import (
     LeaderHint,
     Problem,
     as_problem,
+    build_problem_document,
     build_problem_headers,
-    problem_document,
 )
 from statemachine.errors import Code, Refused, Rejected
 from statemachine.replica import ReplicaError
@@ -63,7 +63,7 @@ def build_problem_response(problem: Problem, services: Services, instance: str) 
     """Return the HTTP response for a Problem. `instance` is the path of the request."""
     leader = services.replica.status().leader_id
     hint = LeaderHint(leader, services.leader_address()) if leader else None
-    body = msgspec.json.encode(problem_document(problem, instance, hint))
+    body = msgspec.json.encode(build_problem_document(problem, instance, hint))
     return Response(
         body, ERROR_KINDS[problem.code].status, headers=build_problem_headers(problem), media_type=MEDIA_TYPE
     )

@@ -23,7 +23,7 @@ REQUEST_TIMEOUT_S = 5.0
 
 
 @contextlib.asynccontextmanager
-async def serve_while_waiting(
+async def serve_errors_while_node_starts(
     listener: socket.socket, tls: ssl.SSLContext | None, node_id: str, reason: Callable[[], str]
 ) -> AsyncIterator[None]:
     """Serve requests on a duplicate of the listening socket during the context. `reason` returns why the node waits."""

@@ -226,7 +226,7 @@ def build_raw_http_response(status: int, media_type: str, body: bytes) -> bytes:
 
 def build_raw_rejection_response(problem: Problem) -> bytes:
     """Build the raw HTTP response that rejects a request with `problem`."""
-    body = msgspec.json.encode(problems.problem_document(problem))
+    body = msgspec.json.encode(problems.build_problem_document(problem))
     return build_raw_http_response(problems.ERROR_KINDS[problem.code].status, problems.MEDIA_TYPE, body)
 
 

@@ -21,7 +21,7 @@ import msgspec
 
 from executors.backoff import Backoff
 from executors.storage.durable_files import sync_descriptor
-from ringrift_cluster.api.authorizer import node_authorization_header
+from ringrift_cluster.api.authorizer import build_node_authorization_header
 from ringrift_cluster.client.errors import parse_error_response
 from ringrift_cluster.config.members import OWN_TOKEN_FILE as FILE
 from ringrift_cluster.config.members import voter_urls_from_state
@@ -99,7 +99,7 @@ class NodeAuth(httpx.Auth):
             if trusted and (token := self._own_token or self._configured_token):
                 request.headers["authorization"] = f"Bearer {token}"
             elif self._own_token:
-                request.headers["authorization"] = node_authorization_header(
+                request.headers["authorization"] = build_node_authorization_header(
                     self._node_id, hash_secret(self._own_token), request.url.path
                 )
         yield request

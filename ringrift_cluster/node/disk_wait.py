@@ -12,7 +12,7 @@ import sys
 
 from executors.storage.disk_errors import DiskError, probe_disk
 from ringrift_cluster.api.context import ShutdownRequest
-from ringrift_cluster.api.unjoined import serve_while_waiting
+from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.node.lifecycle import NodeShutdown, handle_sighup, stop_on_parent_exit
 from ringrift_cluster.security.tls import NodeTlsContexts
@@ -45,7 +45,7 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: st
     parent = asyncio.create_task(stop_on_parent_exit(shutdown, config.exit_with_parent), name="parent")
     retry_s = DESCRIPTOR_RETRY_S if disk_error.number == errno.EMFILE else POLL_INTERVAL_S
     with handle_sighup(lambda: None):
-        async with serve_while_waiting(listener, tls, config.node_id, lambda: message):
+        async with serve_errors_while_node_starts(listener, tls, config.node_id, lambda: message):
             while not shutdown.has_begun():
                 try:
                     async with asyncio.timeout(retry_s):

@@ -23,8 +23,8 @@ import httpx
 from executors.agent.artifacts.object_store import StoreMisconfigured, validate_bucket_config
 from executors.agent.concurrency import run_until_first_done
 from executors.jobs.logs import JobLogReader
-from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services
-from ringrift_cluster.api.unjoined import serve_while_waiting
+from ringrift_cluster.api.context import InterNodeConnections, NodeFileServices, NodeProcessControl, Services
+from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.config.derived_config import NodeConfig
@@ -221,7 +221,7 @@ class Node:
                 self._auth.set_own_token(node_token)
 
         try:
-            async with serve_while_waiting(self._listener, tls, config.node_id, wait_reason):
+            async with serve_errors_while_node_starts(self._listener, tls, config.node_id, wait_reason):
                 await run_until_first_done(join(), self.shutdown.wait())
         except credentials.JoinRefused as error:
             raise SetupError(str(error)) from error
@@ -422,7 +422,7 @@ class Node:
                 exposure=config.exposure,
                 collect_warnings=partial(self._collect_warnings, replica),
             ),
-            links=NodeLinks(http),
+            links=InterNodeConnections(http),
             learn=partial(self._start_learner, replica),
             voters={m.id: m.url for m in config.voters},
             names=accepted_host_names(_cluster_host_names(config), config.server_names),

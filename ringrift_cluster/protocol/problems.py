@@ -159,7 +159,7 @@ def build_problem_headers(problem: Problem) -> dict[str, str]:
     return headers
 
 
-def problem_document(problem: Problem, instance: str = "", leader: LeaderHint | None = None) -> ProblemDocument:
+def build_problem_document(problem: Problem, instance: str = "", leader: LeaderHint | None = None) -> ProblemDocument:
     kind = ERROR_KINDS[problem.code]
     return ProblemDocument(
         type=f"/problems/{problem.code}",

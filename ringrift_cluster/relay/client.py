@@ -16,7 +16,7 @@ from executors.backoff import Backoff
 from ringrift_cluster.connections.voters import VoterConnection
 from ringrift_cluster.protocol.frames import BrokenFrame
 from ringrift_cluster.protocol.http_errors import describe_error
-from ringrift_cluster.protocol.problems import ERROR_KINDS, MEDIA_TYPE, Problem, problem_document, read_problem
+from ringrift_cluster.protocol.problems import ERROR_KINDS, MEDIA_TYPE, Problem, build_problem_document, read_problem
 from ringrift_cluster.relay.asgi_request import AsgiApp, AsgiRequest, IncompleteResponse
 from ringrift_cluster.relay.protocol import (
     IDLE_TIMEOUT_S,
@@ -205,7 +205,7 @@ class TunnelClient:
             "event=relayed_request_refused method=%s path=%s code=%s", request.method, request.path, problem.code
         )
         head = ResponseHead(ERROR_KINDS[problem.code].status, MEDIA_TYPE)
-        body = msgspec.json.encode(problem_document(problem))
+        body = msgspec.json.encode(build_problem_document(problem))
         await self._send_response_frames(request, url, encode_message(head) + encode_frame(body))
 
     async def _send_response_frames(

@@ -20,8 +20,8 @@ from ringrift_cluster.protocol.problems import (
     MEDIA_TYPE,
     Problem,
     as_problem,
+    build_problem_document,
     build_problem_headers,
-    problem_document,
 )
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.broadcast import TOKEN_VALID, FollowerStream, LogBroadcaster
@@ -200,5 +200,5 @@ def _parse_chain_digest(text: str) -> bytes:
 
 
 def _build_error_response(problem: Problem) -> Response:
-    body, status = msgspec.json.encode(problem_document(problem)), ERROR_KINDS[problem.code].status
+    body, status = msgspec.json.encode(build_problem_document(problem)), ERROR_KINDS[problem.code].status
     return Response(body, status, headers=build_problem_headers(problem), media_type=MEDIA_TYPE)

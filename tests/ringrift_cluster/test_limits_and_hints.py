@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from executors.workloads import cma_es
 from ringrift_cluster.api import forward
 from ringrift_cluster.api.routes.ssh_tournaments import parse_participants
-from ringrift_cluster.cli.commands.fleet.group import Autoscaling, describe_termination_condition
+from ringrift_cluster.cli.commands.fleet.group import Autoscaling, describe_when_machine_terminates
 from ringrift_cluster.monitoring import history_metrics
 from ringrift_cluster.projects import manifest
 from ringrift_cluster.protocol.problems import Problem
@@ -66,7 +66,7 @@ def test_dead_nodes_do_not_count_towards_the_node_limit(monkeypatch: pytest.Monk
 
 def test_terminate_names_only_the_settings_that_block_it():
     active = Autoscaling(enabled=True, provider=("provider",))
-    assert "autoscaling" not in describe_termination_condition(active)
-    dry_run = describe_termination_condition(replace(active, dry_run=True))
+    assert "autoscaling" not in describe_when_machine_terminates(active)
+    dry_run = describe_when_machine_terminates(replace(active, dry_run=True))
     assert "dry_run" in dry_run
     assert "enabled" not in dry_run

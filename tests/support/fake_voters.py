@@ -13,7 +13,7 @@ import httpx
 from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services
+from ringrift_cluster.api.context import InterNodeConnections, NodeFileServices, NodeProcessControl, Services
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus
 from ringrift_cluster.raft.entry_buffer import AppliedEntry, EntryBuffer
@@ -179,7 +179,7 @@ def build_services(replica: FakeVoter, urls: dict[str, str], *, token: str | Non
         token=token,
         files=NodeFileServices(BlobStore(replica.directory / "blobs"), JobLogReader(replica.directory)),
         process=NodeProcessControl(lambda order: None),
-        links=NodeLinks(feed=ReplicationApp(replica, keepalive_interval_s=0.05)),
+        links=InterNodeConnections(feed=ReplicationApp(replica, keepalive_interval_s=0.05)),
     )
 
 

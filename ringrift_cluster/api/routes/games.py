@@ -90,7 +90,7 @@ async def get_game_positions(call: CurrentCall, digest: str, query: Query[GameQu
     """
     own_node_id = call.services.replica.status().node_id
     nodes = await read_state(
-        call, lambda state: _rank_nodes_for_game_file(state, validate_digest(digest), own_node_id), query
+        call, lambda state: _rank_nodes_to_read_game_file(state, validate_digest(digest), own_node_id), query
     )
     if RELAYED_CALLER not in call.scope:
         request = ForwardedRequest("GET", f"/games/{digest}", urlencode({"number": query.number}))
@@ -134,7 +134,7 @@ async def play_model_move(call: CurrentCall, body: Body[Playing]) -> Played | Re
         config = state.config(model.config)
         if config is not None and body.player > config.players:
             raise Problem(Code.INVALID, f"invalid player {body.player}: {model.config} has {config.players} players")
-        return model, _rank_nodes_for_model(state, model)
+        return model, _rank_nodes_to_run_model(state, model)
 
     model, nodes = await read_state(call, find_model_and_nodes)
     if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
@@ -174,7 +174,7 @@ async def _compute_move_on_this_node(call: RequestContext, model: Model, body: P
     return Played(model.digest, model.config, f"g{model.generation}", moves, result, turns)
 
 
-def _rank_nodes_for_model(state: State, model: Model) -> list[str]:
+def _rank_nodes_to_run_model(state: State, model: Model) -> list[str]:
     """Return schedulable nodes that can run a model, preferring those that store its file.
 
     The order is deterministic, so every node forwards requests for a model to the same nodes.
@@ -182,7 +182,9 @@ def _rank_nodes_for_model(state: State, model: Model) -> list[str]:
     artifact = state.artifacts.get(model.digest)
     if artifact is None:
         raise Problem(Code.CONFLICT, f"the model file of {model.config} g{model.generation} is no longer stored")
-    candidates = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_schedulable(peer)]
+    candidates = [
+        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_node_schedulable(peer)
+    ]
 
     def node_sort_key(peer: Peer) -> tuple[bool, int]:
         return peer.peer not in artifact.holders, zlib.crc32(f"{peer.peer} {model.digest}".encode())
@@ -192,11 +194,11 @@ def _rank_nodes_for_model(state: State, model: Model) -> list[str]:
     ]
 
 
-def _is_schedulable(peer: Peer) -> bool:
+def _is_node_schedulable(peer: Peer) -> bool:
     return peer.facts.cpu_slots > 0 and not peer.draining and not peer.facts.not_ready
 
 
-def _rank_nodes_for_game_file(state: State, digest: str, own_node_id: str) -> list[str]:
+def _rank_nodes_to_read_game_file(state: State, digest: str, own_node_id: str) -> list[str]:
     """Return nodes that can read a game file, best first: live nodes that store it, or else schedulable nodes."""
     artifact = state.artifacts.get(digest)
     if artifact is None or artifact.kind not in ("games", RECORDS):
@@ -205,12 +207,12 @@ def _rank_nodes_for_game_file(state: State, digest: str, own_node_id: str) -> li
         )
 
     def node_sort_key(peer: Peer) -> tuple[bool, bool, str]:
-        return not _is_schedulable(peer), peer.peer != own_node_id, peer.peer
+        return not _is_node_schedulable(peer), peer.peer != own_node_id, peer.peer
 
     holders = [state.peers[name] for name in artifact.holders if name in state.peers]
     candidates = [peer for peer in holders if peer.status is PeerStatus.ALIVE]
     candidates = candidates or [
-        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_schedulable(peer)
+        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _is_node_schedulable(peer)
     ]
     return [peer.peer for peer in sorted(candidates, key=node_sort_key) if state.host(peer.peer) is None][
         :MAX_NODES_TRIED

@@ -231,7 +231,7 @@ def _format_backup_artifact_table(files: Sequence[BackupArtifact]) -> Iterable[P
 Tls = Annotated[bool, Option("--tls", help="The voter serves HTTPS (it is started with --tls-cert).")]
 
 
-def parse_first_voter(text: str, option: str, *, tls: bool) -> Member:
+def parse_initial_voter_address(text: str, option: str, *, tls: bool) -> Member:
     """Parse the first voter of a new cluster from `id=host:port[/raft-port]`."""
     if "," in text:
         raise fail(
@@ -271,7 +271,7 @@ def restore_backup_to_data_dir(
     from ringrift_cluster.raft.errors import RaftError
     from ringrift_cluster.raft.recovery import restore_from_backup
 
-    member = parse_first_voter(cluster, "--cluster", tls=tls)
+    member = parse_initial_voter_address(cluster, "--cluster", tls=tls)
     with open_backup(file) as verified:
         contents = verified.contents
         manifest = contents.manifest or BackupManifest()

@@ -91,7 +91,7 @@ def issue_certificate(
     emit(
         [issue_node_certificate(directory, node_id, voter, tuple(host or ()), days)], as_json, _format_certificate_table
     )
-    _warn_if_browsers_refuse(directory, host or [])
+    _warn_if_browser_ca_omits_hosts(directory, host or [])
 
 
 @app.command("renew")
@@ -112,11 +112,11 @@ def renew_certificate(
         raise fail(f"{path} is not a node certificate; to replace a CA, create a new one in another --dir.", EXIT_USAGE)
     hosts = tuple(name for name in (*old.hosts, *(host or ())) if name not in LOOPBACK_HOSTS)
     emit([issue_node_certificate(directory, node_id, old.voter, hosts, days)], as_json, _format_certificate_table)
-    _warn_if_browsers_refuse(directory, hosts)
+    _warn_if_browser_ca_omits_hosts(directory, hosts)
 
 
 @app.command("browser")
-def renew_certificate_for_browsers(directory: Directory = Path("certs"), as_json: Json = False) -> None:
+def renew_browser_ca_certificate(directory: Directory = Path("certs"), as_json: Json = False) -> None:
     """Renew the CA certificate for browsers. The new certificate covers the hosts of all nodes.
 
     It is valid only for the hosts in certificates that are neither expired nor revoked. Import it into your browser
@@ -130,7 +130,7 @@ def renew_certificate_for_browsers(directory: Directory = Path("certs"), as_json
     emit(written, as_json, lambda _: lines)
 
 
-def _warn_if_browsers_refuse(directory: Path, hosts: Sequence[str]) -> None:
+def _warn_if_browser_ca_omits_hosts(directory: Path, hosts: Sequence[str]) -> None:
     path = get_browser_certificate_path(directory)
     with suppress(OSError, CertificateError):
         if missing := find_hosts_missing_from_browser_ca(path.read_bytes(), hosts):
@@ -151,7 +151,7 @@ class RevocationResult(Struct, frozen=True):
 
 
 @app.command("revoke")
-def revoke_by_node_or_serial(
+def revoke_certificates_by_node_or_serial(
     which: Annotated[
         str,
         Argument(metavar="NODE|SERIAL", help="A node ID, to revoke all its certificates, or a serial number in hex."),

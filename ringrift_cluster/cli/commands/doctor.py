@@ -36,7 +36,7 @@ def run_diagnostic_checks(
     The exit code is 0 if no check failed (there may be warnings), and 6 otherwise.
     """
     if node is None:
-        report = _examine_machine(config, {"data_dir": data_dir, "cluster": cluster}, python)
+        report = _run_local_diagnostics(config, {"data_dir": data_dir, "cluster": cluster}, python)
     elif any(option is not None for option in (config, data_dir, cluster, python)):
         raise fail(
             "--config-file, --data-dir, --cluster and --python apply to this machine; omit them or NODE.", EXIT_USAGE
@@ -48,7 +48,7 @@ def run_diagnostic_checks(
         raise Exit(EXIT_CHECK_FAILED)
 
 
-def _examine_machine(file: Path | None, flags: dict[str, object], python: str | None) -> DoctorReport:
+def _run_local_diagnostics(file: Path | None, flags: dict[str, object], python: str | None) -> DoctorReport:
     import asyncio
 
     from ringrift_cluster.config.members import SettingsError

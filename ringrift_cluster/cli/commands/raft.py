@@ -12,7 +12,7 @@ from ringrift_cluster.cli.commands.backup import (
     Tls,
     convert_member_to_voter_info,
     describe_restored_cluster,
-    parse_first_voter,
+    parse_initial_voter_address,
 )
 from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import (
@@ -103,7 +103,7 @@ def recover_quorum(
     """
     from ringrift_cluster.raft.recovery import read_surviving_state, recover_cluster
 
-    member = parse_first_voter(keep, "--keep", tls=tls)
+    member = parse_initial_voter_address(keep, "--keep", tls=tls)
     try:
         surviving_voter = read_surviving_state(data_dir, member.id)
         report = surviving_voter.report

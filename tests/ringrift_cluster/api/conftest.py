@@ -15,7 +15,13 @@ from starlette.responses import Response
 from executors.jobs.logs import JobLogReader
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.context import NodeFileServices, NodeLinks, NodeProcessControl, Services, ShutdownRequest
+from ringrift_cluster.api.context import (
+    InterNodeConnections,
+    NodeFileServices,
+    NodeProcessControl,
+    Services,
+    ShutdownRequest,
+)
 from ringrift_cluster.api.examples import BEAT, DIGEST, PEER, RESULT
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
@@ -146,7 +152,7 @@ def services(replica: MemoryReplica, orders: list[ShutdownRequest], tmp_path: Pa
             loops=lambda: {"placement": LoopStatus(enabled=True, running=True, last_run=1.7e9)},
             counters=lambda: {"raft_fsyncs_total": 7, "raft_turn_max_seconds": 0.002},
         ),
-        links=NodeLinks(feed=feed),
+        links=InterNodeConnections(feed=feed),
     )
 
 

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.api.authorizer import Authorizer, node_authorization_header
+from ringrift_cluster.api.authorizer import Authorizer, build_node_authorization_header
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.cluster.tokens import GRANTS, REGISTRATION_MS
@@ -80,7 +80,7 @@ async def test_a_nodes_proof_opens_the_one_path_it_is_for(
         return answer.status_code, answer.json().get("code", "") if answer.status_code == 401 else ""
 
     file = f"/artifacts/{'ab' * 32}"
-    good = node_authorization_header("gpu-1", secret, file)
+    good = build_node_authorization_header("gpu-1", secret, file)
     assert await ask(file, good) == (404, "")
     assert await ask(file, good, "PUT") == (401, "unauthorized")
     assert await ask(f"/artifacts/{'cd' * 32}", good) == (401, "unauthorized")
@@ -89,12 +89,14 @@ async def test_a_nodes_proof_opens_the_one_path_it_is_for(
         "Proof gpu-1",
         good[:-1],
         good.replace("gpu-1", "gpu-2"),
-        node_authorization_header("gpu-1", hash_secret("x"), file),
+        build_node_authorization_header("gpu-1", hash_secret("x"), file),
     ):
         assert await ask(file, wrong) == (401, "unauthorized"), wrong
-    assert await ask("/probes/nobody", node_authorization_header("gpu-1", secret, "/probes/nobody")) == (404, "")
+    assert await ask("/probes/nobody", build_node_authorization_header("gpu-1", secret, "/probes/nobody")) == (404, "")
     for closed in ("/status", "/state/dump", f"{file}/info"):
-        assert await ask(closed, node_authorization_header("gpu-1", secret, closed)) == (401, "unauthorized"), closed
+        assert await ask(closed, build_node_authorization_header("gpu-1", secret, closed)) == (401, "unauthorized"), (
+            closed
+        )
     replica.commit_commands(RevokeToken("node:gpu-1", "gone"))
     assert await ask(file, good) == (401, "token_over")
 

@@ -8,7 +8,7 @@ import socket
 
 import pytest
 
-from ringrift_cluster.api.unjoined import serve_while_waiting
+from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 
 
 def test_node_restart_during_a_request_logs_no_error(caplog: pytest.LogCaptureFixture) -> None:
@@ -17,7 +17,7 @@ def test_node_restart_during_a_request_logs_no_error(caplog: pytest.LogCaptureFi
     async def ends_while_asked() -> None:
         with socket.create_server(("127.0.0.1", 0)) as listener:
             listener.setblocking(False)
-            async with serve_while_waiting(listener, None, "v1", lambda: "the disk is full"):
+            async with serve_errors_while_node_starts(listener, None, "v1", lambda: "the disk is full"):
                 reader, writer = await asyncio.open_connection(*listener.getsockname())
                 writer.write(b"GET /status HTTP/1.1\r\n\r\n")
                 assert b"the disk is full" in await reader.read()

@@ -27,7 +27,7 @@ def test_renewal_covers_new_hosts_and_drops_revoked_ones(
 
     certs.create_certificate_authority(directory)
     certs.issue_certificate("a", ["10.0.0.1"], True, directory)
-    certs.renew_certificate_for_browsers(directory)
+    certs.renew_browser_ca_certificate(directory)
     certs.renew_certificate("a", directory)
     assert is_trusted("a", "10.0.0.1")
     assert not capsys.readouterr().err
@@ -36,11 +36,11 @@ def test_renewal_covers_new_hosts_and_drops_revoked_ones(
     certs.issue_certificate("gpu", ["*.gpu.example"], False, directory)
     assert capsys.readouterr().err.count("certs browser") == 2
     assert not is_trusted("a", "10.0.0.1")
-    certs.renew_certificate_for_browsers(directory)
+    certs.renew_browser_ca_certificate(directory)
     assert is_trusted("a", "10.0.0.1")
     assert is_trusted("a", "a.example")
     assert is_trusted("gpu", "one.gpu.example")
 
-    certs.revoke_by_node_or_serial("gpu", directory=directory)
-    certs.renew_certificate_for_browsers(directory)
+    certs.revoke_certificates_by_node_or_serial("gpu", directory=directory)
+    certs.renew_browser_ca_certificate(directory)
     assert not is_trusted("gpu", "one.gpu.example")

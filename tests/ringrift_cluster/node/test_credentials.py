@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from ringrift_cluster.api.authorizer import node_authorization_header
+from ringrift_cluster.api.authorizer import build_node_authorization_header
 from ringrift_cluster.node import credentials
 from ringrift_cluster.node.credentials import JoinRefused, NodeAuth
 from statemachine.commands.cluster import ConfigureVoters
@@ -40,7 +40,7 @@ def test_the_configured_token_is_shown_to_voters_alone() -> None:
 def test_other_nodes_are_shown_a_proof_that_is_good_for_one_path() -> None:
     one = NodeAuth("n", "root", "own", VOTERS.values())
     given = shown(one, "https://10.0.0.9:8770/artifacts/x?part=1")
-    assert given == node_authorization_header("n", hashlib.sha256(b"own").hexdigest(), "/artifacts/x")
+    assert given == build_node_authorization_header("n", hashlib.sha256(b"own").hexdigest(), "/artifacts/x")
     assert "own" not in given
     assert given != shown(one, "https://10.0.0.9:8770/artifacts/y")
     assert shown(one, "http://10.0.0.8:1/artifacts/x") == given, "it is nothing that could be used elsewhere"

@@ -11,7 +11,7 @@ import msgspec
 
 from ringrift_cluster.connections import voters
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
-from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, as_problem, problem_document
+from ringrift_cluster.protocol.problems import ERROR_KINDS, Problem, as_problem, build_problem_document
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication import protocol
 from ringrift_cluster.replication.server import ReplicationApp
@@ -91,4 +91,4 @@ class VoterHttp:
 
 
 def _refusal(problem: Problem) -> Answer:
-    return Answer(ERROR_KINDS[problem.code].status, {}, msgspec.json.encode(problem_document(problem)))
+    return Answer(ERROR_KINDS[problem.code].status, {}, msgspec.json.encode(build_problem_document(problem)))

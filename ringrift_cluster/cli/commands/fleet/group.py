@@ -334,10 +334,12 @@ def terminate_cloud_machine(
     if refused := apply_inventory_changes(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
     policy = msgspec.json.decode(bytes(call.client.setting("autoscaling").value), type=Autoscaling)
-    call.emit({"ending": machine}, lambda _: [f"{machine} will be terminated {describe_termination_condition(policy)}"])
+    call.emit(
+        {"ending": machine}, lambda _: [f"{machine} will be terminated {describe_when_machine_terminates(policy)}"]
+    )
 
 
-def describe_termination_condition(policy: Autoscaling) -> str:
+def describe_when_machine_terminates(policy: Autoscaling) -> str:
     """Describe what must happen before the autoscaler terminates a machine."""
     requirements = {
         "enabled=true": policy.enabled,

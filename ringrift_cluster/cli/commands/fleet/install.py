@@ -36,7 +36,7 @@ def run_install_command(
     """Install nodes and print each result. Exit with code 1 if any node is not ready."""
     wheel = get_wheel_or_raise(to)
     voters = split_voter_entries(voter_addresses)
-    if voters and _is_default_api(call.api):
+    if voters and _is_default_api_address(call.api):
         # The default address may belong to a different cluster than the one being created.
         call = replace(call, api=",".join(parse_member(voter).address for voter in voters))
     with call.connect() as client:
@@ -70,7 +70,7 @@ def run_install_command(
         raise Exit(EXIT_REFUSED)
 
 
-def _is_default_api(api: str) -> bool:
+def _is_default_api_address(api: str) -> bool:
     """Check whether `--api` has a value that it would also have if it were omitted."""
     if api in (DEFAULT_API, os.environ.get("RINGRIFT_API")):
         return True

@@ -62,11 +62,11 @@ def add_voter(
     set_: NodeSettings = None,
 ) -> None:
     """Add a voter over SSH. The command updates the voter list on every machine, and is safe to repeat."""
-    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_spec
+    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_install_spec
     from ringrift_cluster.fleet.workflows.voters import add_or_replace_voter
 
     runner = ssh.build_runner(as_json=call.as_json)
-    spec = build_voter_spec(to, extra, set_ or [])
+    spec = build_voter_install_spec(to, extra, set_ or [])
     add_or_replace_voter(call, runner, "", new, address, ca_key, spec)
 
 
@@ -87,12 +87,12 @@ def replace_voter(
 
     The command refuses a change that would cost the cluster its quorum. After an interruption, run it again.
     """
-    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_spec
+    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_install_spec
     from ringrift_cluster.fleet.workflows.voters import add_or_replace_voter
 
     if not old:
         raise fail("the name of the old voter is empty; see `ringrift-node voters list`.", EXIT_USAGE)
-    spec = build_voter_spec(to, extra, set_ or [])
+    spec = build_voter_install_spec(to, extra, set_ or [])
     runner = ssh.build_runner(as_json=call.as_json)
     add_or_replace_voter(call, runner, old, new or old, address, ca_key, spec)
 
@@ -141,11 +141,11 @@ def restore_cluster_from_backup(
     followers are ready, and 1 otherwise.
     """
     from ringrift_cluster.cli.commands.backup_input import open_backup
-    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_spec
+    from ringrift_cluster.cli.commands.fleet.node_options import build_voter_install_spec
     from ringrift_cluster.cli.commands.fleet.restore import run_restore_command
 
     runner = ssh.build_runner(as_json=as_json)
-    spec = build_voter_spec(to, extra, set_ or [])
+    spec = build_voter_install_spec(to, extra, set_ or [])
     with open_backup(file) as backup:
         run_restore_command(
             runner, backup, hosts or [], voter_addresses=cluster, replace_logs=replace_logs, ca_key=ca_key, spec=spec

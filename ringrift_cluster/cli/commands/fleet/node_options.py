@@ -75,7 +75,7 @@ def read_setting_files(assignments: Sequence[str], node: str, ca: Path | None = 
     return contents
 
 
-def build_voter_spec(to: str, extra: str, settings: Sequence[str]) -> InstallSpec:
+def build_voter_install_spec(to: str, extra: str, settings: Sequence[str]) -> InstallSpec:
     """Build the installation parameters of new voters. Raises InvalidFleetInputError if an option is invalid."""
     try:
         overrides = parse_node_settings(settings, validate=not to)

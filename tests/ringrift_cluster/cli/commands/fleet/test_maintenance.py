@@ -190,7 +190,7 @@ def site(
     monkeypatch.setattr(maintenance, "PROBE_TIMEOUT_S", 0.02)
     monkeypatch.setattr(saved_inventory, "OPTIONAL_RETRY_S", 0.0)
     monkeypatch.setattr(
-        "ringrift_cluster.cli.commands.fleet.node_options.build_voter_spec",
+        "ringrift_cluster.cli.commands.fleet.node_options.build_voter_install_spec",
         lambda *options: InstallSpec(Wheel("", b""), (), keeps_release=True),
     )
     return site
