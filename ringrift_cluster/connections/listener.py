@@ -224,7 +224,7 @@ class HttpListener:
         self._pending = UnauthenticatedConnections(handshakes)
         self._handshake_tasks: set[asyncio.Task[None]] = set()
         self._accept_task = asyncio.get_running_loop().create_task(
-            accept_connections(listener, refusals, self._admit_connection, free_descriptor)
+            accept_connections(listener, refusals, self._start_handshake_task, free_descriptor)
         )
 
     def close(self) -> None:
@@ -239,7 +239,7 @@ class HttpListener:
     async def wait_closed(self) -> None:
         await asyncio.wait({self._accept_task, *self._handshake_tasks})
 
-    def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
+    def _start_handshake_task(self, client_socket: socket.socket, origin: str) -> None:
         task = asyncio.get_running_loop().create_task(self._establish_connection(client_socket))
         connection = UnauthenticatedConnection(origin, task.cancel)
         self._handshake_tasks.add(task)

@@ -57,12 +57,11 @@ def suggest_game_files_to_remove(state: State, failed: Work) -> str:
     shown = suspects[:MAX_LISTED_FILES]
     more = f" and {len(suspects) - len(shown)} more in `games list`" if len(suspects) > len(shown) else ""
     command = f"ringrift-node games remove {key} {' '.join(artifact.digest[:12] for artifact in shown)}"
-    return (
-        f"{evidence} {', '.join(map(_describe_file, shown))}{more}; if these games caused the failure, run `{command}`"
-    )
+    files = ", ".join(map(_format_game_file, shown))
+    return f"{evidence} {files}{more}; if these games caused the failure, run `{command}`"
 
 
-def _describe_file(artifact: Artifact) -> str:
+def _format_game_file(artifact: Artifact) -> str:
     return f"{artifact.digest[:12]} ({artifact.name!r})" if artifact.name else artifact.digest[:12]
 
 

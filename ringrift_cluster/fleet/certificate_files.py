@@ -26,7 +26,7 @@ from ringrift_cluster.security.certs import (
     KeyPair,
     create_browser_ca_certificate,
     create_ca_key_pair,
-    issue,
+    issue_certificate,
     parse_revoked_serial_numbers,
     read_certificate,
 )
@@ -122,7 +122,7 @@ def issue_node_certificate(
     """Write a node's key and certificate, replacing any existing ones. The default CA is the one in `directory`."""
     authority = authority or read_key_pair(directory, AUTHORITY_FILE_STEM)
     try:
-        pair = issue(authority, node_id, voter, hosts, utc_now(), days)
+        pair = issue_certificate(authority, node_id, voter, hosts, utc_now(), days)
     except CertificateError as error:
         raise InvalidFleetInputError(f"{node_id}: {error}.") from error
     cert, key = get_certificate_and_key_paths(directory, node_id)

@@ -49,7 +49,7 @@ _SHELL = (
 )
 
 
-def format_join_line(variables: Mapping[str, str], arguments: Sequence[str]) -> str:
+def format_join_shell_command(variables: Mapping[str, str], arguments: Sequence[str]) -> str:
     """Return a shell line that installs and starts a node. The variables reach it only through the environment."""
     escaped = _DOWNLOAD.replace("\n", "\\n")
     assignments = (f"{name}={shlex.quote(value)}" for name, value in variables.items())

@@ -102,13 +102,13 @@ def resolve_machine_arguments(arguments: Sequence[str], fleet: Fleet) -> list[Na
         raise InvalidFleetInputError.from_error(error) from error
     reject_duplicate_names(targets)
     for position, target in enumerate(targets):
-        if is_name_of_other_machine(target, fleet):
+        if is_name_taken_by_other_machine(target, fleet):
             machine = structs.replace(target.machine, host_key="", other_address="")
             targets[position] = replace(target, machine=machine)
     return targets
 
 
-def is_name_of_other_machine(target: NamedMachine, fleet: Fleet) -> bool:
+def is_name_taken_by_other_machine(target: NamedMachine, fleet: Fleet) -> bool:
     """Check whether the inventory has a machine of the same name at another address."""
     return any(view.name == target.name and not target.has_same_ssh_address(view.machine) for view in fleet.machines)
 

@@ -48,7 +48,7 @@ SUCCESSFUL_OUTCOMES = frozenset(
 )
 
 
-class RestartState(Enum):
+class NodeStateBeforeRestart(Enum):
     """Whether a node that still has to be restarted with the new release is currently running."""
 
     DOWN = auto()
@@ -99,9 +99,9 @@ class RollingUpdater:
         results = [self._report_result(name, UpdateOutcome.SKIPPED, reason) for name, reason in order.skipped.items()]
         install_results = await self._run_step_on_machines(self._install_release, (*order.followers, *order.voters))
         results += [result for result in install_results.values() if isinstance(result, MachineUpdateResult)]
-        stopped_voters = [name for name in order.voters if install_results[name] is RestartState.DOWN]
-        followers = [name for name in order.followers if isinstance(install_results[name], RestartState)]
-        running_voters = [name for name in order.voters if install_results[name] is RestartState.RUNS]
+        stopped_voters = [name for name in order.voters if install_results[name] is NodeStateBeforeRestart.DOWN]
+        followers = [name for name in order.followers if isinstance(install_results[name], NodeStateBeforeRestart)]
+        running_voters = [name for name in order.voters if install_results[name] is NodeStateBeforeRestart.RUNS]
         # Start the stopped voters first: doing so cannot cost the majority, without which no node becomes ready.
         results += await self._restart_nodes(stopped_voters)
         results += await self._restart_nodes(followers)
@@ -136,10 +136,12 @@ class RollingUpdater:
         self.on_result(result)
         return result
 
-    async def _install_release(self, name: str, shell: MachineConnection) -> MachineUpdateResult | RestartState:
+    async def _install_release(
+        self, name: str, shell: MachineConnection
+    ) -> MachineUpdateResult | NodeStateBeforeRestart:
         """Install the release next to the current one. Raises MachineFailed.
 
-        Return the final result, or the node's `RestartState` if it still has to be restarted.
+        Return the final result, or the node's `NodeStateBeforeRestart` if it still has to be restarted.
         """
         wheel = self.wheel
         # `prepare` is idempotent, so it also completes an interrupted update.
@@ -156,7 +158,7 @@ class RollingUpdater:
         if not self.restart:
             detail = f"the node has {wheel.version} but is not ready: {status['reason']}; pass --restart to restart it"
             return self._report_result(name, UpdateOutcome.DOWN, detail)
-        return RestartState.RUNS if status["answers"] else RestartState.DOWN
+        return NodeStateBeforeRestart.RUNS if status["answers"] else NodeStateBeforeRestart.DOWN
 
     def _needs_no_restart(self, status: Mapping[str, Any]) -> bool:
         """Check whether a node's readiness status shows that it runs the new release with its current settings."""

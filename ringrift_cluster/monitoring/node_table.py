@@ -68,7 +68,7 @@ def build_node_table(state: State, voters: Sequence[str]) -> tuple[list[NodeRow]
             allocated,
             allocated - running,
             unreachable,
-            _mean_gpu_utilization(alive),
+            _compute_mean_gpu_utilization(alive),
         ),
         currency=state.billing.currency,
         by_state=dict(Counter(row.state for row in rows)),
@@ -101,7 +101,7 @@ def build_node_row(state: State, peer: Peer) -> NodeRow:
         capacity=capacity,
         allocated=allocated,
         unusable=sum(bool(gpu.fault) or gpu.uuid in drained for gpu in facts.gpus),
-        utilization=None if node_state in ("unreachable", "left") else _mean_gpu_utilization([peer]),
+        utilization=None if node_state in ("unreachable", "left") else _compute_mean_gpu_utilization([peer]),
         jobs=dict(Counter(f"{job.work_type} {job.config}".strip() for job in jobs)),
         price=get_hourly_price_cents(state, peer.peer),
         release=facts.release,
@@ -144,7 +144,7 @@ def _classify_node_state(peer: Peer, capacity: int, allocated: int) -> tuple[Nod
     return "idle", ""
 
 
-def _mean_gpu_utilization(peers: Sequence[Peer]) -> int | None:
+def _compute_mean_gpu_utilization(peers: Sequence[Peer]) -> int | None:
     percentages = [gpu.busy_percent for peer in peers for gpu in peer.facts.gpus]
     return round(sum(percentages) / len(percentages)) if percentages else None
 

@@ -19,7 +19,7 @@ def compute_shutdown_start_time_s(config: NodeConfig) -> float | None:
     return config.ends_at.timestamp() - config.handover_s if config.ends_at is not None else None
 
 
-def job_start_cutoff_ms(config: NodeConfig, now_s: float) -> int:
+def compute_latest_job_start_time_ms(config: NodeConfig, now_s: float) -> int:
     """Return the Unix time in milliseconds from which a node that starts now accepts no jobs, or 0 for no limit."""
     handover_s = compute_shutdown_start_time_s(config)
     if handover_s is None:

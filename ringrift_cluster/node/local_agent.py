@@ -35,7 +35,7 @@ from executors.storage.store import BlobStore
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.node.ephemeral import job_start_cutoff_ms
+from ringrift_cluster.node.ephemeral import compute_latest_job_start_time_ms
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.feature_levels import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Replica
@@ -299,7 +299,7 @@ def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
         gang_network=config.gang_network,
         gang_interface=config.gang_interface,
         ephemeral=config.ephemeral,
-        last_start_ms=job_start_cutoff_ms(config, time.time()),
+        last_start_ms=compute_latest_job_start_time_ms(config, time.time()),
         transfer_bytes_per_s=config.transfer_bytes_per_s,
         release=__version__,
         self_check_every_s=10.0,

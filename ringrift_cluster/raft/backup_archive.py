@@ -78,14 +78,14 @@ class ArchiveWriter:
 
     def finish(self, manifest: BackupManifest) -> None:
         text = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
-        self._add_member(MANIFEST, len(text), io.BytesIO(text))
+        self._add_tar_member(MANIFEST, len(text), io.BytesIO(text))
         self._tar.close()
 
     def _add_file(self, name: str, path: Path) -> None:
         with path.open("rb") as source:
-            self._add_member(name, path.stat().st_size, source)
+            self._add_tar_member(name, path.stat().st_size, source)
 
-    def _add_member(self, name: str, size_bytes: int, source: BinaryIO) -> None:
+    def _add_tar_member(self, name: str, size_bytes: int, source: BinaryIO) -> None:
         member = tarfile.TarInfo(name)
         member.size, member.mode, member.mtime = size_bytes, 0o600, int(time.time())
         self._tar.addfile(member, source)
@@ -103,7 +103,7 @@ def read_backup(path: Path) -> BackupContents:
         header, machine = snapshot_format.read(cast(BinaryIO, member(STATE)))
         for file in manifest.files:
             checksum = hashlib.sha256()
-            _copy_chunks(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)
+            _copy_stream_in_chunks(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)
             if checksum.hexdigest() != file.digest:
                 raise _build_digest_mismatch_error(file)
     return BackupContents(header, machine, manifest)
@@ -115,7 +115,7 @@ def extract_artifacts(path: Path, manifest: BackupManifest, store: BlobStore) ->
         for file in manifest.files:
             writer = store.writer()
             try:
-                _copy_chunks(member(f"{ARTIFACTS}/{file.digest}"), writer.write)
+                _copy_stream_in_chunks(member(f"{ARTIFACTS}/{file.digest}"), writer.write)
                 writer.commit(file.digest)
             except WrongDigest as error:
                 raise _build_digest_mismatch_error(file) from error
@@ -155,7 +155,7 @@ def _decode_manifest(text: bytes) -> BackupManifest:
         raise SnapshotDamaged(f"{MANIFEST} cannot be decoded: {decoder_errors.explain(error)}") from error
 
 
-def _copy_chunks(source: IO[bytes], write: Callable[[bytes], object]) -> None:
+def _copy_stream_in_chunks(source: IO[bytes], write: Callable[[bytes], object]) -> None:
     while chunk := source.read(CHUNK_BYTES):
         write(chunk)
 

@@ -135,7 +135,7 @@ class ConsensusThread:
             self.started.set()
             return
         self.started.set()
-        turns = asyncio.ensure_future(self._run_iterations())
+        turns = asyncio.ensure_future(self._run_consensus_loop())
         await asyncio.wait({turns})
         failure = turns.exception()
         if failure is not None:
@@ -181,7 +181,7 @@ class ConsensusThread:
             self.voter.raft.term,
         )
 
-    async def _run_iterations(self) -> None:
+    async def _run_consensus_loop(self) -> None:
         loop = asyncio.get_running_loop()
         self._quorum_log = QuorumOutageLogger(time.monotonic())
         self._tick_due_at = loop.time()
@@ -203,7 +203,7 @@ class ConsensusThread:
                 self._start_background_task(task)
             if loop.time() - disk_checked_at > DISK_CHECK_INTERVAL_S:
                 disk_checked_at = loop.time()
-                self._check_free_disk_space()
+                self._reject_commands_while_disk_is_low()
 
     def _on_tick_timer(self) -> None:
         loop = asyncio.get_running_loop()
@@ -278,7 +278,7 @@ class ConsensusThread:
 
         running.add_done_callback(done)
 
-    def _check_free_disk_space(self) -> None:
+    def _reject_commands_while_disk_is_low(self) -> None:
         free_bytes = shutil.disk_usage(self.config.data_dir).free
         min_free_bytes = self.config.limits.disk_floor_bytes
         message = ""
@@ -322,7 +322,7 @@ class ConsensusThread:
         self._resolve_deferred_futures()
         await self._transport.stop()
         self._background_executor.shutdown(cancel_futures=True)
-        batch = self.voter.take_final_write_batch() if orderly else None
+        batch = self.voter.pop_unwritten_changes_at_shutdown() if orderly else None
         if batch is not None:
             self._run_call_and_log_disk_errors(partial(self._store.write, batch))
         self._store.close()

@@ -29,7 +29,7 @@ from ringrift_cluster.raft.messages import (
     Hello,
     Message,
     decode_handshake_message,
-    encode,
+    encode_raft_message,
 )
 from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.security.tls import get_peer_identity_from_certificate
@@ -146,7 +146,7 @@ class VoterHandshaker:
         and propagates read and decoding errors.
         """
         our_hello = self._callbacks.build_hello(secrets.token_bytes(32))
-        our_bytes = encode(our_hello)
+        our_bytes = encode_raft_message(our_hello)
         writer.write(add_length_prefix(our_bytes))
         their_bytes = await reader.read_frame()
         their_hello = decode_handshake_message(their_bytes)
@@ -159,13 +159,13 @@ class VoterHandshaker:
             )
         dialer, acceptor = (our_bytes, their_bytes) if dialed else (their_bytes, our_bytes)
         our_role, their_role = (b"dial", b"accept") if dialed else (b"accept", b"dial")
-        our_proof = _encode_handshake_frame(HandshakeProof(self._compute_mac(our_role, dialer, acceptor)))
+        our_proof = _encode_handshake_frame(HandshakeProof(self._compute_handshake_hmac(our_role, dialer, acceptor)))
         # The acceptor sends its proof second, so an attacker cannot obtain a proof for guessing the secret just by
         # connecting.
         if dialed:
             writer.write(our_proof)
         proof = await reader.read_message()
-        expected = self._compute_mac(their_role, dialer, acceptor)
+        expected = self._compute_handshake_hmac(their_role, dialer, acceptor)
         if not isinstance(proof, HandshakeProof) or not hmac.compare_digest(proof.mac, expected):
             self._counters.refusals["wrong_secret"] += 1
             raise HandshakeFailed("the peer does not know the cluster's secret")
@@ -221,7 +221,7 @@ class VoterHandshaker:
                 f"{claimed_id} presented the certificate of {subject} instead of its own voter certificate"
             )
 
-    def _compute_mac(self, role: bytes, dialer: bytes, acceptor: bytes) -> bytes:
+    def _compute_handshake_hmac(self, role: bytes, dialer: bytes, acceptor: bytes) -> bytes:
         if self._security.secret is None:
             return b""
         text = b"ringrift voter " + role + len(dialer).to_bytes(4, "big") + dialer + acceptor
@@ -229,7 +229,7 @@ class VoterHandshaker:
 
 
 def _encode_handshake_frame(message: Message) -> bytes:
-    return add_length_prefix(encode(message))
+    return add_length_prefix(encode_raft_message(message))
 
 
 def add_length_prefix(data: bytes) -> bytes:

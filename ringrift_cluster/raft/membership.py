@@ -188,11 +188,11 @@ class Membership:
         own_record = view.own if committed is view.configuration else committed.find_voter(self.node_id)
         if self._voter_record_has_own_log_id(own_record):
             self._journal.set_durable_metadata("joining", "")
-        elif not self.is_joining and not self._is_listed_without_log_id(committed):
+        elif not self.is_joining and not self._is_own_voter_record_missing_log_id(committed):
             return f"{self.node_id} is no longer a voter of the cluster (current voters: {_format_voters(committed)})"
         return None
 
-    def _is_listed_without_log_id(self, committed: VoterConfiguration) -> bool:
+    def _is_own_voter_record_missing_log_id(self, committed: VoterConfiguration) -> bool:
         """Return whether the configuration lists this node without a log ID (an initial voter that starts late)."""
         own_record = committed.find_voter(self.node_id)
         return own_record is not None and not own_record.log_id

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
-from ringrift_cluster.raft.voter_list import apply_configuration
+from ringrift_cluster.raft.voter_list import apply_voter_configuration
 from statemachine.replica import (
     ChangeRefused,
     Halted,
@@ -96,9 +96,9 @@ def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done
     If the node is already a voter with that log ID, update its addresses.
     """
     configuration, now = voter.membership.configuration, voter.clock()
-    if _deduplicate_request(voter, f"add {new.node}", request, done):
+    if _handle_if_duplicate_request(voter, f"add {new.node}", request, done):
         return
-    refusal = find_error_preventing_change(voter, f"adding {new.node}")
+    refusal = find_reason_change_cannot_start(voter, f"adding {new.node}")
     existing = configuration.find_voter(new.node)
     if refusal is None and existing is not None and existing.log_id != new.log_id:
         refusal = ChangeRefused(
@@ -120,15 +120,15 @@ def add_voter(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done
     else:
         voter.changes.running = MembershipChange(f"add {new.node}", request, [done], now + timeout_s, added_voter=new)
         voter.membership.invited.add(new.node)
-        apply_configuration(voter)
+        apply_voter_configuration(voter)
 
 
 def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
     """Remove `node` from the voters."""
     configuration, now = voter.membership.configuration, voter.clock()
-    if _deduplicate_request(voter, f"remove {node}", request, done):
+    if _handle_if_duplicate_request(voter, f"remove {node}", request, done):
         return
-    refusal = find_error_preventing_change(voter, f"removing {node}")
+    refusal = find_reason_change_cannot_start(voter, f"removing {node}")
     if refusal is None and configuration.find_voter(node) is None:
         refusal = ChangeRefused(f"{node} is not a voter (current voters: {_format_voters(configuration.voters)})")
     if refusal is None and len(configuration.voters) == 1:
@@ -144,7 +144,7 @@ def remove_voter(voter: Voter, node: str, request: str, done: Done) -> None:
         advance_membership_change(voter, now)
 
 
-def _deduplicate_request(voter: Voter, description: str, request: str, done: Done) -> bool:
+def _handle_if_duplicate_request(voter: Voter, description: str, request: str, done: Done) -> bool:
     """Deduplicate a retried request. Return True if it is in progress or was the last one to be committed."""
     change, configuration = voter.changes.running, voter.membership.configuration
     if change is not None and change.text == description and (change.request == request or not request):
@@ -156,7 +156,7 @@ def _deduplicate_request(voter: Voter, description: str, request: str, done: Don
     return False
 
 
-def find_error_preventing_change(voter: Voter, action: str) -> ReplicaError | None:
+def find_reason_change_cannot_start(voter: Voter, action: str) -> ReplicaError | None:
     """Return the error that prevents this voter from starting a membership change now, or None."""
     if voter.raft.role != LEADER:
         leader = voter.raft.leader_id
@@ -232,7 +232,7 @@ def advance_membership_change(voter: Voter, now: float) -> None:
         changes.led_term, changes.led_since = voter.raft.term, now
     change = changes.running
     if change is None or not configuration.index:
-        _record_log_ids(voter, now)
+        _append_configuration_with_log_ids(voter, now)
     if change is None:
         return
     if change.index:
@@ -288,7 +288,7 @@ def _append_configuration(voter: Voter, change: MembershipChange, voters: tuple[
         voter.membership.invited.discard(change.added_voter.node)
 
 
-def _record_log_ids(voter: Voter, now: float) -> None:
+def _append_configuration_with_log_ids(voter: Voter, now: float) -> None:
     """Append a configuration with the log IDs known so far, so that the Raft log records each voter's log ID."""
     changes, configuration = voter.changes, voter.membership.configuration
     if configuration is changes.complete:
@@ -314,7 +314,7 @@ def _finish_membership_change(voter: Voter, outcome: Outcome) -> None:
         return
     if change.added_voter is not None:
         voter.membership.invited.discard(change.added_voter.node)
-        apply_configuration(voter)
+        apply_voter_configuration(voter)
     for done in change.waiting:
         done(outcome)
 
@@ -333,7 +333,7 @@ def _abort_membership_change(voter: Voter) -> None:
         )
 
 
-def fail_pending_change(voter: Voter, reason: str) -> None:
+def fail_pending_membership_change(voter: Voter, reason: str) -> None:
     """Fail the membership change in progress because the voter is stopping."""
     change = voter.changes.running
     if change is not None:
@@ -346,11 +346,12 @@ def list_voter_replication_progress(voter: Voter) -> list[VoterState]:
     """Return the replication progress of the voters and of any joining node. Only the leader has complete data."""
     now = voter.clock()
     return [
-        _build_voter_state(voter, name, now) for name in (*voter.membership.voters, *sorted(voter.membership.invited))
+        _build_voter_replication_progress(voter, name, now)
+        for name in (*voter.membership.voters, *sorted(voter.membership.invited))
     ]
 
 
-def _build_voter_state(voter: Voter, name: str, now: float) -> VoterState:
+def _build_voter_replication_progress(voter: Voter, name: str, now: float) -> VoterState:
     raft, replication, membership = voter.raft, voter.replication, voter.membership
     if name == voter.node_id:
         return VoterState(name, "voter", voter.journal.last_index, raft.applied, 0)

@@ -188,12 +188,12 @@ _raft_decoder: msgspec.msgpack.Decoder[RaftMessage] = msgspec.msgpack.Decoder(Ra
 _handshake_decoder: msgspec.msgpack.Decoder[HandshakeMessage] = msgspec.msgpack.Decoder(HandshakeMessage)
 
 
-def encode(message: Message) -> bytes:
+def encode_raft_message(message: Message) -> bytes:
     """Encode one message."""
     return _encoder.encode(message)
 
 
-def decode(data: bytes | bytearray) -> RaftMessage:
+def decode_raft_message(data: bytes | bytearray) -> RaftMessage:
     """Decode a message received after the handshake. Raises msgspec.MsgspecError."""
     return _raft_decoder.decode(data)
 

@@ -40,7 +40,7 @@ class PreVoteState:
     leader_missed: bool = False
 
 
-def current_leader(voter: Voter) -> str | None:
+def get_current_leader_id(voter: Voter) -> str | None:
     """Return the leader's node ID, or None if there is no leader or this voter has lost contact with it."""
     if voter.election.leader_missed and voter.raft.role != LEADER:
         return None
@@ -143,7 +143,7 @@ def on_prevote_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
 def _has_active_leader(voter: Voter) -> bool:
     cutoff = voter.clock() - voter.timing.election_min_s
     if voter.raft.role != LEADER:
-        return current_leader(voter) is not None and voter.election.heard_at > cutoff
+        return get_current_leader_id(voter) is not None and voter.election.heard_at > cutoff
     peers = voter.membership.other_voters
     response_count = sum(1 for peer, at in voter.raft.last_response_times.items() if at > cutoff and peer in peers)
     return response_count + 1 >= voter.membership.quorum

@@ -68,7 +68,7 @@ class Proposal(Struct, eq=False):
 
 
 @dataclass(slots=True)
-class UnappliedEntry:
+class InFlightLogEntry:
     """An entry that this leader created and has not applied yet, with its encoded and decoded forms and proposals."""
 
     term: int
@@ -96,7 +96,7 @@ class ProposalQueue:
         self._queue: deque[Proposal] = deque()
         self._queue_bytes = 0
         #: Entries that have been appended but not applied, by index.
-        self._in_flight: dict[int, UnappliedEntry] = {}
+        self._in_flight: dict[int, InFlightLogEntry] = {}
         self._in_flight_bytes = 0
         self._in_flight_commands = 0
         #: Forwarded proposals by sequence number, each with the leader that it was sent to.
@@ -151,7 +151,7 @@ class ProposalQueue:
 
     # Creating entries on the leader
 
-    def build_next_entry(self, term: int, now: float, level: int, *, idle: bool) -> UnappliedEntry | None:
+    def build_next_entry(self, term: int, now: float, level: int, *, idle: bool) -> InFlightLogEntry | None:
         """Build the next log entry from queued proposals, if any. Pass its index to `mark_entry_appended`.
 
         `level` is the cluster's feature level, and `idle` means that all entries are committed. An idle leader advances
@@ -215,10 +215,10 @@ class ProposalQueue:
             group.append(proposal)
         return group, commands
 
-    def _build_entry(self, term: int, now: float, group: list[Proposal], commands: list[Command]) -> UnappliedEntry:
+    def _build_entry(self, term: int, now: float, group: list[Proposal], commands: list[Command]) -> InFlightLogEntry:
         elapsed_ms = self.next_entry_timestamp_ms(term, now)
         data = encode_entry(term, elapsed_ms, [command for proposal in group for command in proposal.commands])
-        return UnappliedEntry(term, data, Entry(ENTRY_FORMAT, term, elapsed_ms, commands), group)
+        return InFlightLogEntry(term, data, Entry(ENTRY_FORMAT, term, elapsed_ms, commands), group)
 
     def next_entry_timestamp_ms(self, term: int, now: float) -> int:
         """Return the timestamp for an entry: the milliseconds since this leader's first entry of the term."""
@@ -227,7 +227,7 @@ class ProposalQueue:
         self._stamped_at = now
         return int((now - self._clock_started_at) * 1000)
 
-    def mark_entry_appended(self, index: int, entry: UnappliedEntry) -> None:
+    def mark_entry_appended(self, index: int, entry: InFlightLogEntry) -> None:
         """Record that the entry was appended to the log at `index`."""
         if index in self._in_flight:
             # An entry from an earlier term of this leader was removed from its log, but another voter may still have
@@ -321,13 +321,13 @@ class ProposalQueue:
                     OutcomeUnknown("an installed snapshot may or may not include the entry; retry with the same ID")
                 )
 
-    def _pop_in_flight_entry(self, index: int) -> UnappliedEntry:
+    def _pop_in_flight_entry(self, index: int) -> InFlightLogEntry:
         entry = self._in_flight.pop(index)
         self._in_flight_bytes -= len(entry.data)
         self._in_flight_commands -= len(entry.decoded.commands)
         return entry
 
-    def _requeue_proposals(self, entry: UnappliedEntry) -> None:
+    def _requeue_proposals(self, entry: InFlightLogEntry) -> None:
         # Another leader's entry was committed at this index, so this entry never will be and is safe to retry.
         for proposal in reversed(entry.proposals):
             if not proposal.is_complete:

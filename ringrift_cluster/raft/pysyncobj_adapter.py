@@ -277,7 +277,7 @@ class SyncObjStateAccessor:
         return None if leader is None else str(leader)
 
 
-class OutboundMessageTransport(Transport):  # type: ignore[misc]
+class SyncObjTransportAdapter(Transport):  # type: ignore[misc]
     """A pysyncobj transport that passes each outgoing message and the recipient's node ID to `send`."""
 
     def __init__(self, send: Callable[[str, dict[str, Any]], None]) -> None:
@@ -316,7 +316,7 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         self._apply = apply
         self._is_commit_broadcast_urgent = urgent
         self._journal = journal
-        self._transport = OutboundMessageTransport(send)
+        self._transport = SyncObjTransportAdapter(send)
         nodes = [library_node(name) for name in peers]
         conf = SyncObjConf(**settings, journalFile=journal)
         super().__init__(library_node(node_id), nodes, conf=conf, nodeClass=SyncObjNode, transport=self._transport)

@@ -130,7 +130,7 @@ def _raise_snapshot_disk_error(path: Path, error: OSError) -> NoReturn:
     raise DiskFailed(f"storing the snapshot {path} failed: {disk_error}") from disk_error
 
 
-def send_chunk(voter: Voter, peer: str, request: FetchSnapshotPart) -> None:
+def send_snapshot_chunk(voter: Voter, peer: str, request: FetchSnapshotPart) -> None:
     """Send the requested chunk of a snapshot to a voter."""
     index, term, now = request.index, request.snapshot_term, voter.clock()
     data = voter.snapshots.read_chunk(index, term, request.offset, voter.config.limits.part_bytes, now)
@@ -141,7 +141,7 @@ def send_chunk(voter: Voter, peer: str, request: FetchSnapshotPart) -> None:
         snapshots.verify_snapshot_if_downloaded_again(voter, peer, index, term)
 
 
-def receive_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
+def receive_snapshot_chunk(voter: Voter, peer: str, part: SnapshotPart) -> None:
     """Store one chunk. When the file is complete, verify it in a background thread and then install it."""
     file = voter.snapshot_downloader.store_chunk(peer, part, voter.clock())
     if file is None:

@@ -69,7 +69,7 @@ class RaftCounters:
 
 
 @dataclass(slots=True)
-class PublishedStatus:
+class TimestampedVoterStatus:
     """The status at the end of a turn, and the time at which it was published."""
 
     status: ReplicaStatus
@@ -78,17 +78,20 @@ class PublishedStatus:
 
 def is_ready(voter: Voter) -> bool:
     """Return whether a leader is known and this voter has applied an entry of the current term."""
-    return prevote.current_leader(voter) is not None and voter.journal.term_at(voter.raft.applied) == voter.raft.term
+    return (
+        prevote.get_current_leader_id(voter) is not None
+        and voter.journal.term_at(voter.raft.applied) == voter.raft.term
+    )
 
 
 def seconds_since_leader_contact(voter: Voter, now: float) -> float:
     """Return the seconds since the last contact with the leader or, on the leader, since a quorum last responded."""
     # Keep the latest contact time even after the connections are lost.
-    voter.contact_at = max(voter.contact_at, _last_leader_contact_time(voter, now))
+    voter.contact_at = max(voter.contact_at, _get_last_leader_contact_time(voter, now))
     return max(0.0, now - voter.contact_at) if voter.contact_at > 0 else NEVER_MS / 1000
 
 
-def _last_leader_contact_time(voter: Voter, now: float) -> float:
+def _get_last_leader_contact_time(voter: Voter, now: float) -> float:
     if voter.raft.role != LEADER:
         return voter.election.heard_at
     peers, response_times = voter.membership.other_voters, voter.raft.last_response_times
@@ -113,11 +116,15 @@ def publish_status(voter: Voter, now: float) -> None:
     """Publish the status if it has changed. Contact ages and voter reachability may be up to 50 ms old."""
     old, raft = voter.published.status, voter.raft
     changed = (old.applied, old.commit, old.term) != (raft.applied, raft.commit, raft.term)
-    if changed or old.leader_id != prevote.current_leader(voter) or now - voter.published.at >= PUBLISH_INTERVAL_S:
+    if (
+        changed
+        or old.leader_id != prevote.get_current_leader_id(voter)
+        or now - voter.published.at >= PUBLISH_INTERVAL_S
+    ):
         voter.published = current_status(voter)
 
 
-def current_status(voter: Voter) -> PublishedStatus:
+def current_status(voter: Voter) -> TimestampedVoterStatus:
     """Return the voter's current status."""
     now, raft, membership = voter.clock(), voter.raft, voter.membership
     halted = voter.halted
@@ -130,7 +137,7 @@ def current_status(voter: Voter) -> PublishedStatus:
         node_id=voter.node_id,
         cluster_id=membership.cluster_id,
         role=role,
-        leader_id=prevote.current_leader(voter) if halted is None else None,
+        leader_id=prevote.get_current_leader_id(voter) if halted is None else None,
         term=raft.term,
         commit=raft.commit,
         applied=raft.applied,
@@ -143,7 +150,7 @@ def current_status(voter: Voter) -> PublishedStatus:
         halted=halted,
         refused={**membership.refused, **voter.replication.excluded},
     )
-    return PublishedStatus(status, now)
+    return TimestampedVoterStatus(status, now)
 
 
 def get_status_with_updated_contact_age(voter: Voter) -> ReplicaStatus:

@@ -34,7 +34,15 @@ from ringrift_cluster.raft.handshake import (
     VoterAuthSettings,
     VoterHandshaker,
 )
-from ringrift_cluster.raft.messages import MAX_FRAME_BYTES, AppendEntries, Message, Ping, RaftMessage, decode, encode
+from ringrift_cluster.raft.messages import (
+    MAX_FRAME_BYTES,
+    AppendEntries,
+    Message,
+    Ping,
+    RaftMessage,
+    decode_raft_message,
+    encode_raft_message,
+)
 from ringrift_cluster.raft.status import RaftCounters
 from statemachine.errors import UNDECODABLE
 
@@ -193,7 +201,7 @@ class VoterTransport:
                 "stop the process that is using the port, or configure another port"
             ) from error
         for listener in self._listeners:
-            self._spawn_task(accept_connections(listener, self._counters.refusals, self._admit_connection))
+            self._spawn_task(accept_connections(listener, self._counters.refusals, self._start_handshake_task))
         self._spawn_task(self._ping_and_drop_idle_peers())
 
     def set_peer_addresses(self, addresses: Mapping[str, str]) -> None:
@@ -265,7 +273,7 @@ class VoterTransport:
 
     def _encode_with_cache(self, message: Message) -> bytes:
         if not isinstance(message, AppendEntries) or not message.entries:
-            return encode(message)
+            return encode_raft_message(message)
         # pysyncobj builds a separate message for each peer. Encode identical messages only once.
         key = (
             message.term,
@@ -276,12 +284,12 @@ class VoterTransport:
             message.entries[-1][2],
         )
         if self._encoded is None or self._encoded[0] != key:
-            self._encoded = (key, encode(message))
+            self._encoded = (key, encode_raft_message(message))
         return self._encoded[1]
 
     # Connecting and receiving
 
-    def _admit_connection(self, client_socket: socket.socket, origin: str) -> None:
+    def _start_handshake_task(self, client_socket: socket.socket, origin: str) -> None:
         task: asyncio.Task[None] | None = None
         connection = UnauthenticatedConnection(origin, lambda: task is not None and task.cancel())
         task = self._spawn_task(self._serve_incoming_connection(client_socket, connection))
@@ -422,7 +430,7 @@ class VoterTransport:
         try:
             for data in link.extract_frames(chunk):
                 counters.frames_in += 1
-                self._owner.deliver_message(peer, decode(data))
+                self._owner.deliver_message(peer, decode_raft_message(data))
         except HandshakeFailed as error:
             self._close_broken_connection(peer, link, str(error))
         except UNDECODABLE:

@@ -87,7 +87,7 @@ def _verify_voter_journal_and_snapshots(paths: DataDir, report: DataDirIntegrity
             report.damages.append(str(damage))
             machine = None
             continue
-        report.damages += _check_snapshot_header(path, head, index, term, cluster_id, log)
+        report.damages += _find_snapshot_header_errors(path, head, index, term, cluster_id, log)
         if machine is not None:
             report.damages += _replay_journal(machine, log, index, paths)
             if machine.index == index and machine.chain != head.chain:
@@ -170,7 +170,7 @@ def _find_term_and_commit_index_errors(report: DataDirIntegrityReport, log: dict
         yield f"the commit index is {report.commit}, but the last entry is {report.last_index}"
 
 
-def _check_snapshot_header(
+def _find_snapshot_header_errors(
     path: Path, head: SnapshotHeader, index: int, term: int, cluster_id: str, log: dict[int, LogEntry]
 ) -> Iterator[str]:
     if (head.index, head.term) != (index, term):

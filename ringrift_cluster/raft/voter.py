@@ -63,7 +63,7 @@ from ringrift_cluster.raft.reads import PendingReads
 from ringrift_cluster.raft.snapshots import BackgroundTask, CompactionState, SnapshotDir, start_snapshot_if_due
 from ringrift_cluster.raft.voter_list import (
     apply_committed_configuration,
-    apply_configuration,
+    apply_voter_configuration,
     get_voter_configuration_from_state,
 )
 from statemachine.commands import Command, encode_command
@@ -167,8 +167,8 @@ class Voter:
         self.connected_peers: set[str] = set()
         self.addresses: Mapping[str, str] = {}
         self.peers_checked_at_commit = 0
-        self.journal.configurations.on_change = lambda: apply_configuration(self)
-        apply_configuration(self)
+        self.journal.configurations.on_change = lambda: apply_voter_configuration(self)
+        apply_voter_configuration(self)
 
         # State of the current turn
         self._inbox: deque[tuple[str, Message | str]] = deque()
@@ -274,7 +274,7 @@ class Voter:
                 self.sync_obj.append(entry.data)
                 proposals.mark_entry_appended(self.journal.last_index, entry)
             return
-        leader = prevote.current_leader(self)
+        leader = prevote.get_current_leader_id(self)
         if leader is not None and leader in self.connected_peers:
             proposals.forward_to_leader(leader, now)
 
@@ -326,7 +326,7 @@ class Voter:
         if message == _UP:
             self.connected_peers.add(peer)
             self.membership.on_peer_connected(peer)
-            apply_configuration(self)
+            apply_voter_configuration(self)
             pysyncobj_guard.on_peer_connected(self, peer)
             return
         if message == _DOWN:
@@ -334,7 +334,7 @@ class Voter:
             self.membership.on_peer_disconnected(peer)
             pysyncobj_guard.on_peer_disconnected(self, peer)
             self.proposals.fail_proposals_forwarded_to(peer)
-            apply_configuration(self)
+            apply_voter_configuration(self)
             return
         if peer == self.node_id or peer not in self.connected_peers:
             self.counters.refusals["not_a_voter"] += 1
@@ -350,21 +350,21 @@ class Voter:
             case ForwardedResults():
                 self.proposals.on_forward_results(peer, message)
             case FetchSnapshotPart():
-                snapshot_transfer.send_chunk(self, peer, message)
+                snapshot_transfer.send_snapshot_chunk(self, peer, message)
             case SnapshotPart():
-                snapshot_transfer.receive_chunk(self, peer, message)
+                snapshot_transfer.receive_snapshot_chunk(self, peer, message)
             case TransferLeadership():
                 leadership_transfer.start_transfer(
                     self, message.target or None, TRANSFER_TIMEOUT_S, lambda leader: None
                 )
             case Ping():
                 pass
-            case TimeoutNow() if not self._can_win_election():
+            case TimeoutNow() if not self._is_connected_to_quorum():
                 self.counters.refusals["cannot_win"] += 1
             case Message():
                 pysyncobj_guard.handle_peer_message(self, peer, message)
 
-    def _can_win_election(self) -> bool:
+    def _is_connected_to_quorum(self) -> bool:
         """Return whether enough voters are connected for this voter to win an election."""
         return len(self.connected_peers.intersection(self.membership.other_voters)) + 1 >= self.membership.quorum
 
@@ -429,11 +429,11 @@ class Voter:
         self.proposals.halt(reason)
         self.reads.halt(reason)
         leadership_transfer.fail_pending_transfer(self)
-        membership_change.fail_pending_change(self, reason)
+        membership_change.fail_pending_membership_change(self, reason)
         self.published = status.current_status(self)
         self.buffer.notify_subscribers()
 
-    def take_final_write_batch(self) -> JournalWriteBatch | None:
+    def pop_unwritten_changes_at_shutdown(self) -> JournalWriteBatch | None:
         """Return the changes left to write at a clean shutdown, usually just the commit index."""
         return self.journal.pop_unwritten_changes()
 

@@ -98,7 +98,7 @@ class ConfigurationHistory:
             self.on_change()
 
 
-def apply_configuration(voter: Voter) -> None:
+def apply_voter_configuration(voter: Voter) -> None:
     """Apply the current configuration to pysyncobj and to the connections.
 
     A non-voter receives entries only if it is invited or if the configuration that excludes it is committed. A voter
@@ -126,7 +126,7 @@ def apply_committed_configuration(voter: Voter) -> None:
         if voter.connected_peers.difference(membership.other_voters) or len(voter.addresses) != len(
             membership.other_voters
         ):
-            apply_configuration(voter)
+            apply_voter_configuration(voter)
     removal_reason = membership.update_join_or_removal_state(commit)
     if removal_reason is not None:
         raise VoterRemoved(removal_reason)

@@ -105,7 +105,7 @@ class RaftReplica:
 
         def on_query_done(task: asyncio.Task[T]) -> None:
             query_tasks.discard(task)
-            loop.call_soon_threadsafe(_copy_task_result, value, task)
+            loop.call_soon_threadsafe(_copy_task_result_to_future, value, task)
 
         def start_query(
             done: Callable[[int | ReplicaError], None], machine_or_error: StateMachine | ReplicaError
@@ -276,7 +276,7 @@ async def _run_query(query: Callable[[State], T], state: State) -> T:
     return query(state)
 
 
-def _copy_task_result(value: asyncio.Future[T], task: asyncio.Task[T]) -> None:
+def _copy_task_result_to_future(value: asyncio.Future[T], task: asyncio.Task[T]) -> None:
     """Copy the result or exception of a consensus thread task to a future on the current event loop."""
     if value.done():
         return

@@ -142,7 +142,7 @@ class LogBroadcaster:
         self._remove_all_streams()
         self._changes.notify()
 
-    def _should_close(self, stream: FollowerStream) -> bool:
+    def _should_close_stream(self, stream: FollowerStream) -> bool:
         """Return whether a stream must end because it expired, its token is invalid, or either side has closed."""
         return self._closed or stream.writer.closed or self._clock() >= stream.ends_at_s or not stream.token_valid()
 
@@ -174,7 +174,7 @@ class LogBroadcaster:
                     await send(_build_asgi_body_event(message))
                 # The empty write blocks until the follower has read most of the buffered data.
                 await send(_build_asgi_body_event(b""))
-                if self._should_close(stream):
+                if self._should_close_stream(stream):
                     return
                 message, should_send = self.build_catch_up_message(stream)
                 if should_send:
@@ -259,7 +259,7 @@ class LogBroadcaster:
             return
         self._checked_s = now
         for count, stream in enumerate(list(self._broadcast_group), 1):
-            if stream in self._broadcast_group and self._should_close(stream):
+            if stream in self._broadcast_group and self._should_close_stream(stream):
                 self._remove_stream(stream)
             if count % _STREAMS_PER_YIELD == 0:
                 await asyncio.sleep(0)

@@ -129,7 +129,9 @@ def _build_name_constraint(host: str) -> x509.GeneralName:
     return x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
 
 
-def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], now: dt.datetime, days: int) -> KeyPair:
+def issue_certificate(
+    authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], now: dt.datetime, days: int
+) -> KeyPair:
     """Generate a key and issue a certificate for a node. Raises CertificateError."""
     issuer, signer = load_ca_certificate_and_key(authority)
     key = ec.generate_private_key(ec.SECP256R1())

@@ -9,7 +9,7 @@ from ringrift_cluster.security.certs import (
     KeyPair,
     RevocationReason,
     create_ca_key_pair,
-    issue,
+    issue_certificate,
     read_certificate,
     revoke_certificates,
 )
@@ -30,7 +30,9 @@ class Authority:
         self, node_id: str, *, voter: bool = True, days: int = 30, age: int = 0, by: KeyPair | None = None
     ) -> KeyPair:
         """Issue a certificate with the given lifetime and age in days."""
-        return issue(by or self.pair, node_id, voter, (), dt.datetime.now(dt.UTC) - dt.timedelta(days=age), days)
+        return issue_certificate(
+            by or self.pair, node_id, voter, (), dt.datetime.now(dt.UTC) - dt.timedelta(days=age), days
+        )
 
     def files(self, name: str, pair: KeyPair) -> TlsFiles:
         """Write (or replace) the files of one node."""

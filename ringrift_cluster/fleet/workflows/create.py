@@ -119,7 +119,7 @@ def deploy_new_cluster(
     if pending:
         pending = runner.confirm_unknown_host_keys(pending)
         installed = _install_voters(runner, plan, pending)
-        _require_ready_majority(plan, len(existing_names) + len(installed))
+        _require_majority_of_voters_ready(plan, len(existing_names) + len(installed))
         cluster_files.save_api_addresses(f"https://{member.address}" for member in parse_voter_list(plan.voter_entries))
     with connect() as client:
         record_in_inventory(runner, client, pending, installed)
@@ -150,7 +150,7 @@ def _reject_reinstalled_voters(runner: MachineRunner, existing_names: Sequence[s
             )
 
 
-def _require_ready_majority(plan: NewClusterPlan, ready_count: int) -> None:
+def _require_majority_of_voters_ready(plan: NewClusterPlan, ready_count: int) -> None:
     if ready_count > len(plan.targets) // 2:
         return
     member = parse_voter_list(plan.voter_entries)[0]

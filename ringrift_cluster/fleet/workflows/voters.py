@@ -27,7 +27,7 @@ from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbort
 from ringrift_cluster.fleet.install import InstallResult, InstallSpec
 from ringrift_cluster.fleet.machines import (
     NamedMachine,
-    is_name_of_other_machine,
+    is_name_taken_by_other_machine,
     list_managed_machines,
     resolve_machine_arguments,
 )
@@ -237,7 +237,7 @@ def _reject_machine_with_conflicting_node(
             f"the node on {target.name} has the ID {installation['node_id']}; a voter must have its machine's name."
         )
     is_up = any(view.name == target.name and view.state.startswith("up") for view in fleet.machines)
-    if is_up and is_name_of_other_machine(target, fleet):
+    if is_up and is_name_taken_by_other_machine(target, fleet):
         raise OperationAbortedError(
             f"{target.name} is running on another machine; give the new machine another name, or stop that node and "
             "wait until `ringrift-node nodes` no longer shows it as alive."
@@ -265,7 +265,7 @@ def _choose_voter_address(
     try:
         if address:
             host = parse_member(f"{target.name}={format_host_port(address.strip('[]'), port)}").host
-        elif target.name in members and not is_name_of_other_machine(target, fleet):
+        elif target.name in members and not is_name_taken_by_other_machine(target, fleet):
             host = reference.host
         else:
             host = resolve_host_name(build_ssh_target(target.machine, runner.access))

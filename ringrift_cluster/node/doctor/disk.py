@@ -55,7 +55,10 @@ def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
     """Test file operations in a temporary subdirectory of `directory`, and inspect its mount. This call blocks."""
     fs_type, options = find_mount(directory)
     place = f"{directory} ({fs_type})" if fs_type else str(directory)
-    checks = [*_try_file_operations(directory, place), *_check_mount(place, fs_type, options, is_voter=is_voter)]
+    checks = [
+        *_try_file_operations(directory, place),
+        *_check_mount_type_and_options(place, fs_type, options, is_voter=is_voter),
+    ]
     with contextlib.suppress(OSError):  # `_try_file_operations` has already reported an unusable directory.
         usage = os.statvfs(directory)
         if usage.f_files and usage.f_favail < MIN_FREE_INODES:  # Some file systems have no inode limit.
@@ -74,7 +77,9 @@ def find_mount(directory: Path) -> tuple[str, list[str]]:
     return (mount.fstype, mount.opts.split(",")) if mount else ("", [])
 
 
-def _check_mount(place: str, fs_type: str, options: list[str], *, is_voter: bool) -> Iterable[DoctorCheck]:
+def _check_mount_type_and_options(
+    place: str, fs_type: str, options: list[str], *, is_voter: bool
+) -> Iterable[DoctorCheck]:
     # A follower can fetch its state again, but a voter's log is part of the cluster's only copy.
     status = CheckStatus.FAILED if is_voter else CheckStatus.WARNING
     if fs_type in NETWORK_TYPES:

@@ -68,7 +68,7 @@ class NodeDiagnosticsRunner:
         return [
             jobs.check_interpreter(),
             *job_checks,
-            *await asyncio.to_thread(_check_storage, self._config, self._config.data_dir, is_voter),
+            *await asyncio.to_thread(_check_disk_space_and_file_system, self._config, self._config.data_dir, is_voter),
             *await check_network(self._http, self._list_other_voter_addresses(is_voter)),
         ]
 
@@ -110,7 +110,7 @@ async def _check_test_job_and_gpus(
     return [job, *await gpus.check_gpus(facts, probes if job.status is CheckStatus.OK else None)]
 
 
-def _check_storage(config: Settings, directory: Path, is_voter: bool) -> list[DoctorCheck]:
+def _check_disk_space_and_file_system(config: Settings, directory: Path, is_voter: bool) -> list[DoctorCheck]:
     floor = FreeSpaceThreshold(config.disk_floor_percent, int(config.disk_floor_gib * GIB))
     try:
         usage = shutil.disk_usage(directory)
@@ -152,7 +152,7 @@ async def run_local_machine_diagnostics(
         checks = [
             jobs.check_interpreter(),
             *await _check_machine_can_run_jobs(config, directory, python),
-            *_check_storage(config, directory, is_voter),
+            *_check_disk_space_and_file_system(config, directory, is_voter),
             *await check_network(http, voters),
         ]
     return DoctorReport.from_checks(node_id, checks)

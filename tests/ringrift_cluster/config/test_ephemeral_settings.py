@@ -14,7 +14,7 @@ import pytest
 
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import SettingsError
-from ringrift_cluster.node.ephemeral import job_start_cutoff_ms
+from ringrift_cluster.node.ephemeral import compute_latest_job_start_time_ms
 from ringrift_cluster.security.certs import create_ca_key_pair
 from ringrift_cluster.security.join_value import JoinValue, decode_join_value
 
@@ -99,8 +99,8 @@ def test_a_setting_that_cannot_take_effect_is_rejected(flags: dict[str, Any], wo
 def test_no_job_starts_in_the_last_tenth_before_the_handover_or_its_last_ten_minutes(text: str):
     config = load_node_config({"cluster": CLUSTER, "ephemeral": True, "ends_at": text, "handover_s": "2m"})
     handover_s = 32503680000 - 120
-    assert job_start_cutoff_ms(config, handover_s - 100) == (handover_s - 10) * 1000
-    assert job_start_cutoff_ms(config, time.time()) == (handover_s - 600) * 1000
+    assert compute_latest_job_start_time_ms(config, handover_s - 100) == (handover_s - 10) * 1000
+    assert compute_latest_job_start_time_ms(config, time.time()) == (handover_s - 600) * 1000
 
 
 def test_a_follower_with_port_0_advertises_the_port_that_it_gets():

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.fleet import join_installer
-from ringrift_cluster.fleet.join_line import format_join_line
+from ringrift_cluster.fleet.join_line import format_join_shell_command
 
 
 def test_the_line_passes_the_value_only_in_the_environment() -> None:
-    line = format_join_line({"RINGRIFT_JOIN": "rr1_secret", "RINGRIFT_LABELS": "it's;$(x)"}, ["--extra", "s3"])
+    line = format_join_shell_command({"RINGRIFT_JOIN": "rr1_secret", "RINGRIFT_LABELS": "it's;$(x)"}, ["--extra", "s3"])
     value, labels, *command = shlex.split(line)
     assert "\n" not in line
     assert (value, labels) == ("RINGRIFT_JOIN=rr1_secret", "RINGRIFT_LABELS=it's;$(x)")

@@ -35,7 +35,7 @@ from ringrift_cluster.raft.messages import (
     TimeoutNow,
     Vote,
     decode_handshake_message,
-    encode,
+    encode_raft_message,
 )
 from ringrift_cluster.raft.pysyncobj_guard import MAX_TERM_JUMP
 from tests.ringrift_cluster.raft.loopback import SECRET, Loopback, encode_add_work, free_ports
@@ -67,11 +67,11 @@ class Knock:
         self.reader, self.writer = await asyncio.open_connection("127.0.0.1", self.port)
 
     def say(self, message: Message) -> None:
-        self.writer.write(framed(encode(message)))
+        self.writer.write(framed(encode_raft_message(message)))
 
     async def prove(self) -> None:
         """Complete the handshake so that both ends are authenticated."""
-        mine = encode(self.hello)
+        mine = encode_raft_message(self.hello)
         self.writer.write(framed(mine))
         theirs = await frame(self.reader)
         self.text = len(mine).to_bytes(4, "big") + mine + theirs
@@ -114,8 +114,8 @@ class TestBeforeTheProof:
             framed(msgspec.msgpack.encode({"type": "hello"})),
             framed(b""),
             (64 * 1024 + 1).to_bytes(4, "big"),
-            framed(encode(greeting("z"))) + framed(encode(greeting("z"))),
-            framed(encode(HandshakeResponse("", ""))),
+            framed(encode_raft_message(greeting("z"))) + framed(encode_raft_message(greeting("z"))),
+            framed(encode_raft_message(HandshakeResponse("", ""))),
         ],
         ids=[
             "deep",
@@ -149,7 +149,7 @@ class TestBeforeTheProof:
             knock = Knock(pair.port)
             await knock.open()
             refusals = pair.counters[1].refusals
-            for byte in framed(encode(greeting())):
+            for byte in framed(encode_raft_message(greeting())):
                 with contextlib.suppress(ConnectionError):
                     knock.writer.write(bytes([byte]))
                     await knock.writer.drain()
@@ -183,7 +183,7 @@ class TestBeforeTheProof:
         async def mirror(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             theirs = decode_handshake_message(await frame(reader))
             assert isinstance(theirs, Hello)
-            writer.write(framed(encode(greeting("b", theirs.nonce))))
+            writer.write(framed(encode_raft_message(greeting("b", theirs.nonce))))
             with contextlib.suppress(asyncio.IncompleteReadError):
                 writer.write(framed(await frame(reader)))
                 await reader.read()
@@ -241,7 +241,14 @@ class TestWithTheSecret:
 
     @pytest.mark.parametrize(
         "data",
-        [DEEP, b"\xc1", b"\x92\xa6append\xff", msgspec.msgpack.encode(["append", "x"]), encode(greeting()), b""],
+        [
+            DEEP,
+            b"\xc1",
+            b"\x92\xa6append\xff",
+            msgspec.msgpack.encode(["append", "x"]),
+            encode_raft_message(greeting()),
+            b"",
+        ],
         ids=["deep", "no msgpack", "short", "wrong types", "a greeting again", "empty"],
     )
     async def test_voter_that_sends_invalid_messages_is_disconnected(self, data):
@@ -259,7 +266,7 @@ class TestWithTheSecret:
             knock = Knock(pair.port)
             await knock.open()
             seal = await knock.enter()
-            data = encode(RequestVote(7, 1, 1))
+            data = encode_raft_message(RequestVote(7, 1, 1))
             for byte in framed(data) + seal.sign_next_frame(data):
                 knock.writer.write(bytes([byte]))
                 await knock.writer.drain()
@@ -312,11 +319,11 @@ class TestOnTheLine:
     async def test_tampered_messages_are_not_delivered(self, deed):
         active: list[bool] = []
         intercepted = asyncio.Event()
-        forged = encode(RequestVote(999, 1, 1))
+        forged = encode_raft_message(RequestVote(999, 1, 1))
 
         def meddle(data: bytes, dialling: bool) -> bytes:
             # The first message has term 666 and is the only message in its chunk.
-            if not (active and dialling and encode(RequestVote(666, 1, 1)) in data):
+            if not (active and dialling and encode_raft_message(RequestVote(666, 1, 1)) in data):
                 return data
             intercepted.set()
             match deed:
@@ -394,7 +401,7 @@ class TestABadVoter:
 
                 async def flood() -> None:
                     for number in range(frames):
-                        data = encode(AppendEntries(0, 0, number, 0, [(payload, number + 1, 0)]))
+                        data = encode_raft_message(AppendEntries(0, 0, number, 0, [(payload, number + 1, 0)]))
                         knock.writer.write(framed(data) + seal.sign_next_frame(data))
                         await knock.writer.drain()
 

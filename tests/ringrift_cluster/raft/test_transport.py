@@ -19,8 +19,8 @@ from ringrift_cluster.raft.messages import (
     Message,
     RaftMessage,
     RequestVote,
-    decode,
-    encode,
+    decode_raft_message,
+    encode_raft_message,
 )
 from ringrift_cluster.raft.status import RaftCounters
 from ringrift_cluster.raft.transport import VoterTransport
@@ -129,7 +129,12 @@ async def test_a_refused_voter_learns_why_and_is_not_connected():
 
 @pytest.mark.parametrize(
     "bytes_in",
-    [b"GET / HTTP/1.1\r\n\r\n", (2**31).to_bytes(4, "big"), framed(b"\xc1"), framed(encode(RequestVote(1, 1, 1)))],
+    [
+        b"GET / HTTP/1.1\r\n\r\n",
+        (2**31).to_bytes(4, "big"),
+        framed(b"\xc1"),
+        framed(encode_raft_message(RequestVote(1, 1, 1))),
+    ],
     ids=["http", "two gibibytes", "no msgpack", "a message before the greeting"],
 )
 async def test_unknown_peer_is_disconnected_before_a_large_read(bytes_in):
@@ -196,4 +201,4 @@ def test_a_bracketed_address_is_ipv6():
 def test_invalid_messages_do_not_decode(wrong):
 
     with pytest.raises(msgspec.MsgspecError):
-        decode(msgspec.msgpack.encode(wrong))
+        decode_raft_message(msgspec.msgpack.encode(wrong))

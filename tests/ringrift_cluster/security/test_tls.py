@@ -20,7 +20,7 @@ from ringrift_cluster.security.certs import (
     KeyPair,
     create_browser_ca_certificate,
     create_ca_key_pair,
-    issue,
+    issue_certificate,
     node_identity_from_uris,
     read_certificate,
 )
@@ -50,7 +50,7 @@ def authority(tmp_path: Path) -> Authority:
 )
 def test_a_certificate_names_its_node_its_role_and_its_hosts(node_id: str, voter: bool) -> None:
     root = create_ca_key_pair("root", NOW, 100)
-    made = issue(root, node_id, voter, ("db.example.org", "10.0.0.1", "[fd00::1]"), NOW, 30)
+    made = issue_certificate(root, node_id, voter, ("db.example.org", "10.0.0.1", "[fd00::1]"), NOW, 30)
     said = read_certificate(made.cert, NOW)
     assert (said.node_id, said.voter, said.authority, said.days_left) == (node_id, voter, False, 30)
     assert set(said.hosts) == {"db.example.org", "10.0.0.1", "fd00::1", "localhost", "127.0.0.1", "::1"}
@@ -73,7 +73,7 @@ def test_invalid_certificate_requests_give_a_clear_error() -> None:
         (KeyPair(root.cert, b""), "h", "PEM.*key"),
     ):
         with pytest.raises(CertificateError, match=said):
-            issue(authority, "a", True, (host,), NOW, 9)
+            issue_certificate(authority, "a", True, (host,), NOW, 9)
 
 
 def shakes_hands(trusted: bytes, server: KeyPair, host: str, folder: Path) -> bool:
@@ -114,7 +114,7 @@ def test_in_a_browser_the_authority_vouches_for_the_voters_alone(
 ) -> None:
     now = dt.datetime.now(dt.UTC)
     root = create_ca_key_pair("root", now, 100)
-    server = issue(root, "a", True, (host,), now, 30)
+    server = issue_certificate(root, "a", True, (host,), now, 30)
     assert shakes_hands(create_browser_ca_certificate(root, hosts, now), server, host, tmp_path) is trusted
     assert shakes_hands(root.cert, server, host, tmp_path), "nodes take it in any case"
 
@@ -324,7 +324,7 @@ def test_expiring_certificate_causes_a_warning(authority: Authority, caplog: pyt
 
 
 def test_running_node_warns_three_weeks_before_certificate_expiry() -> None:
-    facts = read_certificate(issue(create_ca_key_pair("root", NOW, 100), "v1", True, (), NOW, 90).cert, NOW)
+    facts = read_certificate(issue_certificate(create_ca_key_pair("root", NOW, 100), "v1", True, (), NOW, 90).cert, NOW)
     cert, day = Path("v1.crt"), dt.timedelta(days=1)
     assert build_certificate_expiry_warning(cert, facts, NOW + 69 * day) == ""
     for days in (70, 89, 91):
@@ -332,7 +332,7 @@ def test_running_node_warns_three_weeks_before_certificate_expiry() -> None:
 
 
 def test_short_lived_certificate_warns_in_its_last_third() -> None:
-    facts = read_certificate(issue(create_ca_key_pair("root", NOW, 100), "v1", True, (), NOW, 9).cert, NOW)
+    facts = read_certificate(issue_certificate(create_ca_key_pair("root", NOW, 100), "v1", True, (), NOW, 9).cert, NOW)
     day = dt.timedelta(days=1)
     assert [bool(build_certificate_expiry_warning(Path("v1.crt"), facts, NOW + days * day)) for days in (0, 5, 7)] == [
         False,

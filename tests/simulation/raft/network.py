@@ -6,7 +6,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ringrift_cluster.raft.messages import AppendEntries, Message, RaftMessage, decode, encode
+from ringrift_cluster.raft.messages import AppendEntries, Message, RaftMessage, decode_raft_message, encode_raft_message
 from tests.simulation.raft.world import World
 
 
@@ -85,7 +85,7 @@ class Network:
         if connection is not None:
             if isinstance(message, AppendEntries):
                 self.entries_sent += len(message.entries)
-            connection.frames_in_flight[sender].append(encode(message))
+            connection.frames_in_flight[sender].append(encode_raft_message(message))
             self._schedule_delivery(connection, sender)
 
     def _schedule_delivery(self, connection: Connection, sender: str) -> None:
@@ -101,6 +101,6 @@ class Network:
                 connection.stalled[sender] += 1
                 return
             self.messages += 1
-            self._deliver(sender, receiver, decode(connection.frames_in_flight[sender].popleft()))
+            self._deliver(sender, receiver, decode_raft_message(connection.frames_in_flight[sender].popleft()))
 
         world.schedule_at(when, arrive)

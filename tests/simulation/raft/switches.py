@@ -305,7 +305,7 @@ SWITCHES: dict[str, Switch] = {
     "G14-two": Switch(
         "voters change while a change is under way",
         [
-            (membership_change, "find_error_preventing_change", _allow_concurrent_changes),
+            (membership_change, "find_reason_change_cannot_start", _allow_concurrent_changes),
             (membership_change, "find_unmet_precondition", _skip_change_preconditions),
         ],
         ("two_changes",),

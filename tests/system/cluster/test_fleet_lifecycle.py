@@ -22,7 +22,7 @@ import ringrift_cluster
 from ringrift_cluster.client import NewWork
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.fleet.certificate_files import read_key_pair
-from ringrift_cluster.security.certs import find_hosts_missing_from_browser_ca, issue
+from ringrift_cluster.security.certs import find_hosts_missing_from_browser_ca, issue_certificate
 from tests.support.libraries import lend_libraries
 from tests.support.node_processes import free_ports
 from tests.support.selection import UNSUPPORTED
@@ -137,7 +137,7 @@ def test_a_cluster_that_is_down_gets_new_certificates_and_starts(operator: Lifec
     shutil.copy(operator.folder / "ca.key", operator.folder / "copy.key")
     shutil.copy(operator.own.ca, operator.folder / "copy.crt")
     long_ago = dt.datetime.now(dt.UTC) - dt.timedelta(days=9)
-    expired = issue(read_key_pair(operator.folder, "copy"), "a", True, ["127.0.0.1"], long_ago, 1)
+    expired = issue_certificate(read_key_pair(operator.folder, "copy"), "a", True, ["127.0.0.1"], long_ago, 1)
     (operator.node("a") / "tls_cert").write_bytes(expired.cert)
     (operator.node("a") / "tls_key").write_bytes(expired.key)
     assert "fleet start" in operator.run("fleet", "update", "--restart", code=3)

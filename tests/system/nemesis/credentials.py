@@ -6,7 +6,7 @@ import datetime as dt
 import ssl
 from pathlib import Path
 
-from ringrift_cluster.security.certs import create_ca_key_pair, issue
+from ringrift_cluster.security.certs import create_ca_key_pair, issue_certificate
 from ringrift_cluster.security.secret_text import generate_secret, hash_secret
 from ringrift_cluster.security.tls import client_context
 from tests.support.node_processes import NodeProcess
@@ -41,7 +41,7 @@ class Credentials:
         """Return a node's flags. Set `votes` for current and future voters, which get a voter certificate and the root
         token.
         """
-        pair = issue(self._authority, name, votes, [host], self._born, 2 * DAYS_EACH_WAY)
+        pair = issue_certificate(self._authority, name, votes, [host], self._born, 2 * DAYS_EACH_WAY)
         cert, key = self._write(f"{name}.crt", pair.cert), self._write(f"{name}.key", pair.key)
         files = ("--tls-ca", str(self._ca), "--tls-cert", str(cert), "--tls-key", str(key))
         token = ("--auth-token-file", str(self._root_file)) if votes else ("--join-token-file", str(self._join_file))
