@@ -81,7 +81,7 @@ def node_job_assignments(state: State, peer: str) -> list[Assignment]:
         if latest_checkpoint is not None:
             checkpoint = resolve_input(state, latest_checkpoint.path, latest_checkpoint.digest)
         lease_end_ms = deadlines.lease_end_ms(job, state.peers)
-        version = project_versions.job_version_record(state, template, job.version)
+        version = project_versions.find_project_version_of_job(state, template, job.version)
         archive = resolve_input(state, "project", version.digest) if version is not None else None
         result.append(Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive))
     return result

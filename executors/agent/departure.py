@@ -197,7 +197,7 @@ class NodeShutdownCoordinator:
         # A lagging replica may not list the checkpoint that this node has just registered.
         rows = await self._resources.replica.read_linearizable(query)
         pending = (row for row in rows if row.digest not in self._uploaded)
-        return sorted(pending, key=lambda row: (last_copies.copy_priority(row.kind), -row.created_at_ms))
+        return sorted(pending, key=lambda row: (last_copies.replication_priority_of_kind(row.kind), -row.created_at_ms))
 
     async def _upload_unreplicated_files(self) -> None:
         """Upload files until every job is reported and no file exists only on this node."""

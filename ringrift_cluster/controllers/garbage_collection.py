@@ -68,11 +68,11 @@ def find_expired_artifacts(state: State) -> Iterator[Expiry]:
     for digest, reason in _find_artifacts_past_lifetime(state):
         if any(digest in digests for digests in digests_in_use):
             continue
-        if not _is_recently_recovered(state, state.artifacts[digest]):
+        if not _is_recently_recovered_artifact(state, state.artifacts[digest]):
             yield digest, reason
 
 
-def _is_recently_recovered(state: State, artifact: Artifact) -> bool:
+def _is_recently_recovered_artifact(state: State, artifact: Artifact) -> bool:
     if state.now_ms >= artifact.created_at_ms + MIN_RECOVERED_LIFETIME_MS:
         return False
     if artifact.job:

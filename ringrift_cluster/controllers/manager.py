@@ -18,23 +18,23 @@ import httpx
 
 from ringrift_cluster.connections.probe import is_node_reachable
 from ringrift_cluster.controllers.evaluation import target_elo
-from ringrift_cluster.controllers.evaluation.audits import queue_audits
+from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.controllers.evaluation.ratings import rate_champions
-from ringrift_cluster.controllers.experiments.branches import end_branches
-from ringrift_cluster.controllers.experiments.heuristics import start_weight_tests
-from ringrift_cluster.controllers.experiments.populations import run_populations
-from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
+from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
+from ringrift_cluster.controllers.experiments.heuristics import start_ab_tests_of_new_weights
+from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
+from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.health import suspect_probes
-from ringrift_cluster.controllers.health.faults import release_quarantined_nodes, stop_hung_jobs
+from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majority_affected, stop_hung_jobs
 from ringrift_cluster.controllers.health.heartbeat_batches import split_into_batches
 from ringrift_cluster.controllers.health.suspect_probes import SuspectNode
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.rollback import check_champion_regressions
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.controllers.training.validation import validate_models
+from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from ringrift_cluster.supervise import TaskReport, supervise
@@ -55,20 +55,20 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "placement": (place_work, 1.0),
     "yielding": (preempt_selfplay, 5.0),
     "training": (queue_training, 5.0),
-    "validation": (validate_models, 5.0),
+    "validation": (advance_candidate_baseline_checks, 5.0),
     "promotion": (run_gauntlets, 5.0),
     "watch": (check_champion_regressions, 5.0),
-    "rating": (rate_champions, 10.0),
+    "rating": (queue_missing_rating_games, 10.0),
     "plans": (advance_match_plans, 5.0),
     "retention": (expire_artifacts, 60.0),
     "hung": (stop_hung_jobs, 10.0),
-    "holds": (release_quarantined_nodes, 5.0),
-    "searches": (run_searches, 5.0),
-    "heuristics": (start_weight_tests, 5.0),
-    "audits": (queue_audits, 30.0),
-    "branches": (end_branches, 5.0),
+    "holds": (lift_quarantine_if_majority_affected, 5.0),
+    "searches": (advance_parameter_searches, 5.0),
+    "heuristics": (start_ab_tests_of_new_weights, 5.0),
+    "audits": (queue_evaluation_spot_checks, 30.0),
+    "branches": (end_over_budget_or_failing_branches, 5.0),
     #: Population-based training. The unrelated `population` controller above queues self-play.
-    "branch_populations": (run_populations, 5.0),
+    "branch_populations": (advance_population_rounds, 5.0),
 }
 #: The controllers that keep running while the cluster is paused.
 RUN_WHILE_PAUSED = frozenset({"holds"})
@@ -131,7 +131,7 @@ class ControllerManager:
             for name, (policy, every_s) in self._policies.items():
                 group.create_task(self._run_supervised(name, partial(self._run_controller_loop, name, policy, every_s)))
             group.create_task(self._run_supervised("liveness", self._run_liveness_probes))
-            group.create_task(self._run_supervised("target_elo", self._record_ratings))
+            group.create_task(self._run_supervised("target_elo", self._run_rating_fit_loop))
 
     async def _run_supervised(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         await supervise(self.reports[name], run, clock=self._monotonic_s, wall_s=self._wall_s)
@@ -226,7 +226,7 @@ class ControllerManager:
                 )
         return proposed.index, codes
 
-    async def _record_ratings(self) -> None:
+    async def _run_rating_fit_loop(self) -> None:
         """Fit the ratings of configs with a `target_elo` in a worker thread, whenever their results have changed."""
         report = self.reports["target_elo"]
         fitted_inputs: list[target_elo.RatingFitInput] = []
@@ -260,7 +260,7 @@ class ControllerManager:
                 report.mark_idle()
                 continue
             try:
-                commands = await self._probe_due_suspects()
+                commands = await self._probe_suspect_nodes()
                 # Probes take up to 2 seconds, so check that this node is still the leader.
                 if self._is_leader():
                     for batch in self._batch_commands("liveness", commands):
@@ -270,7 +270,7 @@ class ControllerManager:
                 continue
             report.record_success(self._wall_s())
 
-    async def _probe_due_suspects(self) -> list[Command]:
+    async def _probe_suspect_nodes(self) -> list[Command]:
         """Probe the suspect nodes, and return a command for each node that responded."""
         node_id = self._replica.status().node_id
         read_result = await self._replica.read(partial(suspect_probes.select_suspects_to_probe, leader=node_id))

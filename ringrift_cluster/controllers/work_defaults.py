@@ -251,7 +251,7 @@ def add_default_inputs(state: State, command: AddWork) -> AddWork:
     missing_names = template_params.difference(command.params, template.defaults, list_input_names(command))
     existing = state.work.get(command.work)
     if "model" in missing_names:
-        producer = _find_first_model_producer(state, command.config, existing)
+        producer = _find_item_that_creates_first_model(state, command.config, existing)
         if producer:
             missing_names.remove("model")
             command = add_upstream_inputs(command, Take("model", producer, "model"))
@@ -272,7 +272,7 @@ def add_default_inputs(state: State, command: AddWork) -> AddWork:
     return replace(command, inputs=(*command.inputs, *added_inputs))
 
 
-def _find_first_model_producer(state: State, config: str, existing: Work | None) -> str:
+def _find_item_that_creates_first_model(state: State, config: str, existing: Work | None) -> str:
     """Return the name of the work item that produces the first model for an item, or "" if a champion exists.
 
     For a resubmitted item (`existing`), return the producer that was chosen when it was first queued.

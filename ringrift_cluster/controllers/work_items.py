@@ -61,7 +61,7 @@ def _is_any_artifact_lost(state: State, digests: Iterable[str]) -> bool:
     return any(is_artifact_lost(state, digest) for digest in by_holders.values())
 
 
-def select_models_in_use(state: State, key: str, predicate: Callable[[State, str], bool]) -> set[str]:
+def filter_models_read_by_unfinished_work(state: State, key: str, predicate: Callable[[State, str], bool]) -> set[str]:
     """Return the models and heuristic weights of a config that unfinished work items read and `predicate` accepts.
 
     The result is small regardless of the number of pending items.

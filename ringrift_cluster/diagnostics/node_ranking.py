@@ -7,8 +7,13 @@ from collections.abc import Sequence
 from ringrift_cluster.diagnostics.why import SchedulingExplainer, copy_node_as_healthy
 from ringrift_cluster.protocol.schedule import RankedNode
 from ringrift_cluster.scheduler.node_cache import get_node_cache
-from ringrift_cluster.scheduler.node_selection import NodeOffer, build_node_requirements, is_overloaded, rank_node
-from ringrift_cluster.scheduler.training_placement import ReservationDemand, compute_reservation_offer
+from ringrift_cluster.scheduler.node_selection import (
+    NodeOffer,
+    build_node_requirements,
+    compute_node_sort_key,
+    is_overloaded,
+)
+from ringrift_cluster.scheduler.training_placement import ReservationRequirements, compute_reservation_offer
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State
@@ -32,7 +37,10 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
     def find_offer(peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         if is_training:
             return compute_reservation_offer(
-                state, ReservationDemand(work_type, needs, waits=True, missing_programs=missing_programs), peer, jobs
+                state,
+                ReservationRequirements(work_type, needs, waits=True, missing_programs=missing_programs),
+                peer,
+                jobs,
             )
         return nodes.for_work.compute_offer(
             state, build_node_requirements(state, work_type, config, needs, template), peer, jobs
@@ -45,7 +53,7 @@ def rank_nodes_for_work_type(state: State, work_type: str, config: str) -> list[
         offer = current_offer or find_offer(copy_node_as_healthy(peer), ())
         if offer is None:
             continue
-        sort_key = rank_node(state, peer, jobs, offer)
+        sort_key = compute_node_sort_key(state, peer, jobs, offer)
         gpu_names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
         ranked_node = RankedNode(
             node=peer.peer,

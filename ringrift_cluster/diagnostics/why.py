@@ -19,7 +19,7 @@ from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.diagnostics import gangs
 from ringrift_cluster.diagnostics.pipeline import explain_idle_stage
 from ringrift_cluster.diagnostics.sprt_limits import explain_sprt_tests_at_game_limit
-from ringrift_cluster.scheduler.critical_path import BlockedResult, is_gating_work_expected
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, is_gating_work_about_to_be_queued
 from ringrift_cluster.scheduler.fair_share import UrgencyKey
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import build_node_requirements
@@ -148,7 +148,7 @@ class SchedulingExplainer:
         if state.resource_needs(spec).nodes > 1:
             return allocation is not None  # A gang without a reservation may never fit.
         urgency = self._next_scheduling_pass.balance.get_urgency_ignoring_shares(item)
-        if is_gating_work_expected(state) and urgency.critical_rank >= BlockedResult.TRAINING:
+        if is_gating_work_about_to_be_queued(state) and urgency.critical_rank >= CriticalPathRank.TRAINING:
             return True
         demand = build_node_requirements(state, spec.work_type, spec.config, state.resource_needs(spec), spec.template)
         allocator = get_node_cache(state).for_work
@@ -174,7 +174,7 @@ class SchedulingExplainer:
         # The training job that was waiting for this self-play job may have received enough games since then.
         is_selfplay = item.spec.work_type == "selfplay" and self._state.config(item.spec.config) is not None
         return (
-            urgency._replace(blocked_result=min(urgency.blocked_result, BlockedResult.TRAINING))
+            urgency._replace(blocked_result=min(urgency.blocked_result, CriticalPathRank.TRAINING))
             if is_selfplay
             else urgency
         )
@@ -315,7 +315,7 @@ class SchedulingExplainer:
             assignment is None
             or allocator.compute_offer(state, demand, peer, allocator.get_node_jobs(name)) is not None
         ):
-            if is_gating_work_expected(state):
+            if is_gating_work_about_to_be_queued(state):
                 return Obstacle("verdict", "the next gating match of a new model is about to be queued and runs first")
             other_count = len(self._next_scheduling_pass.allocations)
             return Obstacle(

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ringrift_cluster.controllers.experiments.branch_results import RatingPool
+from ringrift_cluster.controllers.experiments.branch_results import JointEloRatings
 from statemachine.evaluation.elo import PINNED, best_ranking_per_model, compute_rankings
 from statemachine.query_results import Ranking
 from statemachine.tallies import ConfigResults
@@ -34,7 +34,7 @@ class RatingCache:
     def __init__(self) -> None:
         self._fits: dict[str, tuple[ConfigResults, RatingFit]] = {}
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._pools: dict[str, RatingPool] = {}
+        self._pools: dict[str, JointEloRatings] = {}
 
     async def get_rankings(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
         """Return the ratings of all players in one game config or match plan."""
@@ -50,11 +50,11 @@ class RatingCache:
             self._fits[table.config] = (table, fitted)
             return fitted
 
-    def get_combined_branch_ratings(self, table: ConfigResults) -> RatingPool:
+    def get_combined_branch_ratings(self, table: ConfigResults) -> JointEloRatings:
         """Return the combined ratings of a game config and its experiment branches, which are fitted on demand."""
         cached = self._pools.get(table.config)
         if cached is None or cached.table is not table:
-            cached = self._pools[table.config] = RatingPool(table)
+            cached = self._pools[table.config] = JointEloRatings(table)
         return cached
 
 

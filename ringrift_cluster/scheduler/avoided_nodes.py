@@ -44,12 +44,12 @@ def find_avoided_nodes(state: State, spec: AddWork, schedulable: Mapping[str, Pe
             failure_counts[name] = max(failure_counts.get(name, 0), failures.count)
             if state.now_ms < start_failures.node_backoff_end_ms(failures):
                 suspended[name] = failures
-    if suspended and not _are_other_nodes_sufficient(state, spec, schedulable, suspended):
+    if suspended and not _can_enough_other_nodes_run_item(state, spec, schedulable, suspended):
         suspended = {}
     return AvoidedNodes(failure_counts, suspended)
 
 
-def _are_other_nodes_sufficient(
+def _can_enough_other_nodes_run_item(
     state: State, spec: AddWork, schedulable: Mapping[str, Peer], suspended: Collection[str]
 ) -> bool:
     """Return whether the other nodes could run an item if idle, and are at least half of the nodes that could."""

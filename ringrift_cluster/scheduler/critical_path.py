@@ -20,7 +20,7 @@ NEXT_STEP_MS = 2_000
 MIN_GATING_JOBS = 2
 
 
-class BlockedResult(IntEnum):
+class CriticalPathRank(IntEnum):
     """The result that a work item blocks, in order of decreasing urgency."""
 
     #: A gating decision, or the selection in a round of population-based training.
@@ -34,7 +34,7 @@ class BlockedResult(IntEnum):
     NOTHING = 4
 
 
-def find_result_blocked_by_item(state: State, item: Work) -> BlockedResult:
+def compute_critical_path_rank(state: State, item: Work) -> CriticalPathRank:
     """Return the result that a work item blocks.
 
     A gating match is only as urgent as a rating if it was resumed, or if it already has its guaranteed jobs.
@@ -42,24 +42,24 @@ def find_result_blocked_by_item(state: State, item: Work) -> BlockedResult:
     spec = item.spec
     config = state.config(spec.config)
     if config is None:
-        return BlockedResult.NOTHING
+        return CriticalPathRank.NOTHING
     population, _, _ = spec.gauntlet.rpartition(ROUND)
     if population in state.populations:
-        return BlockedResult.VERDICT
+        return CriticalPathRank.VERDICT
     if spec.work_type == "evaluation" and spec.gauntlet not in state.plans:
         if _blocks_gating_decision(state, item, config.gate.cap_games):
-            return BlockedResult.VERDICT
-        return BlockedResult.RATING
+            return CriticalPathRank.VERDICT
+        return CriticalPathRank.RATING
     if item.work.startswith(f"training-{spec.config}-"):
         # This also matches preprocessing items, whose names start with the name of their training item.
-        return BlockedResult.MODEL
+        return CriticalPathRank.MODEL
     if spec.work_type == "initial":
-        return BlockedResult.TRAINING
+        return CriticalPathRank.TRAINING
     if spec.work_type == "selfplay":
         totals = totals_with_shared_games(state, spec.config)
         if totals is None or totals.untrained_game_count < config.training.games_between:
-            return BlockedResult.TRAINING
-    return BlockedResult.NOTHING
+            return CriticalPathRank.TRAINING
+    return CriticalPathRank.NOTHING
 
 
 def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int) -> bool:
@@ -67,7 +67,7 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
     gauntlet = state.gauntlets.get(item.spec.gauntlet)
     if gauntlet is not None:
         was_resumed = gauntlet.spec.cap_games > configured_cap_games
-        if was_resumed or _has_guaranteed_jobs(state, gauntlet, item):
+        if was_resumed or _does_gating_match_have_minimum_jobs(state, gauntlet, item):
             return False
     for source in item.spec.inputs:
         model = state.models.get(source.digest)
@@ -76,7 +76,7 @@ def _blocks_gating_decision(state: State, item: Work, configured_cap_games: int)
     return item.work.startswith(CALIBRATION_PREFIX)
 
 
-def _has_guaranteed_jobs(state: State, gauntlet: Gauntlet, item: Work) -> bool:
+def _does_gating_match_have_minimum_jobs(state: State, gauntlet: Gauntlet, item: Work) -> bool:
     """Return whether, without `item`, a gating match runs `MIN_GATING_JOBS` jobs with at least `floor_games` games.
 
     A long match can use the whole cluster, so its further jobs must compete for their fair share.
@@ -98,18 +98,18 @@ def _has_guaranteed_jobs(state: State, gauntlet: Gauntlet, item: Work) -> bool:
     return False
 
 
-def is_gating_work_expected(state: State) -> bool:
+def is_gating_work_about_to_be_queued(state: State) -> bool:
     """Return whether the next evaluation of a new candidate model is about to be queued."""
     cutoff_ms = state.now_ms - NEXT_STEP_MS
     for key, candidates in state.index.candidates.items():
         for _, digest in candidates:
             is_read_by_work = digest in state.index.readers
-            if not is_read_by_work and _get_last_gating_step_ms(state, key, digest) > cutoff_ms:
+            if not is_read_by_work and _get_last_candidate_activity_time_ms(state, key, digest) > cutoff_ms:
                 return True
     return False
 
 
-def _get_last_gating_step_ms(state: State, key: str, digest: str) -> int:
+def _get_last_candidate_activity_time_ms(state: State, key: str, digest: str) -> int:
     """Return the latest time at which a candidate was created, finished a baseline check or began a gating match."""
     end_times = (item.finished_at_ms for item in list_validation_items_and_next_name(state, key, digest)[0])
     start_times = (state.gauntlets[name].started_at_ms for name in state.index.tests.get(digest, ()))

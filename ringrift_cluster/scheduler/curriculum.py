@@ -94,10 +94,10 @@ def compute_curriculum_priorities(estimates: Mapping[str, LearningProgress]) -> 
     mean_rate = 0.0
     if rates:
         mean_rate = max(sum(rates) / len(rates), 0.0)
-    return {key: _compute_priority_term(estimate, mean_rate) for key, estimate in estimates.items()}
+    return {key: _convert_elo_gain_rate_to_priority(estimate, mean_rate) for key, estimate in estimates.items()}
 
 
-def _compute_priority_term(estimate: LearningProgress, mean_rate: float) -> float:
+def _convert_elo_gain_rate_to_priority(estimate: LearningProgress, mean_rate: float) -> float:
     if not mean_rate or not estimate.gpu_hours:
         return 0.0
     confidence = 1 / (1 + (estimate.error / mean_rate) ** 2)

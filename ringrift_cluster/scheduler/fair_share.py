@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ringrift_cluster.scheduler.critical_path import BlockedResult, find_result_blocked_by_item
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.curriculum import (
     LearningProgress,
     compute_curriculum_priorities,
@@ -129,17 +129,17 @@ class ShareTracker:
         self.add_usage(name, 0.0)
         return self._get_weight(name) / self.total_weight
 
-    def get_fair_usage(self, name: str) -> float:
+    def get_entitled_usage(self, name: str) -> float:
         """Return the part of the total usage that a consumer is entitled to."""
         return self._total_usage * self.get_target_fraction(name)
 
     def get_usage_to_share_ratio(self, name: str) -> float:
         """Return the ratio of a consumer's usage to its fair usage."""
-        return self.used.get(name, 0.0) / max(self.get_fair_usage(name), 1.0)
+        return self.used.get(name, 0.0) / max(self.get_entitled_usage(name), 1.0)
 
     def is_over_share(self, name: str) -> bool:
         """Return whether a consumer exceeds its fair usage by more than one job's time. A smaller excess is noise."""
-        return self.used.get(name, 0.0) - self.get_fair_usage(name) > MIN_JOB_CHARGE_MS
+        return self.used.get(name, 0.0) - self.get_entitled_usage(name) > MIN_JOB_CHARGE_MS
 
     @property
     def fair_usage_per_weight(self) -> float:
@@ -154,7 +154,7 @@ class ShareTracker:
         """
         return self.used.get(name, 0.0) / self._get_weight(name)
 
-    def get_threshold_to_be_within_share(self, name: str) -> float:
+    def get_usage_per_weight_minus_tolerance(self, name: str) -> float:
         """Return the `fair_usage_per_weight` at which a consumer no longer exceeds its share."""
         return (self.used[name] - MIN_JOB_CHARGE_MS) / self._get_weight(name)
 
@@ -195,10 +195,10 @@ def _build_usage_group_key(job: Job) -> tuple[str, str, int, int]:
 class UrgencyKey(NamedTuple):
     """A sort key for work items. Lower values are scheduled first."""
 
-    #: The critical path rank, which is compared before fair shares. It is capped at `BlockedResult.TRAINING`.
-    critical_rank: BlockedResult
+    #: The critical path rank, which is compared before fair shares. It is capped at `CriticalPathRank.TRAINING`.
+    critical_rank: CriticalPathRank
     negated_priority: int
-    blocked_result: BlockedResult
+    blocked_result: CriticalPathRank
 
 
 class FairShareBalance:
@@ -244,22 +244,22 @@ class FairShareBalance:
         """Return whether a work type has exceeded its fair share."""
         return self.types[on_gpu].is_over_share(work_type)
 
-    def is_queue_over_share(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
+    def are_work_type_and_config_over_share(self, work_type: str, config: str, *, on_gpu: bool) -> bool:
         """Return whether a work type has exceeded its fair share, and a config has exceeded its part of that share."""
         type_tracker = self.types[on_gpu]
         config_tracker = self.configs[on_gpu, work_type]
-        fair_usage = type_tracker.get_fair_usage(work_type) * config_tracker.get_target_fraction(config)
+        fair_usage = type_tracker.get_entitled_usage(work_type) * config_tracker.get_target_fraction(config)
         excess_ms = config_tracker.used[config] - fair_usage
         return type_tracker.is_over_share(work_type) and excess_ms > MIN_JOB_CHARGE_MS
 
     def get_urgency_ignoring_shares(self, item: Work) -> UrgencyKey:
         """Return the part of a work item's sort key that does not depend on fair shares."""
-        blocked_result = find_result_blocked_by_item(self.state, item)
+        blocked_result = compute_critical_path_rank(self.state, item)
         priority = item.spec.priority
         if priority > self._max_stage_priority:
-            critical_rank = BlockedResult.VERDICT
+            critical_rank = CriticalPathRank.VERDICT
         else:
-            critical_rank = min(blocked_result, BlockedResult.TRAINING)
+            critical_rank = min(blocked_result, CriticalPathRank.TRAINING)
         return UrgencyKey(critical_rank, -priority, blocked_result)
 
     def compute_sort_key(self, item: Work, *, on_gpu: bool) -> tuple[float, ...]:
@@ -274,7 +274,7 @@ class FairShareBalance:
         urgency = self.get_urgency_ignoring_shares(item)
         type_tracker = self.types[on_gpu]
         config_tracker = self.configs[on_gpu, spec.work_type]
-        is_type_over_share = urgency.critical_rank is BlockedResult.TRAINING and type_tracker.is_over_share(
+        is_type_over_share = urgency.critical_rank is CriticalPathRank.TRAINING and type_tracker.is_over_share(
             spec.work_type
         )
         is_config_over_share = config_tracker.is_over_share(spec.config)

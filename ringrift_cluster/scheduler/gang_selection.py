@@ -13,7 +13,14 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from ringrift_cluster.scheduler.gang_pools import GangNodePool, iter_gang_pools_of_node
-from ringrift_cluster.scheduler.node_selection import Allocation, D, NodeOffer, NodeRank, OfferCache, rank_node
+from ringrift_cluster.scheduler.node_selection import (
+    Allocation,
+    D,
+    NodeOffer,
+    NodeOfferCache,
+    NodeRank,
+    compute_node_sort_key,
+)
 from statemachine.commands import Command
 from statemachine.commands.gangs import MemberPlacement, PlaceGang
 from statemachine.commands.work import PlaceWork
@@ -30,7 +37,7 @@ class _GangMemberCandidate(NamedTuple):
     offer: NodeOffer
 
 
-def find_best_gang_allocation(state: State, offers: OfferCache[D], demand: D, item: Work) -> Allocation | None:
+def find_best_gang_allocation(state: State, offers: NodeOfferCache[D], demand: D, item: Work) -> Allocation | None:
     """Return the best allocation for a work item that needs several nodes, or None if there is none."""
     needs = state.resource_needs(item.spec)
     candidates: dict[GangNodePool, list[_GangMemberCandidate]] = defaultdict(list)
@@ -47,7 +54,7 @@ def find_best_gang_allocation(state: State, offers: OfferCache[D], demand: D, it
             if needs_reservation and pool.network in offers.reserved_networks:
                 continue
             failed_starts = avoided.failure_counts.get(name, 0)
-            sort_key = failed_starts, name in item.failed_on, rank_node(state, peer, jobs, offer)
+            sort_key = failed_starts, name in item.failed_on, compute_node_sort_key(state, peer, jobs, offer)
             candidates[pool].append(_GangMemberCandidate(sort_key, peer, offer))
 
     gangs: dict[GangNodePool, list[_GangMemberCandidate]] = {}

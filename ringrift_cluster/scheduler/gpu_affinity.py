@@ -70,7 +70,7 @@ def assign_gpu_ranges_to_board_sizes(weights: Mapping[str, int], powers: Mapping
     ranges = {}
     for size, weight in sorted(weight_by_size.items()):
         fraction = weight / weight_by_size.total()
-        assigned_powers, gpu_count = _assign_weakest_gpus(unassigned, fraction * total_throughput)
+        assigned_powers, gpu_count = _take_weakest_gpus_for_throughput(unassigned, fraction * total_throughput)
         relative_time = gpu_count / total_gpu_count / fraction
         ranges[size] = GpuPowerRange(assigned_powers[0], assigned_powers[-1], relative_time)
     return ranges
@@ -81,7 +81,7 @@ def estimate_selfplay_speed(power: int) -> float:
     return math.sqrt(power)
 
 
-def _assign_weakest_gpus(unassigned: dict[int, float], throughput: float) -> tuple[list[int], float]:
+def _take_weakest_gpus_for_throughput(unassigned: dict[int, float], throughput: float) -> tuple[list[int], float]:
     """Assign the weakest GPUs that together provide the given throughput. Return their power ratings and their count.
 
     A power rating that is shared with larger boards is omitted from the result, unless it is the only one.

@@ -49,7 +49,7 @@ def build_max_jobs_per_gpu_function(state: State) -> Callable[[str], int]:
         measurements.append(measurement)
         sharing_level = measurement.device, measurement.sharers
         samples.append((measurement.config, sharing_level, speeds.median_games_per_hour(measurement)))
-    measured_levels = _find_measured_sharing_levels(state, measurements)
+    measured_levels = _find_jobs_per_gpu_with_enough_samples(state, measurements)
     fitted_rates = fit_relative_gpu_speeds(tuple(samples))
     rates = {level: rate for level, rate in fitted_rates.items() if level in measured_levels}
 
@@ -66,7 +66,7 @@ def build_max_jobs_per_gpu_function(state: State) -> Callable[[str], int]:
     return find_max_jobs
 
 
-def _find_measured_sharing_levels(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int]]:
+def _find_jobs_per_gpu_with_enough_samples(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int]]:
     """Return the (GPU name, jobs per GPU) pairs that have enough measurements to be compared.
 
     Some configs never run on a given GPU, because they are restricted to other nodes or have reached their target

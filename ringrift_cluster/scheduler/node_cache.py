@@ -25,9 +25,9 @@ from ringrift_cluster.scheduler.gpu_affinity import (
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
 from ringrift_cluster.scheduler.gpu_sharing import build_max_jobs_per_gpu_function, count_selfplay_jobs_fitting_node
 from ringrift_cluster.scheduler.node_selection import (
+    NodeOfferCache,
     NodeRequirements,
-    OfferCache,
-    build_work_offer_function,
+    build_node_offer_calculator,
     is_overloaded,
 )
 from ringrift_cluster.scheduler.training_placement import compute_reservation_offer
@@ -57,10 +57,10 @@ class NodeCache:
     """A cache of the schedulable nodes and the machine time that their jobs have used."""
 
     def __init__(self) -> None:
-        self.for_work: OfferCache[NodeRequirements] = OfferCache(
-            build_work_offer_function(self._get_max_jobs_per_gpu, lambda size: self._gpu_ranges.get(size))
+        self.for_work: NodeOfferCache[NodeRequirements] = NodeOfferCache(
+            build_node_offer_calculator(self._get_max_jobs_per_gpu, lambda size: self._gpu_ranges.get(size))
         )
-        self.for_reservations: OfferCache[training_placement.ReservationDemand] = OfferCache(
+        self.for_reservations: NodeOfferCache[training_placement.ReservationRequirements] = NodeOfferCache(
             compute_reservation_offer, requires_all_nodes=True
         )
         self._running_usage = RunningJobUsage()
@@ -95,7 +95,11 @@ class NodeCache:
             # Job names are unique and kept in insertion order, so the count and the last name reveal any change.
             fingerprint = len(job_names), next(reversed(job_names), ""), index.stopping.get(name, 0), failure_count
             cached = cached_nodes.get(name)
-            if cached is not None and fingerprint == cached.fingerprint and _is_same_for_scheduling(peer, cached.peer):
+            if (
+                cached is not None
+                and fingerprint == cached.fingerprint
+                and _have_same_scheduling_fields(peer, cached.peer)
+            ):
                 continue
             jobs: Sequence[Job] = ()
             if _is_schedulable(peer):
@@ -160,7 +164,7 @@ class NodeCache:
         self._config_weights = weights
         self._gpu_ranges = gpu_ranges
         shares = compute_config_shares(compute_config_priorities(state))
-        self.share = {key: share * self.get_relative_gpu_time(key) for key, share in shares.items()}
+        self.share = {key: share * self.get_config_gpu_time_multiplier(key) for key, share in shares.items()}
         self._compute_sharing_limit = build_max_jobs_per_gpu_function(state)
         sharing_limits = {gpu_name: self._compute_sharing_limit(gpu_name) for gpu_name in self._sharing_limits}
         if has_changed or sharing_limits != self._sharing_limits:
@@ -169,7 +173,7 @@ class NodeCache:
             self.for_work.clear_rankings()
             self.for_reservations.clear_rankings()
 
-    def get_relative_gpu_time(self, config: str) -> float:
+    def get_config_gpu_time_multiplier(self, config: str) -> float:
         """Return the GPU time that a config needs for its share, relative to other configs."""
         if config not in self._config_weights:
             return 1.0
@@ -197,7 +201,7 @@ def _is_schedulable(peer: Peer) -> bool:
     return peer.status is PeerStatus.ALIVE and not peer.draining
 
 
-def _is_same_for_scheduling(a: Peer, b: Peer) -> bool:
+def _have_same_scheduling_fields(a: Peer, b: Peer) -> bool:
     """Return whether two records of a node are equivalent for scheduling. Heartbeats also update unrelated fields."""
     return a is b or (
         a.facts is b.facts

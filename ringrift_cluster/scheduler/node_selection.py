@@ -111,7 +111,7 @@ OfferFunction = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
 NodeRank = tuple[tuple[int, ...], int, int, str]
 
 
-def rank_node(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> NodeRank:
+def compute_node_sort_key(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> NodeRank:
     failure_count = quarantine.node_failure_count(peer, state.now_ms, state.timing)
     free_slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
     # Penalize only nodes with at least 4 recent failures, because a few failures can happen by chance.
@@ -120,7 +120,7 @@ def rank_node(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -
 
 
 @dataclass(slots=True)
-class _OfferRanking:
+class _SortedNodeOffers:
     """The offers of all nodes for one demand, best first."""
 
     order: SortedTuples[NodeRank] = field(default_factory=SortedTuples)
@@ -129,7 +129,7 @@ class _OfferRanking:
     changed: dict[str, None] = field(default_factory=dict)
 
 
-class OfferCache(Generic[D]):
+class NodeOfferCache(Generic[D]):
     """Caches each node's offer for each demand. An offer is recomputed only after its node has changed."""
 
     def __init__(self, compute_offer: OfferFunction[D], *, requires_all_nodes: bool = False) -> None:
@@ -143,7 +143,7 @@ class OfferCache(Generic[D]):
         self._jobs: dict[str, Sequence[Job]] = {}
         #: The expected jobs of the nodes that the current pass has planned changes for.
         self._planned: dict[str, Sequence[Job]] = {}
-        self._rankings: dict[D, _OfferRanking] = {}
+        self._rankings: dict[D, _SortedNodeOffers] = {}
         self._evaluations_left = 0
         self._local_input_counts: dict[tuple[str, ...], Counter[str]] = {}
         self._avoided: dict[tuple[str, str, str, Needs | None], AvoidedNodes] = {}
@@ -240,10 +240,10 @@ class OfferCache(Generic[D]):
                 ranking.order.discard(entry[0])
             ranking.changed[name] = None
 
-    def _refresh_ranking(self, state: State, demand: D) -> _OfferRanking:
+    def _refresh_ranking(self, state: State, demand: D) -> _SortedNodeOffers:
         """Return the node ranking for a demand, after re-evaluating the nodes that have changed."""
         # Reinsert the ranking to keep the dictionary in least-recently-used order.
-        ranking = self._rankings.pop(demand, None) or _OfferRanking(changed=dict.fromkeys(self.peers))
+        ranking = self._rankings.pop(demand, None) or _SortedNodeOffers(changed=dict.fromkeys(self.peers))
         self._rankings[demand] = ranking
         if len(self._rankings) > MAX_DEMANDS:
             del self._rankings[next(iter(self._rankings))]
@@ -256,7 +256,7 @@ class OfferCache(Generic[D]):
             jobs = self.get_node_jobs(name)
             offer = self.compute_offer(state, demand, peer, jobs)
             if offer is not None:
-                rank = rank_node(state, peer, jobs, offer)
+                rank = compute_node_sort_key(state, peer, jobs, offer)
                 ranking.offers[name] = rank, offer
                 ranking.order.add(rank)
         return ranking
@@ -274,7 +274,7 @@ class OfferCache(Generic[D]):
         return counts
 
 
-def build_work_offer_function(
+def build_node_offer_calculator(
     get_max_jobs: Callable[[str], int], get_gpu_range: Callable[[int], GpuPowerRange | None]
 ) -> OfferFunction[NodeRequirements]:
     """Return a function that computes a node's offer for work that has no reservation.

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from executors.jobs.templates import seed_for_work
 from ringrift_cluster.scheduler import gang_selection
-from ringrift_cluster.scheduler.critical_path import BlockedResult, find_result_blocked_by_item
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.node_cache import get_node_cache
 from ringrift_cluster.scheduler.node_selection import (
     Allocation,
@@ -37,10 +37,10 @@ from ringrift_cluster.scheduler.node_selection import (
 )
 from ringrift_cluster.scheduler.queue_order import QueueHeads
 from ringrift_cluster.scheduler.training_placement import (
-    ReservationDemand,
+    ReservationRequirements,
     find_best_reservation,
     needs_more_resources,
-    reserve_training,
+    reserve_resources_for_training,
 )
 from statemachine.commands import Command
 from statemachine.indexes.work import WorkGroup
@@ -137,11 +137,11 @@ def _pop_next_candidate(plan: SchedulingPass, heads: QueueHeads) -> _PlacementCa
 
     deferred: list[_PlacementCandidate] = []
     candidate = pop_head()
-    while candidate is not None and plan.should_defer_item(candidate.item, candidate.allocation):
+    while candidate is not None and plan.should_leave_gpu_to_better_suited_item(candidate.item, candidate.allocation):
         deferred.append(candidate)
         candidate = pop_head()
         if candidate is not None:
-            if len(deferred) <= MAX_DEFERRED and plan.may_overtake(candidate.item, deferred[0].item):
+            if len(deferred) <= MAX_DEFERRED and plan.may_place_item_ahead_of(candidate.item, deferred[0].item):
                 continue
             deferred.append(candidate)
         # There is no better match. Use the most urgent item, so that the GPU does not stay idle.
@@ -180,7 +180,7 @@ class SchedulingPass:
         period_number = state.now_ms // STARVATION_THRESHOLD_MS
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1
         self.is_artifact_unavailable = cache(partial(availability.is_artifact_unavailable, state))
-        reservations = reserve_training(state, nodes.for_reservations, self.balance)
+        reservations = reserve_resources_for_training(state, nodes.for_reservations, self.balance)
         self.reserved_training = {training.work for training, _ in reservations}
         for training, allocation in reservations:
             # If jobs must finish first, the resources that they free are not assigned to other items.
@@ -193,7 +193,7 @@ class SchedulingPass:
     def needs_gpu(self, item: Work) -> bool:
         return self.state.resource_needs(item.spec).gpus > 0
 
-    def should_defer_item(self, item: Work, allocation: Allocation | None) -> bool:
+    def should_leave_gpu_to_better_suited_item(self, item: Work, allocation: Allocation | None) -> bool:
         """Return whether a work item should leave its GPU to an item with a better-matching board size.
 
         An item accepts any GPU if it is on the critical path, or if no job of its work type and config is running.
@@ -202,9 +202,9 @@ class SchedulingPass:
             return False
         if not self._count_live_jobs(item.spec.work_type, item.spec.config):
             return False
-        return self.balance.get_urgency_ignoring_shares(item).critical_rank >= BlockedResult.TRAINING
+        return self.balance.get_urgency_ignoring_shares(item).critical_rank >= CriticalPathRank.TRAINING
 
-    def may_overtake(self, item: Work, other: Work) -> bool:
+    def may_place_item_ahead_of(self, item: Work, other: Work) -> bool:
         """Return whether a work item may be placed ahead of `other`: same type, equal urgency, and within its share."""
         work_type = item.spec.work_type
         is_over_share = self.balance.configs[True, work_type].is_over_share(item.spec.config)
@@ -272,7 +272,7 @@ class SchedulingPass:
         for node in dict.fromkeys(assigned_nodes):
             self._reservation_offers.set_planned_jobs(node, self._offers.get_node_jobs(node))
         missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
-        demand = ReservationDemand(
+        demand = ReservationRequirements(
             spec.work_type, state.resource_needs(spec), waits=True, missing_programs=missing_programs, preempts=False
         )
         allocation = find_best_reservation(state, self._reservation_offers, demand, item)
@@ -319,7 +319,7 @@ class _QueueScan:
         if head is None:
             return items
         # Aging never moves an item ahead of one that blocks a gating decision or the next model.
-        if find_result_blocked_by_item(self._pass.state, head) <= BlockedResult.MODEL:
+        if compute_critical_path_rank(self._pass.state, head) <= CriticalPathRank.MODEL:
             return chain((head,), items)
 
         aged_item = None

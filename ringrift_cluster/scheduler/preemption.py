@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from ringrift_cluster.scheduler.node_cache import get_node_cache
-from ringrift_cluster.scheduler.training_placement import is_preemptible, is_training_overdue, reserve_training
+from ringrift_cluster.scheduler.training_placement import (
+    is_preemptible,
+    is_training_overdue,
+    reserve_resources_for_training,
+)
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.jobs import Desired
@@ -19,7 +23,7 @@ def preempt_selfplay(state: State) -> list[Command]:
     nodes.refresh(state)
     balance = nodes.build_fair_share_balance(state)
     commands: list[Command] = []
-    for item, allocation in reserve_training(state, nodes.for_reservations, balance):
+    for item, allocation in reserve_resources_for_training(state, nodes.for_reservations, balance):
         if not is_training_overdue(state, item):
             continue
         # A gang that also waits for other jobs could not start, so stopping self-play would only waste its work.

@@ -9,12 +9,12 @@ from __future__ import annotations
 import math
 from heapq import heapify, heappop, heappush
 
-from ringrift_cluster.scheduler.critical_path import BlockedResult, is_gating_work_expected
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, is_gating_work_about_to_be_queued
 from ringrift_cluster.scheduler.fair_share import FairShareBalance, ShareTracker, UrgencyKey
 from statemachine.schema.work import Work
 
 #: A sort key: critical path rank, over share, negated priority, blocked result, weighted usage, age and queue index.
-_Rank = tuple[BlockedResult, bool, int, BlockedResult, float, int, int]
+_Rank = tuple[CriticalPathRank, bool, int, CriticalPathRank, float, int, int]
 
 
 class QueueHeads:
@@ -25,7 +25,7 @@ class QueueHeads:
         self._heads_by_type: dict[tuple[bool, str], _WorkTypeQueueHeads] = {}
         #: If a gating evaluation is about to be queued, less urgent items are held so that they do not take its
         #: resources.
-        self._hold_for_gating = is_gating_work_expected(balance.state)
+        self._hold_for_gating = is_gating_work_about_to_be_queued(balance.state)
 
     def add_head(self, queue_index: int, item: Work, *, on_gpu: bool) -> None:
         """Add the new head of a queue. The queue's earlier placements must already be charged to the balance."""
@@ -48,7 +48,7 @@ class QueueHeads:
         if best_heads is None:
             return None
         critical_rank = best_key[0]
-        if self._hold_for_gating and critical_rank >= BlockedResult.TRAINING:
+        if self._hold_for_gating and critical_rank >= CriticalPathRank.TRAINING:
             return None
         return best_heads.pop_most_urgent()
 
@@ -92,7 +92,7 @@ class _WorkTypeQueueHeads:
         config = item.spec.config
         is_over_share = self._tracker.is_over_share(config)
         if is_over_share:
-            threshold = self._tracker.get_threshold_to_be_within_share(config)
+            threshold = self._tracker.get_usage_per_weight_minus_tolerance(config)
             self._rebuild_threshold = min(self._rebuild_threshold, threshold)
         return (
             urgency.critical_rank,

@@ -20,10 +20,10 @@ from itertools import islice
 from typing import NamedTuple
 
 from ringrift_cluster.scheduler import gang_selection
-from ringrift_cluster.scheduler.critical_path import BlockedResult, find_result_blocked_by_item
+from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.fair_share import FairShareBalance
 from ringrift_cluster.scheduler.gpu_performance import rate_gpus_of_node
-from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, OfferCache, build_placeholder_job
+from ringrift_cluster.scheduler.node_selection import Allocation, NodeOffer, NodeOfferCache, build_placeholder_job
 from statemachine.feature_levels import GANGS
 from statemachine.indexes.work import WorkGroup
 from statemachine.schema.jobs import Desired, Job
@@ -52,7 +52,7 @@ PREEMPTIBLE_WORK_TYPE = "selfplay"
 GANG_STARVATION_MS = 1_800_000
 
 
-class ReservationDemand(NamedTuple):
+class ReservationRequirements(NamedTuple):
     """A reservation's requirements on a node, and whether a training job still waits for a stronger GPU."""
 
     work_type: str
@@ -64,14 +64,14 @@ class ReservationDemand(NamedTuple):
     preempts: bool = True
 
 
-def reserve_training(
-    state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance
+def reserve_resources_for_training(
+    state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance
 ) -> list[tuple[Work, Allocation]]:
     """Return each config's first runnable training item and its allocation, until training exceeds its fair share.
 
     Starving gangs of any work type come first.
     """
-    reservations = _reserve_starving_gangs(state, offers, balance)
+    reservations = _reserve_nodes_for_starving_gangs(state, offers, balance)
     served_queues = {(item.spec.work_type, item.spec.config) for item, _ in reservations}
     is_unavailable = cache(partial(availability.is_artifact_unavailable, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
@@ -86,19 +86,19 @@ def reserve_training(
             if (needs, missing_programs) in unmet or not item.spec.template:
                 continue
             is_over_share = balance.is_work_type_over_share(work_type, on_gpu=needs.gpus > 0)
-            if is_over_share and find_result_blocked_by_item(state, item) is not BlockedResult.MODEL:
+            if is_over_share and compute_critical_path_rank(state, item) is not CriticalPathRank.MODEL:
                 continue
             if not _is_ready_to_run(state, item, is_unavailable):
                 continue
             # If preemption is disabled, a training job does not wait for a stronger GPU.
             waits = not is_training_overdue(state, item) and state.timing.yield_after_ms > 0
-            demand = ReservationDemand(work_type, needs, waits, missing_programs)
+            demand = ReservationRequirements(work_type, needs, waits, missing_programs)
             allocation = find_best_reservation(state, offers, demand, item)
             if allocation is None:
                 unmet.add((needs, missing_programs))
                 continue
             reservations.append((item, allocation))
-            _plan_reservation(state, offers, balance, item, allocation)
+            _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
             break
     return reservations
 
@@ -111,7 +111,7 @@ def _is_ready_to_run(state: State, item: Work, is_artifact_unavailable: Callable
 
 
 def find_best_reservation(
-    state: State, offers: OfferCache[ReservationDemand], demand: ReservationDemand, item: Work
+    state: State, offers: NodeOfferCache[ReservationRequirements], demand: ReservationRequirements, item: Work
 ) -> Allocation | None:
     """Return the resources that a work item takes or reserves.
 
@@ -125,8 +125,12 @@ def find_best_reservation(
     return allocation
 
 
-def _plan_reservation(
-    state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance, item: Work, allocation: Allocation
+def _add_reservation_to_planned_jobs(
+    state: State,
+    offers: NodeOfferCache[ReservationRequirements],
+    balance: FairShareBalance,
+    item: Work,
+    allocation: Allocation,
 ) -> None:
     for part in allocation.parts:
         node = part.peer.peer
@@ -138,26 +142,26 @@ def _plan_reservation(
         balance.charge_job(planned)
 
 
-def _reserve_starving_gangs(
-    state: State, offers: OfferCache[ReservationDemand], balance: FairShareBalance
+def _reserve_nodes_for_starving_gangs(
+    state: State, offers: NodeOfferCache[ReservationRequirements], balance: FairShareBalance
 ) -> list[tuple[Work, Allocation]]:
     """Reserve nodes for the gangs that have waited too long, oldest first. A gang that can never fit gets none."""
     reservations: list[tuple[Work, Allocation]] = []
     exclusive_queues: set[tuple[str, str]] = set()
-    unmet: set[ReservationDemand] = set()
+    unmet: set[ReservationRequirements] = set()
     is_unavailable = partial(availability.is_artifact_unavailable, state)
     for item in sorted(_iter_starving_gangs(state), key=lambda item: item.seq):
         spec = item.spec
         needs = state.resource_needs(spec)
         missing_programs = programs_missing_on_nodes(state, spec.template, spec.config)
-        demand = ReservationDemand(
+        demand = ReservationRequirements(
             spec.work_type, needs, waits=False, missing_programs=missing_programs, preempts=False
         )
         if demand in unmet or (spec.work_type, spec.config) in exclusive_queues:
             continue
         # Without this limit, a long queue of gangs would keep all other work off their network.
-        is_over_share = balance.is_queue_over_share(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
-        if is_over_share and find_result_blocked_by_item(state, item) is not BlockedResult.MODEL:
+        is_over_share = balance.are_work_type_and_config_over_share(spec.work_type, spec.config, on_gpu=needs.gpus > 0)
+        if is_over_share and compute_critical_path_rank(state, item) is not CriticalPathRank.MODEL:
             continue
         if not _is_ready_to_run(state, item, is_unavailable):
             continue
@@ -170,7 +174,7 @@ def _reserve_starving_gangs(
             unmet.add(demand)
             continue
         reservations.append((item, allocation))
-        _plan_reservation(state, offers, balance, item, allocation)
+        _add_reservation_to_planned_jobs(state, offers, balance, item, allocation)
         if spec.work_type in EXCLUSIVE_TYPES:
             exclusive_queues.add((spec.work_type, spec.config))
     return reservations
@@ -230,7 +234,7 @@ def needs_more_resources(state: State, large: Work, small: Work) -> bool:
 
 
 def compute_reservation_offer(
-    state: State, demand: ReservationDemand, peer: Peer, node_jobs: Sequence[Job]
+    state: State, demand: ReservationRequirements, peer: Peer, node_jobs: Sequence[Job]
 ) -> NodeOffer | None:
     """Return a node's best GPUs and the jobs that must finish first, or None if the item would still not fit."""
     displaceable = []
@@ -257,7 +261,7 @@ def compute_reservation_offer(
 
 def _compute_offer_after_jobs_finish(
     state: State,
-    demand: ReservationDemand,
+    demand: ReservationRequirements,
     peer: Peer,
     node_jobs: Sequence[Job],
     displaceable: list[Job],
@@ -324,7 +328,7 @@ def _job_uses_resource(job: Job, resource: str) -> bool:
 
 def _compute_offer_with_preemption(
     state: State,
-    demand: ReservationDemand,
+    demand: ReservationRequirements,
     peer: Peer,
     node_jobs: Sequence[Job],
     preemptible: list[Job],

@@ -105,7 +105,7 @@ def durable_upload_targets(state: State, digest: str) -> list[Peer]:
     )
 
 
-def copy_priority(kind: str) -> int:
+def replication_priority_of_kind(kind: str) -> int:
     """Return the copy priority of a kind of file. Lower values are copied first."""
     return {"model": 0, "games": 2}.get(kind, 1)
 
@@ -120,7 +120,7 @@ def summarize_last_copies(state: State, node: str, rows: Sequence[Artifact]) -> 
     elif all(peer.peer == node or peer.facts.not_ready for peer in live_nodes_not_leaving(state)):
         obstacle = "no other live node is ready to store files"
     kinds = Counter(row.kind for row in rows)
-    ordered_kinds = sorted(kinds, key=copy_priority)
+    ordered_kinds = sorted(kinds, key=replication_priority_of_kind)
     listed: list[Artifact] = []
     for kind in ordered_kinds:
         listed += [row for row in rows if row.kind == kind]

@@ -145,7 +145,7 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
             evacuation.plan_evacuation_copy(row, planned, copy)
         else:
             regular_copies += planned
-    urgent = sorted(evacuation.copies, key=lambda copy: last_copies.copy_priority(copy.kind))
+    urgent = sorted(evacuation.copies, key=lambda copy: last_copies.replication_priority_of_kind(copy.kind))
     next_offset = skip + examined if examined == rows else 0
     return CopyPlan((*urgent, *regular_copies), tuple(lost), next_offset, tuple(evacuation.fallbacks))
 

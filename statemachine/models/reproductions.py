@@ -69,7 +69,7 @@ def explain_why_not_reproducible(state: State, model: Model) -> str:
     if deleted_inputs:
         more = f" and {len(deleted_inputs) - MAX_LISTED_FILES} more" if len(deleted_inputs) > MAX_LISTED_FILES else ""
         return f"inputs have been deleted (out of {len(inputs)}): {', '.join(deleted_inputs[:MAX_LISTED_FILES])}{more}"
-    if version and project_versions.job_version_record(state, state.template(spec.template), version) is None:
+    if version and project_versions.find_project_version_of_job(state, state.template(spec.template), version) is None:
         return f"code version {version[:12]} is no longer available for template/{spec.template}"
     return ""
 

@@ -97,7 +97,9 @@ def describe_build_job_waits_for(state: State, job: Job) -> str:
     return f"{job.peer} is building version {job.version[:12]}"
 
 
-def job_version_record(state: State, template: Template | None, digest: str | UnsetType) -> ProjectVersion | None:
+def find_project_version_of_job(
+    state: State, template: Template | None, digest: str | UnsetType
+) -> ProjectVersion | None:
     """Return the project's record of the code version that a job runs, if any."""
     project = state.project(template.project) if template is not None and template.project else None
     return project.find(digest) if project is not None and digest else None

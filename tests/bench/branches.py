@@ -28,7 +28,7 @@ from executors.workloads import games, players
 from ringrift_cluster.controllers.experiments.comparison import (
     SCORED_FRACTION,
     average_elo_over_end_of_run,
-    compare_settings,
+    compare_mean_elo_of_runs,
 )
 from tests.bench import matches, strength
 
@@ -83,12 +83,12 @@ def read(folder: Path) -> None:
 
     usual = found["usual"]
     high = [
-        compare_settings("high", ours, others).verdict
+        compare_mean_elo_of_runs("high", ours, others).verdict
         for ours in combinations(found["high"], RUNS)
         for others in combinations(usual, RUNS)
     ]
     equal = [
-        compare_settings("same", ours, others).verdict
+        compare_mean_elo_of_runs("same", ours, others).verdict
         for ours in combinations(usual, RUNS)
         for others in combinations([one for one in usual if one not in ours], RUNS)
     ]

@@ -6,17 +6,17 @@ from collections.abc import Callable, Sequence
 
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.controllers.evaluation.ratings import rate_champions
-from ringrift_cluster.controllers.experiments.branches import end_branches
-from ringrift_cluster.controllers.experiments.heuristics import start_weight_tests
-from ringrift_cluster.controllers.experiments.populations import run_populations
-from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
+from ringrift_cluster.controllers.experiments.branches import end_over_budget_or_failing_branches
+from ringrift_cluster.controllers.experiments.heuristics import start_ab_tests_of_new_weights
+from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
+from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.controllers.training.rollback import check_champion_regressions
 from ringrift_cluster.controllers.training.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training.train import queue_training
-from ringrift_cluster.controllers.training.validation import validate_models
+from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.accounting.speeds import get_params_with_job_game_count
@@ -38,16 +38,16 @@ POLICIES: Sequence[Callable[[State], list[Command]]] = (
     place_work,
     preempt_selfplay,
     queue_training,
-    validate_models,
+    advance_candidate_baseline_checks,
     run_gauntlets,
     check_champion_regressions,
-    rate_champions,
+    queue_missing_rating_games,
     expire_artifacts,
-    run_searches,
-    start_weight_tests,
+    advance_parameter_searches,
+    start_ab_tests_of_new_weights,
     advance_match_plans,
-    end_branches,
-    run_populations,
+    end_over_budget_or_failing_branches,
+    advance_population_rounds,
 )
 
 

@@ -60,7 +60,7 @@ def find_stage_program(state: State, stage: StageName, kind: str, digest: str, b
         params = {} if config is None else {k: v for k, v in config.initial.params.items() if k == CONFIG}
         return StageProgram(stage, file, config_name, built_in, params)
     program = state.template(stage_settings.template)
-    version = project_versions.job_version_record(
+    version = project_versions.find_project_version_of_job(
         state, program, project_versions.version_for_new_job(state, program, config_name)
     )
     packed = queries.resolve_input(state, "project", version.digest) if version is not None else None

@@ -16,13 +16,13 @@ from ringrift_cluster.api.writes import commit_all, commit_command
 from ringrift_cluster.controllers.experiments import population_history
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
-    ConfigFamily,
-    RatingPool,
-    RunGroup,
+    ConfigWithBranches,
+    ExperimentRuns,
+    JointEloRatings,
     compare_experiment,
     describe_next_step,
-    group_branches,
-    snapshot_family,
+    group_branches_by_experiment,
+    snapshot_config_and_branches,
 )
 from ringrift_cluster.protocol.base import View, build_response
 from ringrift_cluster.protocol.branches import (
@@ -59,17 +59,18 @@ async def list_branches(call: CurrentCall, query: Query[BranchFilter]) -> Branch
     it learns better in the same machine time.
     """
 
-    def read_run_group_page(state: State) -> tuple[list[RunGroup], str]:
-        def matches_query(group: RunGroup) -> bool:
+    def read_run_group_page(state: State) -> tuple[list[ExperimentRuns], str]:
+        def matches_query(group: ExperimentRuns) -> bool:
             configs = ("", group.parent, *(run.branch for run in group.runs))
             return query.config in configs and query.name in ("", *_list_group_and_run_names(group))
 
-        return paginate(group_branches(state.branches.values()), query, matches_query)
+        return paginate(group_branches_by_experiment(state.branches.values()), query, matches_query)
 
     groups, after = await read_state(call, read_run_group_page, query)
     parents = sorted({group.parent for group in groups})
     families = {
-        entry.parent: entry for entry in await read_state_per_key(call, lambda _: parents, snapshot_family, query)
+        entry.parent: entry
+        for entry in await read_state_per_key(call, lambda _: parents, snapshot_config_and_branches, query)
     }
     pools = {
         parent: call.services.ratings.get_combined_branch_ratings(family.table) for parent, family in families.items()
@@ -81,13 +82,13 @@ async def list_branches(call: CurrentCall, query: Query[BranchFilter]) -> Branch
     return BranchList(views, after)
 
 
-def _list_group_and_run_names(group: RunGroup) -> list[str]:
+def _list_group_and_run_names(group: ExperimentRuns) -> list[str]:
     """Return the names by which users can refer to a run group: the group's name and the names of its runs."""
     runs = [run.branch for run in group.runs]
     return [group.name, *runs, *(name.removeprefix(f"{group.parent}.") for name in runs)]
 
 
-def _build_branch_view(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> BranchView:
+def _build_branch_view(family: ConfigWithBranches, group: ExperimentRuns, pool: JointEloRatings) -> BranchView:
     running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
     if population is not None:
@@ -109,7 +110,7 @@ def _build_branch_view(family: ConfigFamily, group: RunGroup, pool: RatingPool) 
     )
 
 
-def _build_run_view(family: ConfigFamily, branch: Branch) -> BranchRun:
+def _build_run_view(family: ConfigWithBranches, branch: Branch) -> BranchRun:
     standing, spec = family.standings[branch.branch], branch.spec
     champion = family.table.models.get(standing.champion)
     return build_response(

@@ -90,7 +90,7 @@ def build_schedule(state: State) -> Schedule:
             for kind, used in sorted(kinds.used.items())
         ],
         configs=_build_config_shares(
-            state, balance, progress_by_config, priority_by_config, nodes.get_relative_gpu_time
+            state, balance, progress_by_config, priority_by_config, nodes.get_config_gpu_time_multiplier
         ),
         nodes=_compute_node_job_targets(state),
         jobs_per_gpu={

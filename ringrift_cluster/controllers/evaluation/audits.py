@@ -31,19 +31,19 @@ TTL_MS = 86_400_000
 MAX_PEERS = 64
 
 
-def queue_audits(state: State) -> list[Command]:
+def queue_evaluation_spot_checks(state: State) -> list[Command]:
     """Queue audits for a sample of the most recent evaluation jobs."""
     if not state.cluster.supports(MATCH_AUDITS):
         return []
     commands: list[Command] = []
     for match in islice(reversed(state.matches.values()), MAX_RECENT_MATCHES):
-        audit_item = _build_audit_item(state, match)
+        audit_item = _build_rerun_of_match_on_other_node(state, match)
         if audit_item is not None:
             commands.append(audit_item)
     return commands
 
 
-def _build_audit_item(state: State, match: Match) -> AddWork | None:
+def _build_rerun_of_match_on_other_node(state: State, match: Match) -> AddWork | None:
     config = state.config(match.config)
     if config is None or crc32(match.match.encode()) % 1000 >= config.gate.audit_permille:
         return None

@@ -33,7 +33,7 @@ ASSUMED_GAMES_PER_HOUR = 120
 MIN_PENDING, RUNNING_PER_PENDING = 32, 8
 
 
-def count_games_in_full_job(config: GameConfig) -> int:
+def count_games_in_full_size_job(config: GameConfig) -> int:
     """Return the number of games in an evaluation job that has not been shortened."""
     return config.gate.groups_per_job * games_per_group(config)
 
@@ -52,7 +52,11 @@ def choose_game_groups_per_job(state: State, key: str, config: GameConfig, games
     """
     gate = config.gate
     needs = state.resource_needs(gate.stage)
-    if needs.gpus or "games" in gate.stage.params or games_in_flight <= MIN_FULL_JOBS * count_games_in_full_job(config):
+    if (
+        needs.gpus
+        or "games" in gate.stage.params
+        or games_in_flight <= MIN_FULL_JOBS * count_games_in_full_size_job(config)
+    ):
         return gate.groups_per_job
     nodes = get_node_cache(state)
     nodes.refresh(state)
@@ -74,7 +78,7 @@ def _estimate_games_per_hour(state: State, key: str) -> int:
     return speeds.median_games_per_hour(latest_record)
 
 
-def count_free_queue_places(items: Sequence[Work]) -> int:
+def count_free_pending_job_slots(items: Sequence[Work]) -> int:
     """Return how many more pending jobs a test with these unfinished evaluations may have."""
     pending_count = sum(item.status is WorkStatus.PENDING for item in items)
     running_count = len(items) - pending_count

@@ -43,7 +43,8 @@ from statemachine.types import Evidence
 #: Number of permanently failed evaluation work items that a short gating match tolerates before it is abandoned. No
 #: failures are tolerated if an earlier gating match of the same candidate failed.
 MAX_FAILED_EVALUATIONS = 3
-#: The cancellation reason for evaluations whose gating match has finished. `_was_cancelled_early` matches on this text.
+#: The cancellation reason for evaluations whose gating match has finished. `_was_cancelled_before_match_ended`
+#: matches on this text.
 GAUNTLET_FINISHED_REASON = "its test is over"
 #: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
 MAX_REASON = 500
@@ -58,7 +59,7 @@ def advance_gauntlet(state: State, config: GameConfig, test: Gauntlet, *, urgent
     sprt_result = sprt.evaluate_sprt(test, seat_calibration.self_play_sample if seat_calibration else None)
     is_calibrating = seat_calibration is not None and seat_calibration.missing_games > 0
     if is_calibrating or not sprt_result.verdict:
-        note = _describe_lost_player(state, test)
+        note = _describe_player_whose_file_is_lost(state, test)
         if note:
             return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
     if seat_calibration and is_calibrating:
@@ -99,7 +100,7 @@ def conclude_without_verdict(test: Gauntlet, status: GauntletStatus, note: str) 
     return ConcludeGauntlet(test.spec.gauntlet, str(status), Evidence(kind="gauntlet", note=note))
 
 
-def _describe_lost_player(state: State, test: Gauntlet) -> str:
+def _describe_player_whose_file_is_lost(state: State, test: Gauntlet) -> str:
     """Name the player whose file is lost, or return "". A match waits for a lost champion, which raises an alert."""
     spec = test.spec
     opponent = participant_model_digest(spec.opponent)
@@ -117,7 +118,7 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
     tolerated_count = concurrency.count_tolerated_failures(items, MAX_FAILED_EVALUATIONS)
     if get_failed_gauntlets_of_candidate(state.models[spec.candidate]):
         tolerated_count = 0
-    failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled_early(item)]
+    failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled_before_match_ended(item)]
     if len(failed) > tolerated_count:
         note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
         return [conclude_without_verdict(test, GauntletStatus.ABANDONED, note)]
@@ -135,7 +136,7 @@ def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urge
 
 def compute_gating_max_games_in_flight(config: GameConfig, test: Gauntlet) -> int:
     """Return how many games of a gating match may be queued or running."""
-    job_games = concurrency.count_games_in_full_job(config)
+    job_games = concurrency.count_games_in_full_size_job(config)
     sprt_limit = concurrency.compute_sprt_max_games_in_flight(
         sprt.build_gauntlet_sprt(test), sprt.build_gauntlet_score_sample(test)
     )
@@ -160,7 +161,7 @@ def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, 
 
     # The number of jobs that can be added is negative if the limit has fallen.
     addable_jobs = concurrency.count_jobs_addable_within_limit(config, ready_items, games_in_flight, groups)
-    independent_count = min(addable_jobs, concurrency.count_free_queue_places(ready_items))
+    independent_count = min(addable_jobs, concurrency.count_free_pending_job_slots(ready_items))
     dependencies: list[tuple[str, ...]] = [()] * independent_count
     if state.cluster.supports(STRICT_DEPENDENCIES):
         running = [item.work for item in ready_items if item.status in LIVE_WORK and item.work not in successors]
@@ -175,7 +176,7 @@ def _build_gating_evaluations(state: State, config: GameConfig, test: Gauntlet, 
     return [replace(item, depends_on=depends_on) for item, depends_on in zip(new_items, dependencies, strict=False)]
 
 
-def _was_cancelled_early(item: Work) -> bool:
+def _was_cancelled_before_match_ended(item: Work) -> bool:
     """Return whether an evaluation was cancelled before its gating match finished.
 
     A successor that never ran is not counted, because it is cancelled whenever its predecessor fails.

@@ -21,7 +21,7 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     build_next_evaluation_items,
     count_unfinished_game_groups,
     generate_next_evaluation_names,
-    iter_evaluations_of_ended_tests,
+    iter_leftover_items_of_ended_matches,
     list_active_evaluations,
     list_evaluations_of_match,
 )
@@ -61,17 +61,17 @@ def advance_match_plans(state: State) -> list[Command]:
     for match_plan in state.plans.values():
         if match_plan.status is not PlanStatus.RUNNING:
             continue
-        reason = _explain_plan_interruption(state, match_plan)
+        reason = _explain_if_plan_settings_are_gone(state, match_plan)
         if reason:
             commands.append(EndPlan(match_plan.spec.plan, PlanStatus.ABANDONED, reason[:MAX_REASON]))
         else:
             commands += _advance_plan(state, state.configs()[match_plan.spec.config], match_plan)
-    for item, ended_plan in iter_evaluations_of_ended_tests(state, state.plans):
+    for item, ended_plan in iter_leftover_items_of_ended_matches(state, state.plans):
         commands.append(CancelWork(item.work, f"the match plan has ended: {ended_plan.status}"))
     return commands
 
 
-def _explain_plan_interruption(state: State, plan: Plan) -> str:
+def _explain_if_plan_settings_are_gone(state: State, plan: Plan) -> str:
     """Explain why the settings with which a plan started no longer exist, or return "" if they do."""
     key = plan.spec.config
     branch = state.branches.get(key)
@@ -109,7 +109,7 @@ def _compute_max_games_in_flight(config: GameConfig, plan: Plan, results: Result
     if test is None:
         return match_count * plan.spec.games // JOBS_PER_SLOT
     sample = build_first_player_score_sample(PlanScoreboard(plan, results), TEST)
-    min_games = concurrency.MIN_FULL_JOBS * concurrency.count_games_in_full_job(config)
+    min_games = concurrency.MIN_FULL_JOBS * concurrency.count_games_in_full_size_job(config)
     return max(concurrency.compute_sprt_max_games_in_flight(test, sample), min_games)
 
 
@@ -137,7 +137,7 @@ def _compute_next_job_count_and_size(
         groups = concurrency.choose_game_groups_per_job(
             state, spec.config, config, min(games_in_flight, match_count * spec.games)
         )
-    job_count = concurrency.count_free_queue_places(items)
+    job_count = concurrency.count_free_pending_job_slots(items)
     if build_sprt_for_plan(plan) is not None:
         addable_jobs = concurrency.count_jobs_addable_within_limit(config, items, games_in_flight, groups)
         # A test without evaluations always gets one, even if a single job exceeds the limit.
@@ -193,11 +193,11 @@ def _advance_match(
     new_items = build_next_evaluation_items(state, pairing, names, items)
     compares_versions = bool(version_players.extract_version_digest_prefix(a))
     if new_items and compares_versions and state.template(version_players.TEMPLATE) is None:
-        return [_build_version_match_template_command(), *new_items]
+        return [_build_command_to_add_match_template(), *new_items]
     return new_items
 
 
-def _build_version_match_template_command() -> ChangeSetting:
+def _build_command_to_add_match_template() -> ChangeSetting:
     value = settings_codec.encode(version_players.version_match_template())
     return ChangeSetting(f"template/{version_players.TEMPLATE}", value, expected_version=0, by="match_plans")
 

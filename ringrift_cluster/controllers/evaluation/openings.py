@@ -16,7 +16,7 @@ def count_openings_of_job(groups: str, games: str, group_games: int) -> int:
     return max(group_count, -(-game_count // group_games))
 
 
-def choose_first_opening_of_item(state: State, test: str, name: str, group_games: int) -> int:
+def choose_start_of_opening_range(state: State, test: str, name: str, group_games: int) -> int:
     """Return the first opening of the work item `name`, which follows the ranges of its match's earlier items.
 
     Each test starts elsewhere in the book. Otherwise deterministic players would repeat the games of an earlier test,

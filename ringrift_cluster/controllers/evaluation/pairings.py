@@ -69,7 +69,7 @@ def build_next_evaluation_items(
         return []
     template = state.template(items[0].template)
     if template is not None and FIRST_OPENING in used_parameter_names(template):
-        opening = openings.choose_first_opening_of_item(state, pairing.gauntlet, items[0].work, group_games)
+        opening = openings.choose_start_of_opening_range(state, pairing.gauntlet, items[0].work, group_games)
         for index, item in enumerate(items):
             items[index] = replace(item, params={**item.params, FIRST_OPENING: str(opening)})
             opening += openings.count_openings_of_job(item.params["groups"], item.params["games"], group_games)
@@ -166,7 +166,7 @@ def count_unfinished_game_groups(items: Iterable[Work]) -> int:
     return sum(int(groups) for groups in group_counts if groups.isdecimal())
 
 
-def iter_evaluations_of_ended_tests(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
+def iter_leftover_items_of_ended_matches(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
     """Yield each unfinished evaluation whose gating match or plan has ended, together with that match or plan."""
     for test_name, item_names in state.index.gauntlet_work.items():
         test = tests.get(test_name)

@@ -23,9 +23,9 @@ from ringrift_cluster.controllers.evaluation.pairings import (
 from ringrift_cluster.controllers.work_items import (
     LOST_INPUT_REASON,
     choose_next_item_name,
+    filter_models_read_by_unfinished_work,
     has_lost_input,
     is_artifact_lost,
-    select_models_in_use,
 )
 from statemachine import queries
 from statemachine.commands import Command
@@ -47,7 +47,7 @@ from statemachine.tallies import total_games
 MAX_CHAMPIONS = 24
 
 
-def rate_champions(state: State) -> list[Command]:
+def queue_missing_rating_games(state: State) -> list[Command]:
     """Queue the missing rating games of each config: first against the baselines, then for one pair of champions."""
     commands: list[Command] = []
     for key, config in state.configs().items():
@@ -61,12 +61,12 @@ def rate_champions(state: State) -> list[Command]:
         commands += baseline_items
         # The parent config schedules the games between its own champions and those of its experiment branches.
         if not baseline_items and key not in state.branches:
-            commands += _queue_champion_games(state, key, config)
+            commands += _queue_rating_games_for_next_pair(state, key, config)
     return commands
 
 
 def _cancel_rating_games_with_lost_inputs(state: State, key: str) -> list[Command]:
-    if not select_models_in_use(state, key, is_artifact_lost):
+    if not filter_models_read_by_unfinished_work(state, key, is_artifact_lost):
         return []
     return [
         CancelWork(work=item.work, reason=LOST_INPUT_REASON)
@@ -90,7 +90,7 @@ def _queue_baseline_games(state: State, key: str, config: GameConfig, champion: 
         yield from build_next_evaluation_items(state, pairing, [name])
 
 
-def _queue_champion_games(state: State, key: str, config: GameConfig) -> list[Command]:
+def _queue_rating_games_for_next_pair(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next rating games between two champions, or a champion and a baseline, one work item at a time."""
     unique = f"rating/{key}"
     if not state.cluster.supports(RATING_GAMES) or not config.gate.rating_games or unique in state.index.unique:

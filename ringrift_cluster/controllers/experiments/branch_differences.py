@@ -60,7 +60,7 @@ def format_current_config_field(state: State, key: str, config: GameConfig, path
     *parent_path, name = path.split(".")
     if parent_path[-1:] != [PARAMS]:
         return _format_value(section.get(name, ""))
-    scheduled_value = _get_scheduled_params(state, key, config, parent_path[0]).get(name)
+    scheduled_value = _get_params_scheduled_by_game_count(state, key, config, parent_path[0]).get(name)
     if scheduled_value is not None:
         return f"{scheduled_value} (current scheduled value)"
     return section.get(name) or _get_template_defaults(state, config, parent_path[:-1]).get(name, "")
@@ -78,7 +78,7 @@ def _get_template_defaults(state: State, config: GameConfig, stage_path: list[st
     return template.defaults
 
 
-def _get_scheduled_params(state: State, key: str, config: GameConfig, stage: str) -> dict[str, str]:
+def _get_params_scheduled_by_game_count(state: State, key: str, config: GameConfig, stage: str) -> dict[str, str]:
     """Return the parameters of a stage that depend on the number of games played."""
     totals = state.totals.get(key) or Totals(key)
     if stage == "training":

@@ -1,7 +1,7 @@
 """Reports the resources that experiment branches have used, and whether they train better than their parent config.
 
-`snapshot_family` quickly copies the state of a config and its branches. `compare_experiment` then fits ratings to that
-copy, which takes longer but does not access the cluster state.
+`snapshot_config_and_branches` quickly copies the state that a comparison needs. `compare_experiment` then fits ratings
+to that copy, which takes longer but does not access the cluster state.
 
 Runs are compared at equal machine time or cost. A branch's counter starts at its parent's total at the time of the
 fork, so the two counters are directly comparable. With one run per side, the champions are compared. With several runs,
@@ -25,7 +25,7 @@ from ringrift_cluster.controllers.experiments.comparison import (
     EloComparisonResult,
     average_elo_over_end_of_run,
     compare_champions,
-    compare_settings,
+    compare_mean_elo_of_runs,
     get_timeline_value_at,
 )
 from ringrift_cluster.protocol.branches import OwnSetting
@@ -61,7 +61,7 @@ class ConfigProgress(Struct, frozen=True):
     champion: str
 
 
-class ConfigFamily(Struct, frozen=True):
+class ConfigWithBranches(Struct, frozen=True):
     """A snapshot of a game config and its experiment branches."""
 
     parent: str
@@ -81,7 +81,7 @@ class ConfigFamily(Struct, frozen=True):
     stall_reasons: Mapping[str, str] = {}
 
 
-class RunGroup(Struct, frozen=True):
+class ExperimentRuns(Struct, frozen=True):
     """The runs of one experiment, including its control runs, in start order."""
 
     parent: str
@@ -101,7 +101,7 @@ class ExperimentComparison(Struct, frozen=True):
     players: tuple[str, ...] = ()
 
 
-def group_branches(branches: Iterable[Branch]) -> dict[str, RunGroup]:
+def group_branches_by_experiment(branches: Iterable[Branch]) -> dict[str, ExperimentRuns]:
     """Group experiment branches by parent config and group name, in start order."""
     runs_by_group: dict[str, list[Branch]] = {}
     for branch in sorted(branches, key=lambda branch: branch.seq):
@@ -109,11 +109,11 @@ def group_branches(branches: Iterable[Branch]) -> dict[str, RunGroup]:
     groups = {}
     for key, runs in runs_by_group.items():
         first_spec = runs[0].spec
-        groups[key] = RunGroup(first_spec.parent, first_spec.group, tuple(runs))
+        groups[key] = ExperimentRuns(first_spec.parent, first_spec.group, tuple(runs))
     return groups
 
 
-def snapshot_family(state: State, parent: str) -> ConfigFamily:
+def snapshot_config_and_branches(state: State, parent: str) -> ConfigWithBranches:
     """Take a snapshot of a game config and its experiment branches."""
     config = state.config(parent)
     assert config is not None  # Every branch has a parent, and configs are never removed.
@@ -140,7 +140,7 @@ def snapshot_family(state: State, parent: str) -> ConfigFamily:
 
     is_priced = bool(spent[parent].cent_ms) and _are_all_alive_nodes_priced(state)
     results = get_config_match_results(state, parent)
-    return ConfigFamily(
+    return ConfigWithBranches(
         parent, config, tuple(branches.values()), standings, differences, results, is_priced, populations, stall_reasons
     )
 
@@ -151,7 +151,7 @@ def _are_all_alive_nodes_priced(state: State) -> bool:
     return bool(alive_nodes) and all(costs.hourly_price_cents(state, name) is not None for name in alive_nodes)
 
 
-class RatingPool:
+class JointEloRatings:
     """The joint Elo ratings of a config and its branches. Ratings are fitted on first use and then cached."""
 
     def __init__(self, table: ConfigResults) -> None:
@@ -178,7 +178,9 @@ class RatingPool:
         return self._differences[pair]
 
 
-def compare_experiment(family: ConfigFamily, group: RunGroup, pool: RatingPool) -> list[ExperimentComparison]:
+def compare_experiment(
+    family: ConfigWithBranches, group: ExperimentRuns, pool: JointEloRatings
+) -> list[ExperimentComparison]:
     """Compare an experiment with its control runs or parent config.
 
     The result is empty until both sides have champions and rating games connect those champions.
@@ -188,7 +190,7 @@ def compare_experiment(family: ConfigFamily, group: RunGroup, pool: RatingPool) 
     if family.priced:
         bases.append(COST)
     for basis in bases:
-        result = _compare_group(family, group, pool, basis)
+        result = _compare_runs_with_controls(family, group, pool, basis)
         if result is None:
             continue
         if not results or result.comparison != results[0].comparison:
@@ -196,7 +198,9 @@ def compare_experiment(family: ConfigFamily, group: RunGroup, pool: RatingPool) 
     return results
 
 
-def describe_next_step(family: ConfigFamily, group: RunGroup, results: Sequence[ExperimentComparison]) -> str:
+def describe_next_step(
+    family: ConfigWithBranches, group: ExperimentRuns, results: Sequence[ExperimentComparison]
+) -> str:
     """Describe the next step for an experiment, or how to obtain a conclusive result."""
     running = [run for run in group.runs if run.status is BranchStatus.RUNNING]
     if not results:
@@ -207,7 +211,7 @@ def describe_next_step(family: ConfigFamily, group: RunGroup, results: Sequence[
             return f"{without_champion[0]} ended without a champion, so there is nothing to compare."
         return "The champions have not played each other yet. They will do so in the upcoming rating games."
     comparison = results[0].comparison
-    if running and not any(_has_own_champion(family, run) for run in running):
+    if running and not any(_has_branch_trained_its_champion(family, run) for run in running):
         return f"{group.name} still uses its initial champion. The comparison starts when it promotes its own model."
     if running:
         hours = running[0].spec.machine_ms / HOUR_MS
@@ -227,12 +231,12 @@ def describe_next_step(family: ConfigFamily, group: RunGroup, results: Sequence[
     return "" if comparison.about == "settings" else comparison.settles
 
 
-def _has_own_champion(family: ConfigFamily, branch: Branch) -> bool:
+def _has_branch_trained_its_champion(family: ConfigWithBranches, branch: Branch) -> bool:
     model = family.table.models.get(family.standings[branch.branch].champion)
     return model is not None and model.config == branch.branch
 
 
-class _RunTimeline(Struct, frozen=True):
+class _ChampionTimeline(Struct, frozen=True):
     """A run's champions, each with the usage at its promotion, and the usage at the run's start and end."""
 
     key: str
@@ -241,7 +245,9 @@ class _RunTimeline(Struct, frozen=True):
     end: float
 
 
-def _compare_group(family: ConfigFamily, group: RunGroup, pool: RatingPool, basis: str) -> ExperimentComparison | None:
+def _compare_runs_with_controls(
+    family: ConfigWithBranches, group: ExperimentRuns, pool: JointEloRatings, basis: str
+) -> ExperimentComparison | None:
     measure = MEASURES[basis]
     experiments, controls = _split_control_runs(group)
     if not experiments:
@@ -263,16 +269,18 @@ def _compare_group(family: ConfigFamily, group: RunGroup, pool: RatingPool, basi
             return None
         return ExperimentComparison(basis, usage_text, comparison, players)
 
-    experiment_scores = _score_runs(family, pool, experiment_runs, common_usage)
-    control_scores = _score_runs(family, pool, control_runs, common_usage)
+    experiment_scores = _compute_late_mean_elo_per_run(family, pool, experiment_runs, common_usage)
+    control_scores = _compute_late_mean_elo_per_run(family, pool, control_runs, common_usage)
     if len(experiment_scores) < len(experiment_runs) or len(control_scores) < len(control_runs):
         return None
-    earlier = _score_earlier_groups(family, group, pool, measure)
-    comparison = compare_settings(group.name, experiment_scores, control_scores, spent=usage_text, earlier=earlier)
+    earlier = _collect_elos_of_other_experiments(family, group, pool, measure)
+    comparison = compare_mean_elo_of_runs(
+        group.name, experiment_scores, control_scores, spent=usage_text, earlier=earlier
+    )
     return ExperimentComparison(basis, usage_text, comparison)
 
 
-def _split_control_runs(group: RunGroup) -> tuple[list[Branch], list[Branch]]:
+def _split_control_runs(group: ExperimentRuns) -> tuple[list[Branch], list[Branch]]:
     """Split a group into experiment runs and control runs. Omit runs that ended early, unless a side has no others."""
     experiments = [run for run in group.runs if not run.spec.control]
     controls = [run for run in group.runs if run.spec.control]
@@ -283,7 +291,7 @@ def _prefer_full_length_runs(runs: list[Branch]) -> list[Branch]:
     return [run for run in runs if run.status not in EARLY_END_STATUSES] or runs
 
 
-def _build_branch_timeline(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
+def _build_branch_timeline(family: ConfigWithBranches, branch: Branch, measure: Measure) -> _ChampionTimeline:
     standing = family.standings[branch.branch]
     start = measure(branch.start)
     end = max(measure(standing.spent), start)
@@ -297,10 +305,10 @@ def _build_branch_timeline(family: ConfigFamily, branch: Branch, measure: Measur
         timeline.append((measure(takeover.model.spent or Spent()), takeover.champion))
         timeline.sort()
     _append_champion_if_missing(timeline, end, standing.champion)
-    return _RunTimeline(branch.branch, timeline, start, end)
+    return _ChampionTimeline(branch.branch, timeline, start, end)
 
 
-def _build_parent_timeline(family: ConfigFamily, branch: Branch, measure: Measure) -> _RunTimeline:
+def _build_parent_timeline(family: ConfigWithBranches, branch: Branch, measure: Measure) -> _ChampionTimeline:
     """Return the parent config's run from the start of a branch until now, or until it took over the branch."""
     standing = family.standings[family.parent]
     start = measure(branch.start)
@@ -312,7 +320,7 @@ def _build_parent_timeline(family: ConfigFamily, branch: Branch, measure: Measur
     else:
         end = measure(standing.spent)
         _append_champion_if_missing(timeline, end, standing.champion)
-    return _RunTimeline(family.parent, timeline, start, max(end, start))
+    return _ChampionTimeline(family.parent, timeline, start, max(end, start))
 
 
 def _append_champion_if_missing(timeline: list[tuple[float, str]], usage: float, champion: str) -> None:
@@ -322,7 +330,7 @@ def _append_champion_if_missing(timeline: list[tuple[float, str]], usage: float,
         timeline.append((usage, champion))
 
 
-def _list_promotions(family: ConfigFamily, key: str, measure: Measure) -> list[tuple[float, str]]:
+def _list_promotions(family: ConfigWithBranches, key: str, measure: Measure) -> list[tuple[float, str]]:
     """Return the champions of a config, each with the machine time or cost at which it was promoted."""
     models = [model for model in family.table.models.values() if model.config == key and model.promoted_at_ms]
     models.sort(key=lambda model: (measure(model.spent or Spent()), model.promoted_at_ms))
@@ -330,14 +338,14 @@ def _list_promotions(family: ConfigFamily, key: str, measure: Measure) -> list[t
 
 
 def _compare_single_runs(
-    family: ConfigFamily, pool: RatingPool, branch: Branch, champion: str, other_champion: str
+    family: ConfigWithBranches, pool: JointEloRatings, branch: Branch, champion: str, other_champion: str
 ) -> EloComparisonResult | None:
     """Compare two single runs by their champions. Return None if no games connect the two champions."""
     name = _format_champion_name(family, champion)
     other_name = _format_champion_name(family, other_champion)
     if champion == other_champion:
         return compare_champions(name, name, 0.0, 0.0)
-    if _find_model_before_takeover(family, champion).config != branch.branch:
+    if _find_model_in_branch_that_trained_it(family, champion).config != branch.branch:
         name = f"{name} (the initial champion of {branch.spec.group})"
     player = rated_player_name(champion, family.config)
     opponent = rated_player_name(other_champion, family.config)
@@ -347,7 +355,9 @@ def _compare_single_runs(
     return compare_champions(name, other_name, *elo_difference)
 
 
-def _score_runs(family: ConfigFamily, pool: RatingPool, runs: Iterable[_RunTimeline], run_usage: float) -> list[float]:
+def _compute_late_mean_elo_per_run(
+    family: ConfigWithBranches, pool: JointEloRatings, runs: Iterable[_ChampionTimeline], run_usage: float
+) -> list[float]:
     """Return the score of each run with rated champions: their mean Elo over the last quarter of the run."""
     scores = []
     for run in runs:
@@ -362,29 +372,29 @@ def _score_runs(family: ConfigFamily, pool: RatingPool, runs: Iterable[_RunTimel
     return scores
 
 
-def _score_earlier_groups(
-    family: ConfigFamily, group: RunGroup, pool: RatingPool, measure: Measure
+def _collect_elos_of_other_experiments(
+    family: ConfigWithBranches, group: ExperimentRuns, pool: JointEloRatings, measure: Measure
 ) -> list[list[float]]:
     """Return the scores of other completed groups of identical runs, which are used to estimate run-to-run variance."""
     scores = []
-    for other_group in group_branches(family.branches).values():
+    for other_group in group_branches_by_experiment(family.branches).values():
         if other_group.name == group.name or other_group.name in family.populations:
             continue
         for branches in _split_control_runs(other_group):
             if len(branches) > 1 and all(branch.status is BranchStatus.COMPLETED for branch in branches):
                 runs = [_build_branch_timeline(family, branch, measure) for branch in branches]
                 common_usage = min(run.end - run.start for run in runs)
-                scores.append(_score_runs(family, pool, runs, common_usage))
+                scores.append(_compute_late_mean_elo_per_run(family, pool, runs, common_usage))
     return scores
 
 
-def _format_champion_name(family: ConfigFamily, digest: str) -> str:
+def _format_champion_name(family: ConfigWithBranches, digest: str) -> str:
     """Return the display name of a champion, such as `g12 of slow`."""
-    model = _find_model_before_takeover(family, digest)
+    model = _find_model_in_branch_that_trained_it(family, digest)
     return f"g{model.generation} of {model.config.removeprefix(f'{family.parent}.')}"
 
 
-def _find_model_before_takeover(family: ConfigFamily, digest: str) -> Model:
+def _find_model_in_branch_that_trained_it(family: ConfigWithBranches, digest: str) -> Model:
     """Return a champion's record from the branch that trained it, even if the parent has since adopted the model."""
     for branch in family.branches:
         takeover = branch.taken_over

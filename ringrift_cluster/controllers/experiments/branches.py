@@ -19,7 +19,7 @@ from statemachine.state import State
 HOUR_MS = 3_600_000
 
 
-def end_branches(state: State) -> list[Command]:
+def end_over_budget_or_failing_branches(state: State) -> list[Command]:
     """End each branch that has exhausted its budget, or whose jobs keep failing while those of its parent succeed."""
     commands: list[Command] = []
     running = [branch for branch in state.branches.values() if branch.status is BranchStatus.RUNNING]
@@ -27,7 +27,7 @@ def end_branches(state: State) -> list[Command]:
         return []
     spent = spending.compute_spending_by_config(state, [branch.branch for branch in running])
     for branch in running:
-        failure = _describe_fatal_failure(state, branch)
+        failure = _describe_failures_blocking_training(state, branch)
         if failure:
             commands.append(EndBranch(branch.branch, str(BranchStatus.FAILED), failure))
             continue
@@ -66,7 +66,7 @@ def describe_settings_conflict(state: State, branch: Branch) -> str:
     return ""
 
 
-def _describe_fatal_failure(state: State, branch: Branch) -> str:
+def _describe_failures_blocking_training(state: State, branch: Branch) -> str:
     """Describe the repeated failures that prevent a branch from training.
 
     Return "" if there are none, or if the same stage also fails for the parent config.

@@ -60,7 +60,7 @@ class EloComparisonResult(Struct, frozen=True):
     settles: str = ""
 
 
-class RunVariation(Struct, frozen=True):
+class RunToRunEloDeviation(Struct, frozen=True):
     """The variation between runs with identical settings: a standard deviation in Elo and its degrees of freedom."""
 
     elo: float = 0.0
@@ -121,7 +121,7 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> E
     )
 
 
-def compare_settings(
+def compare_mean_elo_of_runs(
     branch: str, runs: Runs, others: Runs, *, spent: str = "", earlier: Iterable[Runs] = ()
 ) -> EloComparisonResult:
     """Test whether a branch's settings train better than its parent's, using several runs per side.
@@ -167,26 +167,26 @@ def compare_settings(
     advice = ""
     if verdict == "undecided" and pooled_spread.elo:
         suggested_runs = _suggest_larger_run_count(min(counts))
-        spread = RunVariation(pooled_spread.elo, earlier_spread.freedom)
+        spread = RunToRunEloDeviation(pooled_spread.elo, earlier_spread.freedom)
         detectable_elo = _round_up_to_ten(estimate_detectable_elo_difference(suggested_runs, spread))
         advice = f"{suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
         summary += f" {advice}"
     return EloComparisonResult(difference, low, high, counts, "settings", verdict, summary, advice)
 
 
-def compute_pooled_standard_deviation(groups: Iterable[Runs]) -> RunVariation:
+def compute_pooled_standard_deviation(groups: Iterable[Runs]) -> RunToRunEloDeviation:
     """Return the pooled standard deviation of run scores, given groups of runs with identical settings."""
     repeated_groups = [group for group in groups if len(group) > 1]
     freedom = sum(len(group) - 1 for group in repeated_groups)
     if not freedom:
-        return RunVariation()
+        return RunToRunEloDeviation()
     spread = math.sqrt(sum(map(_sum_squared_deviations, repeated_groups)) / freedom)
     if spread >= MIN_SPREAD:
-        return RunVariation(spread, freedom)
-    return RunVariation()
+        return RunToRunEloDeviation(spread, freedom)
+    return RunToRunEloDeviation()
 
 
-def estimate_detectable_elo_difference(runs: int, spread: RunVariation) -> float:
+def estimate_detectable_elo_difference(runs: int, spread: RunToRunEloDeviation) -> float:
     """Return the Elo difference that `runs` runs per side (at least 2) detect with 80 % power.
 
     `spread.freedom` is the degrees of freedom that earlier experiments contribute. If it is 0, Welch's interval is

@@ -23,13 +23,13 @@ from statemachine.types import Format
 CANDIDATE = "candidate"
 
 
-def start_weight_tests(state: State) -> list[Command]:
+def start_ab_tests_of_new_weights(state: State) -> list[Command]:
     """Start an SPRT match for the newest heuristic weights of each config, unless such a match is already running."""
     if not state.cluster.supports(HEURISTIC_PLAYERS):
         return []
     commands: list[Command] = []
     for key, config in state.configs().items():
-        commands += _start_weights_match(state, key, config)
+        commands += _start_ab_test_of_newest_weights(state, key, config)
     return commands
 
 
@@ -44,7 +44,7 @@ def build_candidate_evaluation(state: State, key: str, games: int) -> AddWork:
     return replace(item, work_type="search", params=params | {"a": WEIGHTS})
 
 
-def _start_weights_match(state: State, key: str, config: GameConfig) -> list[Command]:
+def _start_ab_test_of_newest_weights(state: State, key: str, config: GameConfig) -> list[Command]:
     files = [digest for _, digest in reversed(state.index.artifacts.get((HEURISTIC, key), ()))]
     if not files:
         return []

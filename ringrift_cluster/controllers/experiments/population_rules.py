@@ -129,7 +129,7 @@ def draw_initial_setting_values(setting: Dimension, members: int, rng: Random) -
         choices = rng.sample(setting.choices, len(setting.choices))
         values = [choices[k % len(choices)] for k in range(members)]
     else:
-        scale = _RangeScale(setting)
+        scale = _SettingRangeNormalizer(setting)
         positions = [(index + rng.random()) / members for index in range(members)]
         values = [scale.format_number(scale.position_to_number(position)) for position in positions]
     rng.shuffle(values)
@@ -149,10 +149,10 @@ def mutate_setting_value(setting: Dimension, value: str, rng: Random) -> str:
         number = float(numbers.parse_finite_number(value))
     except ValueError:
         return draw_initial_setting_values(setting, 1, rng)[0]
-    return _RangeScale(setting).move_value_by_one_step(number, rng.random() < 0.5)
+    return _SettingRangeNormalizer(setting).move_value_by_one_step(number, rng.random() < 0.5)
 
 
-class _RangeScale:
+class _SettingRangeNormalizer:
     """Maps a linear or logarithmic range to the interval from 0 to 1."""
 
     def __init__(self, setting: Dimension) -> None:

@@ -50,7 +50,7 @@ MAX_PRIORITY = 1_000
 EXCLUDED_STATUSES = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
 
 
-def run_populations(state: State) -> list[Command]:
+def advance_population_rounds(state: State) -> list[Command]:
     """For each population, start the round that is due, or end the round whose matches have finished."""
     commands: list[Command] = []
     for population in state.populations.values():
@@ -83,7 +83,9 @@ def _advance_population(state: State, population: Population) -> list[Command]:
             continue
         if plan.status is PlanStatus.RUNNING:
             return []
-        return [EndRound(population.spec.population, _evaluate_round(state, population, number, plan))]
+        return [
+            EndRound(population.spec.population, _rate_members_and_choose_replacement(state, population, number, plan))
+        ]
     participants = running or [member for member in members if member.status is BranchStatus.COMPLETED]
     return [_start_round(state, population, due_round, participants)]
 
@@ -111,7 +113,7 @@ def _start_round(state: State, population: Population, number: int, members: lis
             continue
         if champion not in champions:
             champions.append(champion)
-        if _is_own_champion(state, member, champion):
+        if _was_champion_trained_by_member(state, member, champion):
             champion_trainers.append(member)
     if len(champions) < 2:
         failed = _list_failed_members(state, population)
@@ -135,7 +137,7 @@ class _RatedMember(NamedTuple):
     stderr: float
 
 
-def _evaluate_round(state: State, population: Population, number: int, plan: Plan) -> Round:
+def _rate_members_and_choose_replacement(state: State, population: Population, number: int, plan: Plan) -> Round:
     """Rate the members from the matches of a round, and decide which member to replace."""
     if plan.status is not PlanStatus.COMPLETED:
         return Round(number)
@@ -148,10 +150,10 @@ def _evaluate_round(state: State, population: Population, number: int, plan: Pla
     for member in list_member_branches(state, population):
         if member.status in EXCLUDED_STATUSES:
             continue
-        player = _find_player_of_member(state, member, ratings)
+        player = _find_player_representing_member(state, member, ratings)
         if not player:
             continue
-        if _is_own_champion(state, member, participant_model_digest(player)):
+        if _was_champion_trained_by_member(state, member, participant_model_digest(player)):
             trainers.append((member, player))
         else:
             inheritors.append((member, player))
@@ -173,7 +175,7 @@ def _evaluate_round(state: State, population: Population, number: int, plan: Pla
     return _build_round_result(state, population, number, elo, weak, strong)
 
 
-def _is_own_champion(state: State, member: Branch, champion: str) -> bool:
+def _was_champion_trained_by_member(state: State, member: Branch, champion: str) -> bool:
     """Return whether a member trained this champion itself instead of inheriting it."""
     return state.models[champion].config == member.branch
 
@@ -201,7 +203,7 @@ def _build_round_result(
     return Round(number, elo, weakest.branch, strongest.branch, changes)
 
 
-def _find_player_of_member(state: State, member: Branch, ratings: Mapping[str, object]) -> str:
+def _find_player_representing_member(state: State, member: Branch, ratings: Mapping[str, object]) -> str:
     """Return the player that represented a member in a round. The member may have promoted a newer champion since."""
     players = {participant_model_digest(player): player for player in ratings}
     for digest in queries.champion_history(state, member.branch):

@@ -55,7 +55,7 @@ MAX_REASON = 256
 _CANDIDATE_NUMBER = re.compile(r"-?[0-9]+(?:\.[0-9]+)?(?:e[-+]?[0-9]+)?")
 
 
-def run_searches(state: State) -> list[Command]:
+def advance_parameter_searches(state: State) -> list[Command]:
     """Advance every running search according to the results of its work items."""
     commands: list[Command] = []
     for search in state.searches.values():
@@ -65,7 +65,7 @@ def run_searches(state: State) -> list[Command]:
             reason = f"the target value {search.spec.target} was reached"
             commands += _finish_search(state, search, SearchStatus.COMPLETED, reason)
         elif generation_needs_results(search):
-            commands += _evaluate_candidates(state, search)
+            commands += _queue_evaluations_and_record_results(state, search)
         else:
             commands += _start_next_generation(state, search)
     return commands
@@ -74,7 +74,7 @@ def run_searches(state: State) -> list[Command]:
 def _finish_search(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
     """End a search after its confirmations. A heuristic search first writes its best candidate to a file."""
     if status is SearchStatus.COMPLETED and must_reevaluate_best_candidate(search):
-        return _confirm_best_candidate(state, search)
+        return _reevaluate_best_candidate(state, search)
     evaluation = search.spec.evaluation
     tunes_weights = evaluation is not None and _evaluates_heuristic_weights(evaluation)
     if search.best is None or evaluation is None or not tunes_weights or status is SearchStatus.FAILED:
@@ -92,7 +92,7 @@ def _finish_search(state: State, search: Search, status: SearchStatus, reason: s
     return [_build_end_search_command(search, status, reason)]
 
 
-def _confirm_best_candidate(state: State, search: Search) -> list[Command]:
+def _reevaluate_best_candidate(state: State, search: Search) -> list[Command]:
     """Queue new evaluations of the best candidate, and record their values when all have finished."""
     assert search.best is not None
     names = list_reevaluation_work_item_ids(search)
@@ -129,7 +129,7 @@ def generation_needs_results(search: Search) -> bool:
     return result_count < required_count
 
 
-def _evaluate_candidates(state: State, search: Search) -> list[Command]:
+def _queue_evaluations_and_record_results(state: State, search: Search) -> list[Command]:
     spec = search.spec
     if spec.evaluation is None:
         return []

@@ -42,7 +42,7 @@ def stop_hung_jobs(state: State) -> list[Command]:
     return commands
 
 
-def release_quarantined_nodes(state: State) -> list[Command]:
+def lift_quarantine_if_majority_affected(state: State) -> list[Command]:
     """Release all quarantined nodes of a hardware class (GPU or CPU-only) if more than half of it is quarantined.
 
     If work fails on most nodes, the nodes are not at fault, and quarantining them would block all other work. From

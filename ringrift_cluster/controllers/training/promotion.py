@@ -19,7 +19,7 @@ from ringrift_cluster.controllers.evaluation.gauntlets import (
 )
 from ringrift_cluster.controllers.evaluation.pairings import (
     get_evaluation_settings_change_time_ms,
-    iter_evaluations_of_ended_tests,
+    iter_leftover_items_of_ended_matches,
     rated_player_name,
 )
 from ringrift_cluster.controllers.training.validation import explain_baseline_check_failure
@@ -55,16 +55,16 @@ def run_gauntlets(state: State) -> list[Command]:
         for test in tests:
             commands += _advance_gating_match(state, config, test)
         if not tests and config.enabled:
-            commands += _start_gating_match(state, key, config)
-    commands += _supersede_matches_without_config(state)
-    for item, test in iter_evaluations_of_ended_tests(state, state.gauntlets):
+            commands += _promote_first_model_or_start_gating(state, key, config)
+    commands += _end_gating_matches_of_ended_branches(state)
+    for item, test in iter_leftover_items_of_ended_matches(state, state.gauntlets):
         # Do not cancel work items that users added to the gating match.
         if item.work.startswith(f"{test.spec.gauntlet}-"):
             commands.append(CancelWork(item.work, f"{GAUNTLET_FINISHED_REASON}: {test.status}"))
     return commands
 
 
-def _supersede_matches_without_config(state: State) -> list[Command]:
+def _end_gating_matches_of_ended_branches(state: State) -> list[Command]:
     """End the gating matches that were started or resumed just after their branch had ended."""
     commands: list[Command] = []
     ended_keys = state.index.open_tests.keys() - state.configs().keys()
@@ -131,7 +131,7 @@ def _list_candidates_to_retest(state: State, key: str, config: GameConfig) -> li
     return due_candidates
 
 
-def _start_gating_match(state: State, key: str, config: GameConfig) -> list[Command]:
+def _promote_first_model_or_start_gating(state: State, key: str, config: GameConfig) -> list[Command]:
     """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
     candidates = queries.candidate_digests(state, key)
     validated = [digest for digest in candidates if explain_baseline_check_failure(state, key, config, digest) == ""]

@@ -42,7 +42,7 @@ def check_champion_regressions(state: State) -> list[Command]:
     commands: list[Command] = []
     for key, config in state.configs().items():
         if config.enabled:
-            commands += _queue_ungated_games(state, key, config)
+            commands += _queue_ungated_champion_check_games(state, key, config)
             commands += _check_champion_for_regression(state, key, config)
     return commands
 
@@ -72,7 +72,7 @@ def _check_champion_for_regression(state: State, key: str, config: GameConfig) -
     return []
 
 
-def _queue_ungated_games(state: State, key: str, config: GameConfig) -> list[Command]:
+def _queue_ungated_champion_check_games(state: State, key: str, config: GameConfig) -> list[Command]:
     """Queue the next games from which the regression alert of a champion without a gating match is computed."""
     comparison, _ = check_ungated_champions_for_regression(state, key, config)
     unique = f"watch/{key}"

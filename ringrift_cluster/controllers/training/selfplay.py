@@ -16,8 +16,8 @@ from ringrift_cluster.controllers.work_defaults import add_default_inputs
 from ringrift_cluster.controllers.work_items import (
     build_stage_item,
     choose_next_item_name,
+    filter_models_read_by_unfinished_work,
     get_params_scheduled_at_game_count,
-    select_models_in_use,
 )
 from ringrift_cluster.scheduler.node_cache import NodeCache, get_node_cache
 from ringrift_cluster.scheduler.selfplay_limits import compute_mean_games_per_job, compute_selfplay_job_limit
@@ -48,7 +48,7 @@ def queue_selfplay(state: State) -> list[Command]:
         if champions[key]:
             commands += _refill_queue(state, key, config, champions[key], targets.get(key, 0) + unreachable_jobs[key])
         elif not any(may_become_first_champion(state, key, digest) for digest in queries.candidate_digests(state, key)):
-            commands += _queue_initial_model(state, key, config)
+            commands += _queue_initial_model_creation(state, key, config)
     return commands
 
 
@@ -114,7 +114,7 @@ def divide_items_among_configs_by_share(
     return allocations
 
 
-def _queue_initial_model(state: State, key: str, config: GameConfig) -> list[Command]:
+def _queue_initial_model_creation(state: State, key: str, config: GameConfig) -> list[Command]:
     name = choose_next_item_name(state, f"initial-{key}")
     if name is None:
         return []
@@ -158,7 +158,7 @@ def _list_items_with_lost_inputs(state: State, key: str, champion: str) -> list[
 
     After a rollback from a lost champion, these items would otherwise count towards the queue depth indefinitely.
     """
-    unavailable = select_models_in_use(state, key, availability.is_artifact_unavailable) - {champion}
+    unavailable = filter_models_read_by_unfinished_work(state, key, availability.is_artifact_unavailable) - {champion}
     group = state.index.group("selfplay", key)
     if not unavailable or group is None:
         return []

@@ -48,10 +48,10 @@ def collect_training_states_to_retain(state: State) -> set[str]:
     keys.update(key for kind, key in state.index.artifacts if kind == TRAINING_STATE)
     for key in keys:
         champion = queries.champion_digest(state, key)
-        if not _may_train_again(state, key):
+        if not _can_config_resume_training(state, key):
             models.append(champion)  # The parent may still take the branch over.
             continue
-        retained.update(_iter_newest_states(state, key))
+        retained.update(_iter_newest_training_states_to_keep(state, key))
         # A rollback restores the previous champion, from which a branch may then start.
         former_champions = [digest for digest in queries.champion_history(state, key) if digest != champion]
         models += former_champions[:1]
@@ -66,7 +66,7 @@ def collect_training_states_to_retain(state: State) -> set[str]:
     return retained
 
 
-def _may_train_again(state: State, key: str) -> bool:
+def _can_config_resume_training(state: State, key: str) -> bool:
     """Return False for a finished branch, unless it was recently taken over, because undoing that resumes it."""
     branch = state.branches.get(key)
     if branch is None or not branch.finished_at_ms:
@@ -74,7 +74,7 @@ def _may_train_again(state: State, key: str) -> bool:
     return branch.taken_over is not None and state.now_ms < branch.finished_at_ms + state.retention.work_ms
 
 
-def _iter_newest_states(state: State, key: str) -> Iterator[str]:
+def _iter_newest_training_states_to_keep(state: State, key: str) -> Iterator[str]:
     """Yield a config's states, newest first, until enough are reachable. Only a reachable state supersedes another."""
     reachable_count = 0
     for stored in list_stored_training_states(state, key):

@@ -80,7 +80,7 @@ def queue_training(state: State) -> list[Command]:
                 commands += (
                     _cancel_training_if_blocked(state, current_item)
                     or _cancel_training_if_outdated(state, current_item)
-                    or _build_missing_later_items(state, config, current_item)
+                    or _build_missing_post_training_items(state, config, current_item)
                 )
             continue
         if totals.untrained_game_count < config.training.games_between:
@@ -96,7 +96,7 @@ def find_unfinished_training_item(state: State, key: str) -> Work | None:
     return state.work.get(unique.get(f"training/{key}") or unique.get(f"{AFTER_TRAINING}/{key}", ""))
 
 
-def _build_missing_later_items(state: State, config: GameConfig, training: Work) -> list[Command]:
+def _build_missing_post_training_items(state: State, config: GameConfig, training: Work) -> list[Command]:
     """Return the items after training that a leader failed to queue before it lost its leadership."""
     if training.spec.work_type != "training" or not chains.has_later_stage(state, training):
         return []
@@ -110,7 +110,7 @@ def _build_missing_later_items(state: State, config: GameConfig, training: Work)
 def _build_training_items(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
     """Build the items of a training job and its other stages, or none if one of its inputs is unavailable."""
     settings = config.training
-    name = _choose_next_training_name(state, f"training-{key}-g{totals.generations + 1}")
+    name = _choose_next_training_item_id(state, f"training-{key}-g{totals.generations + 1}")
     if name is None:
         return []
     parent = _choose_parent_model(state, key, config)
@@ -209,7 +209,7 @@ def _attach_training_window(state: State, item: AddWork, games: int) -> AddWork 
     return structs.replace(item, inputs=(*inputs, *item.inputs))
 
 
-def _choose_next_training_name(state: State, stem: str) -> str | None:
+def _choose_next_training_item_id(state: State, stem: str) -> str | None:
     """Return the name of the next training item, or None if it must wait.
 
     The delay after a failure is skipped if one of the failed item's input files has been removed, or if its state was
@@ -243,13 +243,13 @@ def _cancel_training_if_outdated(state: State, training: Work) -> list[Command]:
     The newer state may come from a node that has returned or from a branch. The item may also be an old one that was
     restored from a backup or retried by an operator.
     """
-    if training.spec.work_type != "training" or not _has_outdated_state(state, training):
+    if training.spec.work_type != "training" or not _uses_outdated_training_state(state, training):
         return []
     unfinished = (item for item in list_training_and_preprocessing_items(state, training) if item.status in OPEN_WORK)
     return [CancelWork(work=item.work, reason=OUTDATED_STATE_REASON) for item in unfinished]
 
 
-def _has_outdated_state(state: State, training: Work) -> bool:
+def _uses_outdated_training_state(state: State, training: Work) -> bool:
     key = training.spec.config
     if not uses_training_state(state, key):
         return False

@@ -58,23 +58,23 @@ class BaselineCheckResult(NamedTuple):
     player: str = ""
 
 
-def validate_models(state: State) -> list[Command]:
+def advance_candidate_baseline_checks(state: State) -> list[Command]:
     """Queue the baseline checks of candidate models, and reject the candidates that fail."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         if config.enabled:
-            commands += _validate_candidates(state, key, config)
+            commands += _advance_baseline_checks_of_config(state, key, config)
     return commands
 
 
-def _validate_candidates(state: State, key: str, config: GameConfig) -> list[Command]:
+def _advance_baseline_checks_of_config(state: State, key: str, config: GameConfig) -> list[Command]:
     candidates = queries.candidate_digests(state, key)
     if not candidates:
         return []
     commands: list[Command] = []
     next_players = set()
     for digest in candidates:
-        result = _check_candidate(state, key, config, digest)
+        result = _determine_baseline_check_result(state, key, config, digest)
         next_players.add(result.player)
         if result.problem:
             commands.append(RefuseModel(key, digest, result.problem))
@@ -102,7 +102,7 @@ def _validate_candidates(state: State, key: str, config: GameConfig) -> list[Com
 
 def explain_baseline_check_failure(state: State, key: str, config: GameConfig, digest: str) -> str | None:
     """Return why a candidate failed the baseline check, "" if it passed, or None if the outcome is not known yet."""
-    return _check_candidate(state, key, config, digest).problem
+    return _determine_baseline_check_result(state, key, config, digest).problem
 
 
 def may_become_first_champion(state: State, key: str, digest: str) -> bool:
@@ -112,7 +112,7 @@ def may_become_first_champion(state: State, key: str, digest: str) -> bool:
     return is_available(state, digest) and find_failed_validation_item(state, key, digest) is None
 
 
-def _check_candidate(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
+def _determine_baseline_check_result(state: State, key: str, config: GameConfig, digest: str) -> BaselineCheckResult:
     if (
         not state.cluster.supports(BASELINE_CHECKS)
         or not config.gate.baselines
@@ -125,7 +125,7 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
         return BaselineCheckResult("")
     half_points, games = get_head_to_head_score(state, key, rated_player_name(digest, config), config.gate.baselines[0])
     if games:
-        return _judge_baseline_score(state, key, config, half_points, games)
+        return _pass_or_reject_by_baseline_score(state, key, config, half_points, games)
 
     items, _ = list_validation_items_and_next_name(state, key, digest)
     if not items:
@@ -147,13 +147,13 @@ def _check_candidate(state: State, key: str, config: GameConfig, digest: str) ->
     if not failed:
         return BaselineCheckResult(None, digest)
     if champion:
-        return _compare_with_champion(state, key, digest, failed, champion)
+        return _determine_if_candidate_caused_failures(state, key, digest, failed, champion)
     if state.now_ms >= next_retry_ms(failed):
         return BaselineCheckResult(None, digest)
     return BaselineCheckResult(None)
 
 
-def _judge_baseline_score(
+def _pass_or_reject_by_baseline_score(
     state: State, key: str, config: GameConfig, half_points: int, games: int
 ) -> BaselineCheckResult:
     """Reject a candidate that lost to the baseline, but only if the champion scored at least 75 % against it.
@@ -175,7 +175,7 @@ def _judge_baseline_score(
     )
 
 
-def _compare_with_champion(
+def _determine_if_candidate_caused_failures(
     state: State, key: str, digest: str, failed: list[Work], champion: str
 ) -> BaselineCheckResult:
     """Determine whether a candidate caused its own failures, using the champion's matches since the first failure."""

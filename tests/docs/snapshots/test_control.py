@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from syrupy.assertion import SnapshotAssertion
 
 from ringrift_cluster.autoscaler.instances import ProviderInstance, explain_why_termination_is_blocked
-from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_settings
+from ringrift_cluster.controllers.experiments.comparison import compare_champions, compare_mean_elo_of_runs
 from ringrift_cluster.controllers.experiments.population_rules import parse_setting_range
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from ringrift_cluster.monitoring import trends
@@ -209,10 +209,10 @@ def test_comparisons(snapshot: SnapshotAssertion) -> None:
         "weaker champion": compare_champions("g31", "g28", -62, 17.2),
         "equal champions": compare_champions("g31", "g28", 12, 17.2),
         "same champion": compare_champions("g28", "g28", 0, 0),
-        "better settings": compare_settings("fast", [130, 165, 95], [0, 20, -20], spent="40 GPU hours"),
-        "worse settings": compare_settings("slow", [0, 20, -20, 0], [130, 165, 95]),
-        "undecided settings": compare_settings("fast", [40, 85, -5], [0, 30, -30]),
-        "one run of each": compare_settings("fast", [40], [0]),
+        "better settings": compare_mean_elo_of_runs("fast", [130, 165, 95], [0, 20, -20], spent="40 GPU hours"),
+        "worse settings": compare_mean_elo_of_runs("slow", [0, 20, -20, 0], [130, 165, 95]),
+        "undecided settings": compare_mean_elo_of_runs("fast", [40, 85, -5], [0, 30, -30]),
+        "one run of each": compare_mean_elo_of_runs("fast", [40], [0]),
     }
     messages = {case: comparison.sentence for case, comparison in comparisons.items()}
     assert listing(messages | {"what settles equal champions": comparisons["equal champions"].settles}) == snapshot

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from executors.engines import modes as engine_modes
 from ringrift_cluster.api.admission.work import ItemWarningBuilder, validate_item_against_template
 from ringrift_cluster.config.settings_profiles import Profile
-from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.controllers.work_defaults import (
     apply_work_defaults,
     describe_invalid_stage_params,
@@ -264,5 +264,5 @@ def test_evaluations_of_a_search_have_the_needs_of_their_stage():
         StartSearch("s", (Dimension("score_scale", "0.1", "1"),), evaluation, "games"),
         BeginGeneration("s", 1, (("0.5",),), "{}"),
     )
-    (command,) = (one for one in run_searches(fleet.state) if isinstance(one, AddWork))
+    (command,) = (one for one in advance_parameter_searches(fleet.state) if isinstance(one, AddWork))
     assert command.needs == fleet.state.config(CONFIG).selfplay.stage.needs

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, BlockedResult, find_result_blocked_by_item
+from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine import queries
 from statemachine.commands.cluster import ChangeSetting
@@ -162,9 +162,9 @@ def test_dependents_of_an_item_are_derived_from_inputs_and_config() -> None:
         AddWork("mine", "export", KEY),
         AddWork("theirs", "selfplay", "unknown"),
     )
-    found = {name: find_result_blocked_by_item(state, row) for name, row in state.work.items()}
-    assert found["match"] is BlockedResult.VERDICT
-    assert found[f"training-{KEY}-g9-0-export"] is BlockedResult.MODEL
-    assert found["games"] is BlockedResult.TRAINING
-    assert found["rating"] is BlockedResult.RATING
-    assert found["mine"] is found["theirs"] is BlockedResult.NOTHING
+    found = {name: compute_critical_path_rank(state, row) for name, row in state.work.items()}
+    assert found["match"] is CriticalPathRank.VERDICT
+    assert found[f"training-{KEY}-g9-0-export"] is CriticalPathRank.MODEL
+    assert found["games"] is CriticalPathRank.TRAINING
+    assert found["rating"] is CriticalPathRank.RATING
+    assert found["mine"] is found["theirs"] is CriticalPathRank.NOTHING

@@ -106,7 +106,7 @@ def test_exceeding_the_share_by_one_job_counts_as_over_the_share() -> None:
     assert not claims.is_over_share("a"), "nobody else wants any"
     claims.add_usage("b", 0)
     assert claims.get_target_fraction("a") == 0.75
-    assert claims.get_fair_usage("a") == 45 * MINUTE
+    assert claims.get_entitled_usage("a") == 45 * MINUTE
     assert claims.is_over_share("a")
     claims.add_usage("b", 12 * MINUTE)
     assert not claims.is_over_share("a")

@@ -198,4 +198,4 @@ def test_only_configs_that_play_on_gpus_get_more_time_for_weak_ones(profile: Pro
     fleet = fleet_of(profile, a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
     nodes = get_node_cache(fleet.state)
     nodes.refresh(fleet.state)
-    assert {nodes.get_relative_gpu_time(config) == 1.0 for config in fleet.state.configs()} == {even}
+    assert {nodes.get_config_gpu_time_multiplier(config) == 1.0 for config in fleet.state.configs()} == {even}

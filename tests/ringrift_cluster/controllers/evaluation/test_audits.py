@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.evaluation.audits import queue_audits
+from ringrift_cluster.controllers.evaluation.audits import queue_evaluation_spot_checks
 from statemachine.alarms.deviations import compare_repeated_evaluations
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
@@ -39,29 +39,29 @@ def evaluated(permille: int = 1000, level: int = 2) -> StateMachineCluster:
 
 def test_another_node_repeats_an_evaluation_with_its_seed_and_once():
     cluster = evaluated()
-    (again,) = queue_audits(cluster.state)
+    (again,) = queue_evaluation_spot_checks(cluster.state)
     assert again.needs.peers == ("b",)
     assert again.params["groups"] == "4"
     assert again.params["seed"].isdecimal()
     cluster.apply_steps(again)
-    assert queue_audits(cluster.state) == []
+    assert queue_evaluation_spot_checks(cluster.state) == []
     cluster.apply_steps(
         assign_work(again.work, "b"), complete_job(again.work, match=build_pair_result("heuristic", "random", 3, 1))
     )
     (found,) = compare_repeated_evaluations(cluster.state)
     assert (found.node_id, found.repeated_by, found.verdict) == ("a", "b", "equal")
-    assert queue_audits(cluster.state) == [], "a repetition is not repeated"
+    assert queue_evaluation_spot_checks(cluster.state) == [], "a repetition is not repeated"
 
 
 def test_no_audit_when_disabled_or_uninformative():
-    assert queue_audits(evaluated(permille=0).state) == []
-    assert queue_audits(evaluated(level=1).state) == []
+    assert queue_evaluation_spot_checks(evaluated(permille=0).state) == []
+    assert queue_evaluation_spot_checks(evaluated(level=1).state) == []
     alone = evaluated()
     alone.advance_time(200_000, beating=("a",))
-    assert queue_audits(alone.state) == [], "no other node is there"
+    assert queue_evaluation_spot_checks(alone.state) == [], "no other node is there"
     reported = given(
         RaiseFeatureLevel(2),
         define_game_config(),
         RecordMatch("m", CONFIG, build_pair_result("heuristic", "random", 1)),
     )
-    assert queue_audits(reported.state) == []
+    assert queue_evaluation_spot_checks(reported.state) == []

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
-from ringrift_cluster.controllers.experiments.populations import run_populations
-from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
+from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
 from ringrift_cluster.monitoring.alarms import collect_active_alarms
 from statemachine.artifacts.registry import models_in_running_match_plans
@@ -66,7 +66,7 @@ def cluster_with(*steps: Step) -> StateMachineCluster:
 
 
 def run_controllers(cluster: StateMachineCluster) -> StateMachineCluster:
-    for controller in (advance_match_plans, run_gauntlets, run_searches, run_populations) * 2:
+    for controller in (advance_match_plans, run_gauntlets, advance_parameter_searches, advance_population_rounds) * 2:
         cluster.apply_steps(*controller(cluster.state))
     return cluster.advance_time(1)
 

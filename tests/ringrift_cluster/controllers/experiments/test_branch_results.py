@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
-    ConfigFamily,
     ConfigProgress,
+    ConfigWithBranches,
     ExperimentComparison,
-    RatingPool,
+    JointEloRatings,
     compare_experiment,
     describe_next_step,
-    group_branches,
+    group_branches_by_experiment,
 )
 from statemachine.commands.branches import BranchSpec
 from statemachine.schema.branches import Branch, BranchStatus, TakeoverUndoRecord
@@ -46,7 +46,7 @@ def branch(name: str, **more: Any) -> Branch:
     return Branch(spec, status, seq=100, started_at_ms=1, start=spent(BEGAN, 100), model=digest_of("first"))
 
 
-def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "", **more: Any) -> ConfigFamily:
+def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "", **more: Any) -> ConfigWithBranches:
     """Build a family of branches from compact descriptions.
 
     In `champions`, `slow:12:a` means that model `a` was the champion of branch `slow` from hour 12. In `met`,
@@ -76,12 +76,12 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
     }
     table = ConfigResults(GAME, tuple(standings), models, {})
     given = {"priced": False, "populations": {}, **more}
-    return ConfigFamily(GAME, CONFIG, tuple(rows), standing, {row.branch: [] for row in rows}, table, **given)
+    return ConfigWithBranches(GAME, CONFIG, tuple(rows), standing, {row.branch: [] for row in rows}, table, **given)
 
 
-def read(found: ConfigFamily, name: str = "slow") -> tuple[list[ExperimentComparison], str]:
-    group = group_branches(found.branches)[f"{GAME}.{name}"]
-    made = compare_experiment(found, group, RatingPool(found.table))
+def read(found: ConfigWithBranches, name: str = "slow") -> tuple[list[ExperimentComparison], str]:
+    group = group_branches_by_experiment(found.branches)[f"{GAME}.{name}"]
+    made = compare_experiment(found, group, JointEloRatings(found.table))
     return made, describe_next_step(found, group, made)
 
 
@@ -147,7 +147,7 @@ def test_comparison_at_equal_cost_may_use_other_champions() -> None:
 
 
 @pytest.fixture
-def several() -> ConfigFamily:
+def several() -> ConfigWithBranches:
     """Build three runs per setting, where the changed runs win 90 % of their games against the others."""
     runs = [branch(f"fast-{n}", group="fast") for n in (1, 2, 3)]
     runs += [branch(f"fast-control-{n}", group="fast", control=True) for n in (1, 2, 3)]
@@ -156,7 +156,7 @@ def several() -> ConfigFamily:
     return family(runs, champions, met)
 
 
-def test_repeated_runs_allow_a_comparison_of_settings(several: ConfigFamily) -> None:
+def test_repeated_runs_allow_a_comparison_of_settings(several: ConfigWithBranches) -> None:
     (reading,), _ = read(several, "fast")
     assert (reading.comparison.about, reading.comparison.verdict) == ("settings", "better")
     assert numbers_in(reading.spent) == {40}
@@ -164,7 +164,7 @@ def test_repeated_runs_allow_a_comparison_of_settings(several: ConfigFamily) -> 
     assert reading.spent in reading.comparison.sentence
 
 
-def test_advice_for_an_undecided_comparison_appears_once(several: ConfigFamily) -> None:
+def test_advice_for_an_undecided_comparison_appears_once(several: ConfigWithBranches) -> None:
     rows = several.table.standings
     close = tuple(replace(row, tally=(Tally(1, 1, 50 + n, 50, 0),)) for n, row in enumerate(rows))
     (reading,), after = read(replace(several, table=replace(several.table, standings=close)), "fast")
@@ -173,7 +173,7 @@ def test_advice_for_an_undecided_comparison_appears_once(several: ConfigFamily) 
     assert (reading.comparison.verdict, after) == ("undecided", "")
 
 
-def test_a_run_that_ended_early_is_left_out(several: ConfigFamily) -> None:
+def test_a_run_that_ended_early_is_left_out(several: ConfigWithBranches) -> None:
     rows = [replace(row, status=BranchStatus.FAILED) if "-1" in row.branch else row for row in several.branches]
     (reading,), _ = read(replace(several, branches=tuple(rows)), "fast")
     assert reading.comparison.runs == (2, 2)

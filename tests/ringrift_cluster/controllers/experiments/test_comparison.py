@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.controllers.experiments.comparison import (
     EloComparisonResult,
-    RunVariation,
+    RunToRunEloDeviation,
     average_elo_over_end_of_run,
     compare_champions,
-    compare_settings,
+    compare_mean_elo_of_runs,
     estimate_detectable_elo_difference,
     get_timeline_value_at,
     t_quantile,
@@ -71,7 +71,7 @@ def test_one_run_of_each_only_tells_which_champion_is_stronger(elo: float, stder
 def test_a_verdict_needs_the_whole_interval_and_several_runs(
     runs: list[float], others: list[float], earlier: list[list[float]]
 ) -> None:
-    found = compare_settings("fast", runs, others, earlier=earlier)
+    found = compare_mean_elo_of_runs("fast", runs, others, earlier=earlier)
     assert found.about == "settings"
     if min(len(runs), len(others)) < 2:
         assert (found.verdict, found.low, found.high) == ("undecided", -2_000, 2_000)
@@ -79,7 +79,7 @@ def test_a_verdict_needs_the_whole_interval_and_several_runs(
         assert found.low <= found.difference <= found.high or found.low == -2_000
     if found.verdict != "undecided":
         check(found)
-    mirrored = compare_settings("fast", others, runs, earlier=earlier)
+    mirrored = compare_mean_elo_of_runs("fast", others, runs, earlier=earlier)
     assert (mirrored.low, mirrored.high) == (-found.high, -found.low)
 
 
@@ -111,9 +111,9 @@ def test_at_most_one_in_twenty_equal_champions_is_called_stronger() -> None:
     [
         (compare_champions("g31", "g28", 62, 17.2), "better", 62, (28, 96)),
         (compare_champions("g31", "g28", 12, 17.2), "undecided", 12, (-22, 46)),
-        (compare_settings("fast", [130, 165, 95], [0, 20, -20]), "better", 130, (58, 202)),
-        (compare_settings("slow", [0, 20, -20, 0], [130, 165, 95]), "worse", -130, (-205, -55)),
-        (compare_settings("fast", [40, 85, -5], [0, 30, -30]), "undecided", 40, (-52, 132)),
+        (compare_mean_elo_of_runs("fast", [130, 165, 95], [0, 20, -20]), "better", 130, (58, 202)),
+        (compare_mean_elo_of_runs("slow", [0, 20, -20, 0], [130, 165, 95]), "worse", -130, (-205, -55)),
+        (compare_mean_elo_of_runs("fast", [40, 85, -5], [0, 30, -30]), "undecided", 40, (-52, 132)),
     ],
 )
 def test_a_comparison_states_its_difference_and_interval(
@@ -128,7 +128,7 @@ def test_a_comparison_states_its_difference_and_interval(
 @pytest.mark.parametrize("spreads", [(20, 20), (40, 80)])
 def test_at_most_one_in_twenty_equal_settings_is_called_different(runs: int, spreads: tuple[int, int]) -> None:
     def compare(rng: np.random.Generator) -> EloComparisonResult:
-        return compare_settings("", *(runs_of(rng, runs, spread) for spread in spreads))
+        return compare_mean_elo_of_runs("", *(runs_of(rng, runs, spread) for spread in spreads))
 
     assert rates(compare)["undecided"] >= 0.945
 
@@ -138,21 +138,21 @@ def test_earlier_runs_help_to_find_a_difference_and_add_no_error(runs: int) -> N
     def compare(rng: np.random.Generator, elo: float, with_earlier: bool) -> EloComparisonResult:
         earlier = [runs_of(rng, 3, 40, 300 * n) for n in range(5)]
         ours, theirs = runs_of(rng, runs, 40, elo), runs_of(rng, runs, 40)
-        return compare_settings("", ours, theirs, earlier=earlier if with_earlier else ())
+        return compare_mean_elo_of_runs("", ours, theirs, earlier=earlier if with_earlier else ())
 
     assert rates(lambda rng: compare(rng, 0, True))["undecided"] >= 0.945
-    finds = estimate_detectable_elo_difference(runs, RunVariation(math.hypot(40, RATING), 10))
+    finds = estimate_detectable_elo_difference(runs, RunToRunEloDeviation(math.hypot(40, RATING), 10))
     assert rates(lambda rng: compare(rng, finds, True))["better"] == pytest.approx(0.8, abs=0.04)
     assert rates(lambda rng: compare(rng, finds, False))["better"] < 0.77
 
 
 @pytest.mark.parametrize(("runs", "spread", "elo"), [(2, 20, 251), (3, 20, 86), (3, 80, 284), (5, 40, 88)])
 def test_the_stated_detectable_difference_has_80_percent_power(runs: int, spread: int, elo: int) -> None:
-    finds = estimate_detectable_elo_difference(runs, RunVariation(math.hypot(spread, RATING)))
+    finds = estimate_detectable_elo_difference(runs, RunToRunEloDeviation(math.hypot(spread, RATING)))
     assert finds == pytest.approx(elo, rel=0.02)
 
     def compare(rng: np.random.Generator) -> EloComparisonResult:
-        return compare_settings("", runs_of(rng, runs, spread, finds), runs_of(rng, runs, spread))
+        return compare_mean_elo_of_runs("", runs_of(rng, runs, spread, finds), runs_of(rng, runs, spread))
 
     assert rates(compare)["better"] == pytest.approx(0.8, abs=0.04)
 

@@ -8,7 +8,10 @@ from msgspec.structs import replace
 from executors.engines import heuristic_weights
 from executors.jobs.search_messages import CandidatesRequest, decode_message_chunks, encode_message_chunks
 from executors.workloads.cma_es import answer
-from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation, start_weight_tests
+from ringrift_cluster.controllers.experiments.heuristics import (
+    build_candidate_evaluation,
+    start_ab_tests_of_new_weights,
+)
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE, compute_score_from_win_counts
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
@@ -104,7 +107,7 @@ def test_weights_that_lose_their_test_change_nothing():
         tuning.run_round()
     assert test.winner != player_name_for_weights(found)
     assert tuning.weights_of_selfplay() == set()
-    assert start_weight_tests(tuning.state) == [], "each file has one test"
+    assert start_ab_tests_of_new_weights(tuning.state) == [], "each file has one test"
 
 
 @pytest.mark.parametrize(

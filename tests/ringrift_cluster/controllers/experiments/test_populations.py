@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.experiments.population_history import build_round_history
 from ringrift_cluster.controllers.experiments.population_rules import count_round_games_per_member
-from ringrift_cluster.controllers.experiments.populations import run_populations
+from ringrift_cluster.controllers.experiments.populations import advance_population_rounds
 from statemachine import queries, snapshot_format
 from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
@@ -142,7 +142,7 @@ def test_no_member_continues_from_a_lost_champion() -> None:
     cluster.apply_steps(EndBranch(rules.THIRD, "failed", "no such rate"), DropHolder(digest_of("w"), "trainer"))
     cluster.apply_steps(add_work("x", config=rules.WEAK), assign_work("x", "a"), start_job("x"))
     cluster.advance_time(2_000, beating=("a",))
-    (command,) = run_populations(cluster.state)
+    (command,) = advance_population_rounds(cluster.state)
     assert isinstance(command, EndRound)
     assert (command.round.weakest, command.round.strongest) == (rules.THIRD, rules.STRONG)
 

@@ -8,7 +8,7 @@ from statistics import fmean
 import pytest
 
 from ringrift_cluster.api.routes.searches import DEFAULT_CONFIRMATIONS, build_search_view
-from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.experiments.searches import advance_parameter_searches
 from ringrift_cluster.protocol.searches import SearchState
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration, StartSearch2
@@ -44,7 +44,7 @@ def run_search(seed: int, failed_confirmations: int = 0) -> SearchState:
         start,
         BeginGeneration("s", 1, candidates, ""),
     )
-    while commands := run_searches(cluster.state):
+    while commands := advance_parameter_searches(cluster.state):
         cluster.apply_steps(*commands)
         for work in [work for work in cluster.state.work.values() if work.status == "pending"]:
             if work.work in (f"search/s/confirm/{number}" for number in range(failed_confirmations)):

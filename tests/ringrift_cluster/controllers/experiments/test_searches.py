@@ -21,7 +21,7 @@ from executors.jobs.search_messages import (
     encode_message_chunks,
 )
 from executors.workloads.cma_es import answer
-from ringrift_cluster.controllers.experiments.searches import TEMPLATE, run_searches
+from ringrift_cluster.controllers.experiments.searches import TEMPLATE, advance_parameter_searches
 from statemachine import snapshot_format
 from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.searches import StartSearch, TellCandidate
@@ -124,7 +124,7 @@ class Troubled(Searching):
             file.seek(0)
             self.machine = snapshot_format.read(file)[1]
             return 0
-        commands = run_searches(self.state)
+        commands = advance_parameter_searches(self.state)
         if commands:
             self.apply(*commands)
             self.apply(*commands)

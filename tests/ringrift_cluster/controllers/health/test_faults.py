@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringrift_cluster.controllers.health import faults
-from ringrift_cluster.controllers.health.faults import release_quarantined_nodes, stop_hung_jobs
+from ringrift_cluster.controllers.health.faults import lift_quarantine_if_majority_affected, stop_hung_jobs
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
@@ -55,7 +55,11 @@ def fail_on(cluster: StateMachineCluster, *peers: str) -> None:
 
 
 def lifted(cluster: StateMachineCluster) -> list[str]:
-    return [command.peer for command in release_quarantined_nodes(cluster.state) if isinstance(command, DrainPeer)]
+    return [
+        command.peer
+        for command in lift_quarantine_if_majority_affected(cluster.state)
+        if isinstance(command, DrainPeer)
+    ]
 
 
 def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
@@ -72,7 +76,7 @@ def test_nodes_are_released_when_over_half_of_a_kind_are_quarantined() -> None:
     assert lifted(cluster) == []
     fail_on(cluster, "c")
     assert lifted(cluster) == ["a", "b", "c"]
-    cluster.apply_steps(*release_quarantined_nodes(cluster.state))
+    cluster.apply_steps(*lift_quarantine_if_majority_affected(cluster.state))
     assert lifted(cluster) == []
     assert not any(peer.held_until_ms or peer.draining for peer in cluster.state.peers.values())
 

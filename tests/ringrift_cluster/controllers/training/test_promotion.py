@@ -7,7 +7,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.gauntlets import build_start_gauntlet_command
-from ringrift_cluster.controllers.evaluation.ratings import rate_champions
+from ringrift_cluster.controllers.evaluation.ratings import queue_missing_rating_games
 from ringrift_cluster.controllers.training.promotion import (
     MAX_TESTS,
     RETEST_AFTER_MS,
@@ -88,7 +88,7 @@ def test_a_lost_candidate_is_abandoned_and_does_not_block_others() -> None:
 
 def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback() -> None:
     cluster = decided(league()).advance_time(LOST_AFTER_MS, beating=("a", "c"))
-    assert (run_gauntlets(cluster.state), rate_champions(cluster.state)) == ([], [])
+    assert (run_gauntlets(cluster.state), queue_missing_rating_games(cluster.state)) == ([], [])
     cluster.apply_steps(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
@@ -131,12 +131,14 @@ def test_a_test_that_outlives_the_rows_of_its_evaluations_never_plays_the_same_g
 
 def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
     cluster = league()
-    cluster.apply_steps(*rate_champions(cluster.state))
+    cluster.apply_steps(*queue_missing_rating_games(cluster.state))
     (name,) = (work for work in cluster.state.work if work.startswith("rating-"))
     cluster.advance_time(LOST_AFTER_MS, beating=("a", "c"))
-    assert [command.work for command in rate_champions(cluster.state) if isinstance(command, CancelWork)] == [name]
-    cluster.apply_steps(*rate_champions(cluster.state))
-    assert rate_champions(cluster.state) == []
+    assert [
+        command.work for command in queue_missing_rating_games(cluster.state) if isinstance(command, CancelWork)
+    ] == [name]
+    cluster.apply_steps(*queue_missing_rating_games(cluster.state))
+    assert queue_missing_rating_games(cluster.state) == []
 
 
 # --- tests that fail, at feature level 2 ------------------------------------------------------------

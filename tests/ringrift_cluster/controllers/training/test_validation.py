@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.pipeline import build_pipeline_status
-from ringrift_cluster.controllers.training.validation import validate_models
+from ringrift_cluster.controllers.training.validation import advance_candidate_baseline_checks
 from ringrift_cluster.controllers.work_items import LOST_INPUT_REASON
 from ringrift_cluster.diagnostics.why import SchedulingExplainer
 from statemachine import queries
@@ -114,10 +114,12 @@ def test_a_validation_whose_model_is_lost_does_not_wait_for_ever() -> None:
     fleet = learning()
     fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))
     (match,) = (
-        one for one in validate_models(fleet.state) if isinstance(one, AddWork) and one.inputs[0].digest == NOISE
+        one
+        for one in advance_candidate_baseline_checks(fleet.state)
+        if isinstance(one, AddWork) and one.inputs[0].digest == NOISE
     )
     fleet.apply(match, DropHolder(NOISE, "node-0"))
-    assert CancelWork(match.work, LOST_INPUT_REASON) in validate_models(fleet.state)
+    assert CancelWork(match.work, LOST_INPUT_REASON) in advance_candidate_baseline_checks(fleet.state)
     for _ in range(5):
         fleet.run_round()
     assert fleet.state.work[match.work].status == "cancelled"
