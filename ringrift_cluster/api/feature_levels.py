@@ -16,7 +16,7 @@ from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 
 
-def required_level_including_settings(command: Command) -> int:
+def get_feature_level_required_by_command(command: Command) -> int:
     """Return the feature level that a command requires. A setting change requires the level of its group."""
     effect = unwrap_command(command)
     if isinstance(effect, ChangeSetting):
@@ -24,7 +24,7 @@ def required_level_including_settings(command: Command) -> int:
     return required_feature_level(effect)
 
 
-def describe_feature(effect: Effect) -> str:
+def describe_feature_used_by_command(effect: Effect) -> str:
     if isinstance(effect, AddWork | StartSearch) and effect.asks_for_gang:
         return "running a work item on several nodes"
     if isinstance(effect, AddWork2):
@@ -45,7 +45,7 @@ async def find_feature_level_errors(call: RequestContext, commands: Iterable[Com
     if state and state.cluster.feature_level >= SUPPORTED_FEATURE_LEVEL:
         return {}
     commands = list(commands)
-    required_levels = [required_level_including_settings(command) for command in commands]
+    required_levels = [get_feature_level_required_by_command(command) for command in commands]
     known_level = state.cluster.feature_level if state else BASE_LEVEL
     if known_level >= max(required_levels, default=BASE_LEVEL):
         return {}
@@ -56,12 +56,12 @@ async def find_feature_level_errors(call: RequestContext, commands: Iterable[Com
     errors = {}
     for index, required_level in enumerate(required_levels):
         if required_level > level:
-            feature = describe_feature(unwrap_command(commands[index]))
-            errors[index] = f"{feature} {level_required_message(required_level, level)}"
+            feature = describe_feature_used_by_command(unwrap_command(commands[index]))
+            errors[index] = f"{feature} {format_feature_level_requirement(required_level, level)}"
     return errors
 
 
-def level_required_message(needed: int, level: int) -> str:
+def format_feature_level_requirement(needed: int, level: int) -> str:
     """Return the end of an error message, which explains that a feature requires a higher feature level."""
     return (
         f"requires feature level {needed}, but the cluster is at level {level}; when every node runs a release that "

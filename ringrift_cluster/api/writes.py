@@ -125,7 +125,7 @@ async def commit_deduplicated(call: RequestContext, command: Effect, request_id:
     return await commit_command(call, IdempotentCommand(request=request, expires_at_ms=expires, command=command))
 
 
-async def commit_all(call: RequestContext, commands: Sequence[Effect]) -> Outcomes:
+async def commit_commands(call: RequestContext, commands: Sequence[Effect]) -> Outcomes:
     """Commit several commands, each idempotent by its own ID. A rejection is returned as that command's result."""
     max_commands = call.services.limits.items
     if not 0 < len(commands) <= max_commands:

@@ -30,58 +30,58 @@ def build_other_cluster_env_warning() -> str:
 
 
 @dataclass(frozen=True)
-class OwnCluster:
+class SavedClusterDirectory:
     """The directory where `fleet create` stores a cluster's addresses and credentials for use by later commands."""
 
     folder: Path
 
     @classmethod
-    def for_current_user(cls) -> OwnCluster:
+    def for_current_user(cls) -> SavedClusterDirectory:
         """Return the current user's cluster directory. Raises RuntimeError if the user has no home directory."""
         return cls(Path(os.environ.get("RINGRIFT_HOME") or "~/.config/ringrift").expanduser())
 
     @property
-    def certs(self) -> Path:
+    def certs_dir(self) -> Path:
         """The directory with the CA and the certificates, in the layout that `certs --dir` expects."""
         return self.folder / "certs"
 
     @property
-    def ca(self) -> Path:
-        return self.certs / "ca.crt"
+    def ca_cert_path(self) -> Path:
+        return self.certs_dir / "ca.crt"
 
     @property
-    def browser_ca(self) -> Path:
+    def browser_ca_cert_path(self) -> Path:
         """The CA certificate for browsers, which is valid only for the voters."""
         return self.folder / "browser.crt"
 
     @property
-    def root_token(self) -> Path:
+    def root_token_path(self) -> Path:
         return self.folder / "root-token"
 
     @property
-    def token(self) -> Path:
+    def operator_token_path(self) -> Path:
         """The file that contains the operator's token."""
         return self.folder / "token"
 
     @property
-    def voters(self) -> Path:
+    def voter_list_path(self) -> Path:
         """The file that lists the voters. It is written before the first voter starts."""
         return self.folder / "voters"
 
     @property
-    def api(self) -> Path:
+    def api_addresses_path(self) -> Path:
         """The file with the voters' API addresses, which commands use. It is written once the voters are running."""
         return self.folder / "api"
 
     @property
-    def machines(self) -> Path:
+    def inventory_path(self) -> Path:
         """The file with a copy of the inventory, which `fleet` commands use while the cluster is down."""
         return self.folder / "machines.json"
 
     def read_api_addresses(self) -> str:
         """Return the saved API addresses, or an empty string if no cluster has been created."""
         try:
-            return self.api.read_text(encoding="utf-8").strip()
+            return self.api_addresses_path.read_text(encoding="utf-8").strip()
         except OSError:
             return ""
 
@@ -90,13 +90,13 @@ class OwnCluster:
         # Imported lazily, because every command loads this module and few commands write the file.
         from executors.storage.durable_files import write_atomically
 
-        write_atomically(self.api, ",".join(urls).encode())
+        write_atomically(self.api_addresses_path, ",".join(urls).encode())
 
 
-def find_saved_cluster() -> OwnCluster | None:
+def find_saved_cluster() -> SavedClusterDirectory | None:
     """Return the cluster that this user created with `fleet create`, or None if there is none."""
     try:
-        cluster = OwnCluster.for_current_user()
+        cluster = SavedClusterDirectory.for_current_user()
     except RuntimeError:
         return None
     return cluster if cluster.read_api_addresses() else None

@@ -112,7 +112,7 @@ class Session:
     ) -> None:
         address_lists = [addresses] if isinstance(addresses, str) else list(addresses)
         self._addresses = [
-            base_url(address)
+            parse_base_url(address)
             for address_list in address_lists
             for address in address_list.split(",")
             if address.strip()
@@ -161,31 +161,31 @@ class Session:
         if isinstance(query, View) and self.written > query.index:
             wait_s = max(wait_s, _CATCH_UP_S)
             query_params |= {"index": str(self.written), "wait": str(wait_s)}
-        response = yield from self.ask("GET", path, params=query_params, timeout_s=wait_s)
+        response = yield from self.send_request("GET", path, params=query_params, timeout_s=wait_s)
         return _decode_response(response, kind)
 
     def get_from_leader(self, path: str, kind: type[T]) -> Flow[T]:
         """Send a read request that only the leader can serve."""
         yield from self._find_leader()
-        return _decode_response((yield from self.ask("GET", path, at_leader=True)), kind)
+        return _decode_response((yield from self.send_request("GET", path, at_leader=True)), kind)
 
-    def command(self, path: str, body: object) -> Flow[Outcome]:
+    def send_command(self, path: str, body: object) -> Flow[Outcome]:
         """Send a write whose response contains only an Outcome."""
-        return self.change(path, Outcome, body)
+        return self.send_write(path, Outcome, body)
 
-    def change(
+    def send_write(
         self, path: str, kind: type[T], body: object, *, method: str = "POST", request_id: str = "", retry: bool = True
     ) -> Flow[T]:
         """Send a write to the leader, if known. Retries reuse the request ID, so the write is applied at most once."""
         yield from self._find_leader()
         headers = {"content-type": "application/json", "request-id": request_id or self.new_id()}
         encoded = msgspec.json.encode(body)
-        response = yield from self.ask(method, path, body=encoded, headers=headers, write=True, retry=retry)
+        response = yield from self.send_request(method, path, body=encoded, headers=headers, write=True, retry=retry)
         index = response.headers.get("ringrift-index", "")
         self.written = max(self.written, int(index) if index.isdecimal() else 0)
         return _decode_response(response, kind)
 
-    def ask(
+    def send_request(
         self,
         method: str,
         path: str,
@@ -236,7 +236,9 @@ class Session:
         A request with a body has side effects, so it is not retried once it has been sent.
         """
         method, headers = ("GET", None) if body is None else ("POST", {"content-type": "application/json"})
-        yield from self.ask(method, path, params=params, body=body, headers=headers, retry=body is None, opens=True)
+        yield from self.send_request(
+            method, path, params=params, body=body, headers=headers, retry=body is None, opens=True
+        )
 
     def _get_retry_time_limit_s(self) -> float:
         return self._retry_s if self._has_contact else self._contact_s
@@ -249,7 +251,7 @@ class Session:
     def _validate_leader_address(self, address: str | None) -> str | None:
         """Return the URL for a reported leader address, or None if it is invalid or would downgrade from TLS."""
         try:
-            url = base_url(address) if address else None
+            url = parse_base_url(address) if address else None
         except ValueError:
             return None
         uses_tls = all(node_url.startswith("https://") for node_url in self._addresses)
@@ -324,7 +326,7 @@ class Session:
         return {**token, **(extra_headers or {})}
 
 
-def base_url(address: str) -> str:
+def parse_base_url(address: str) -> str:
     """Return the base URL for a `host:port` address or a URL. Raises ValueError."""
     stripped = address.strip()
     url = (stripped if "://" in stripped else f"http://{stripped}").rstrip("/")

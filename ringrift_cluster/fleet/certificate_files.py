@@ -152,8 +152,8 @@ def write_browser_ca_certificate(directory: Path, authority: KeyPair) -> Browser
 def get_browser_certificate_path(directory: Path) -> Path:
     """Return the path of the certificate for browsers. Inside `directory`, browser.crt could belong to a node."""
     cluster = find_saved_cluster()
-    if cluster and cluster.certs.resolve() == directory.resolve():
-        return cluster.browser_ca
+    if cluster and cluster.certs_dir.resolve() == directory.resolve():
+        return cluster.browser_ca_cert_path
     return directory / "browser.pem"
 
 

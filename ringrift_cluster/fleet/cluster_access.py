@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Protocol
 
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 
 
 class ClusterAccess(Protocol):
@@ -19,7 +19,7 @@ class ClusterAccess(Protocol):
         ...
 
     @property
-    def saved_cluster(self) -> OwnCluster | None:
+    def saved_cluster(self) -> SavedClusterDirectory | None:
         """The operator's directory for this cluster, if `fleet create` wrote one."""
         ...
 

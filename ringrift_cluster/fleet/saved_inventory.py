@@ -8,7 +8,7 @@ import msgspec
 
 from executors.storage.durable_files import write_atomically
 from ringrift_cluster.client import Client, Unavailable, Unreachable
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.errors import VotersUnreachableError
 from ringrift_cluster.protocol.fleet import Fleet
@@ -18,7 +18,7 @@ from statemachine.errors import UNDECODABLE
 OPTIONAL_RETRY_S = 3.0
 
 
-def save_inventory(cluster_files: OwnCluster | None, fleet: Fleet) -> None:
+def save_inventory(cluster_files: SavedClusterDirectory | None, fleet: Fleet) -> None:
     """Save a copy of the inventory if the operator has a directory for the cluster.
 
     A read-only directory must not prevent commands, so errors are ignored.
@@ -26,15 +26,15 @@ def save_inventory(cluster_files: OwnCluster | None, fleet: Fleet) -> None:
     if cluster_files is None:
         return
     with suppress(OSError):
-        write_atomically(cluster_files.machines, msgspec.json.encode(fleet))
+        write_atomically(cluster_files.inventory_path, msgspec.json.encode(fleet))
 
 
-def read_saved_inventory(cluster_files: OwnCluster | None) -> Fleet:
+def read_saved_inventory(cluster_files: SavedClusterDirectory | None) -> Fleet:
     """Return the saved inventory, which is empty if there is no readable copy."""
     if cluster_files is None:
         return Fleet([], [])
     try:
-        return msgspec.json.decode(cluster_files.machines.read_bytes(), type=Fleet)
+        return msgspec.json.decode(cluster_files.inventory_path.read_bytes(), type=Fleet)
     except (OSError, *UNDECODABLE):
         return Fleet([], [])
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from executors.storage.disk_errors import diagnose_error
 from ringrift_cluster.client import Client
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
 from ringrift_cluster.protocol.tokens import Made, NewToken
 from statemachine.types import Scope
@@ -46,10 +46,10 @@ def _build_file_creation_error(out: Path, error: OSError) -> InvalidFleetInputEr
     return InvalidFleetInputError(f"cannot create {out} ({diagnose_error(out, error)}); pass a new file name to --out.")
 
 
-def create_operator_token(client: Client, cluster_files: OwnCluster) -> None:
+def create_operator_token(client: Client, cluster_files: SavedClusterDirectory) -> None:
     """Create the operator's personal token, which can be revoked and identifies the operator in events."""
     draft = cluster_files.folder / "token.new"
     draft.unlink(missing_ok=True)
     user = re.sub(r"[^A-Za-z0-9]+", "-", getpass.getuser()).strip("-")
     create_token_file(client, NewToken(name=f"admin-{user}-{secrets.token_hex(2)}", scope=Scope.ADMIN), draft)
-    draft.rename(cluster_files.token)
+    draft.rename(cluster_files.operator_token_path)

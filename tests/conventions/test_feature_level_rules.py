@@ -21,7 +21,7 @@ RULES = {name: level for name, level in vars(feature_levels).items() if name.isu
 #: Matches the names of variables, attributes and functions whose value is a feature level, or a table of them.
 LEVEL_NAME = re.compile(r"(.*_)?levels?", re.IGNORECASE)
 #: The functions that take a feature level.
-LEVEL_FUNCTIONS = frozenset({"supports", "SinceLevel", "level_required_message"})
+LEVEL_FUNCTIONS = frozenset({"supports", "SinceLevel", "format_feature_level_requirement"})
 #: Names that match `LEVEL_NAME` but have another meaning.
 OTHER_LEVELS = re.compile(r"(.*_)?(compression|gzip|log|significance)_level", re.IGNORECASE)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from executors.storage import durable_files
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.derived_config import load_node_config
 from ringrift_cluster.config.members import NODE_ID_FILE, store_node_id
 from ringrift_cluster.fleet.certificate_files import write_files
@@ -26,7 +26,7 @@ def write_bind_address(directory: Path) -> None:
 
 
 def write_api_addresses(directory: Path) -> None:
-    OwnCluster(directory).save_api_addresses(["https://a:1", "https://b:2"])
+    SavedClusterDirectory(directory).save_api_addresses(["https://a:1", "https://b:2"])
 
 
 def write_private_key(directory: Path) -> None:

@@ -34,7 +34,7 @@ T = TypeVar("T", Gauntlet, Plan)
 MAX_PLAYERS = 256
 
 
-class PlanDisplayData(Struct, frozen=True):
+class MatchPlanDisplayData(Struct, frozen=True):
     """A match plan together with the data needed to display it."""
 
     plan: Plan
@@ -119,7 +119,7 @@ def paginate_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[lis
     return paginate_gauntlets_or_plans(state.plans, query, lambda row: is_ab_test(row) is tests)
 
 
-async def read_plan(call: RequestContext, name: str, view: View = View(), *, tests: bool) -> PlanDisplayData:
+async def read_plan(call: RequestContext, name: str, view: View = View(), *, tests: bool) -> MatchPlanDisplayData:
     """Read the tournament or A/B test with ID `name`, or the newest one if `name` is empty."""
     (plan_rows,) = await read_state(
         call, lambda state: copy_plans_for_display(state, [find_plan(state, name, tests=tests)]), view
@@ -127,7 +127,7 @@ async def read_plan(call: RequestContext, name: str, view: View = View(), *, tes
     return plan_rows
 
 
-def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[PlanDisplayData]:
+def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[MatchPlanDisplayData]:
     """Return the plans with copies of their results, which are safe to read outside the state machine's thread."""
     rosters: dict[str, PlayerNameResolver] = {}
     plan_rows = []
@@ -139,7 +139,7 @@ def copy_plans_for_display(state: State, rows: Iterable[Plan]) -> list[PlanDispl
         running_jobs = sum(
             state.work[item].status in LIVE_WORK for item in state.index.gauntlet_work.get(plan.spec.plan, ())
         )
-        plan_rows.append(PlanDisplayData(plan, dict(get_plan_results(state, plan.spec.plan)), names, running_jobs))
+        plan_rows.append(MatchPlanDisplayData(plan, dict(get_plan_results(state, plan.spec.plan)), names, running_jobs))
     return plan_rows
 
 
@@ -148,7 +148,7 @@ async def record_external_games(
 ) -> Outcome:
     """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
-    def read_plan_and_players(state: State) -> tuple[PlanDisplayData, str, str, bool]:
+    def read_plan_and_players(state: State) -> tuple[MatchPlanDisplayData, str, str, bool]:
         (plan_rows,) = copy_plans_for_display(state, [find_plan(state, name, tests=tests)])
         names = dict(zip(plan_rows.plan.spec.players, words, strict=True)) if tests else plan_rows.names
         a, b = (_resolve_player(names, word) for word in words)

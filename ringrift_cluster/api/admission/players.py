@@ -22,7 +22,7 @@ from executors.engines.names import BASELINES, parse_engine
 from executors.engines.version_players import BUILD, GIT, extract_version_digest_prefix
 from executors.text.suggestions import find_similar_names
 from ringrift_cluster.api.admission import player_inputs, versions
-from ringrift_cluster.api.feature_levels import level_required_message
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import unknown_config_error
 from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.protocol.problems import Problem
@@ -79,7 +79,7 @@ class PlayerNameResolver:
                 raise Problem(Code.INVALID, f"player {word[:200]!r}: {error}") from None
             if (span := _GENERATIONS.fullmatch(name)) is None:
                 player = self._resolve_code_version_player(name) or self._resolve_player_name(name)
-                players.append(self._add_options(player, options, word))
+                players.append(self._append_options_to_player_name(player, options, word))
                 continue
             first, last = int(span[1]), int(span[2])
             stored_generations = (n for n, digest in self._generations.items() if digest in self._state.artifacts)
@@ -89,11 +89,16 @@ class PlayerNameResolver:
             if not generations:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no stored model in the generation range {word!r}")
             players += [
-                self._add_options(self._resolve_player_name(f"g{n}{span[3]}"), options, word) for n in generations
+                self._append_options_to_player_name(self._resolve_player_name(f"g{n}{span[3]}"), options, word)
+                for n in generations
             ]
-        return self._assign_code_versions(players) if any(map(extract_version_digest_prefix, players)) else players
+        return (
+            self._pin_models_to_current_code_version(players)
+            if any(map(extract_version_digest_prefix, players))
+            else players
+        )
 
-    def _add_options(self, player: str, options: dict[str, str], word: str) -> str:
+    def _append_options_to_player_name(self, player: str, options: dict[str, str], word: str) -> str:
         """Return the full name of a player with options. Raises Problem if the program would not receive them."""
         if not options:
             return player
@@ -123,7 +128,9 @@ class PlayerNameResolver:
             raise Problem(Code.INVALID, f"{self._key} has no code versions; register its project without --in-place")
         if (level := self._state.cluster.feature_level) < AUTOMATIC_PLACEHOLDERS:
             # An older node would not build the version, and might play the template's default in its place.
-            raise Problem(Code.INVALID, f"the player {name!r} {level_required_message(AUTOMATIC_PLACEHOLDERS, level)}")
+            raise Problem(
+                Code.INVALID, f"the player {name!r} {format_feature_level_requirement(AUTOMATIC_PLACEHOLDERS, level)}"
+            )
         if name == CURRENT:
             return version_players.format_code_version_player_name(
                 str(version_for_new_job(self._state, template, self._key))
@@ -135,7 +142,7 @@ class PlayerNameResolver:
             raise Problem(problem.code, f"player {name!r}: {problem}; {advice}") from None
         return version_players.format_code_version_player_name(version.digest)
 
-    def _assign_code_versions(self, players: list[str]) -> list[str]:
+    def _pin_models_to_current_code_version(self, players: list[str]) -> list[str]:
         """Assign the current code version to each model that uses the default engine.
 
         Raises Problem if a player is a baseline or uses another engine.
@@ -188,7 +195,7 @@ class PlayerNameResolver:
         if not digest:
             is_valid_name = bool(name) and is_valid_id(name) and player_options.SEPARATOR not in name
             known_baseline = name in BASELINES if built_in else is_valid_name
-            if not known_baseline or _looks_like_a_model(name):
+            if not known_baseline or _looks_like_model_name(name):
                 raise Problem(Code.NOT_FOUND, self._explain_unknown_player(name, built_in=built_in))
             if at:
                 raise Problem(Code.INVALID, f"the baseline {name!r} does not accept an engine; omit {at + engine!r}")
@@ -329,7 +336,7 @@ class PlayerNameResolver:
         for player in players:
             base = player_options.strip_player_options(player)
             digest = participant_model_digest(base)
-            engine = self._engine_display_name(base.partition("@")[2], extract_version_digest_prefix(base))
+            engine = self._format_engine_display_name(base.partition("@")[2], extract_version_digest_prefix(base))
             commit = self._find_abbreviated_commit(version_players.extract_build_digest_prefix(base))
             name = f"{GIT}{commit}" if commit else generations.get(digest, digest[:12]) or base
             name = name if engine in ("", default_engine) else f"{name}@{engine}"
@@ -337,7 +344,7 @@ class PlayerNameResolver:
         name_counts = Counter(names.values())
         return {player: name if name_counts[name] == 1 else player for player, name in names.items()}
 
-    def _engine_display_name(self, engine: str, version: str) -> str:
+    def _format_engine_display_name(self, engine: str, version: str) -> str:
         """Return the display name of an engine. A code version is shown as its abbreviated commit, if it has one."""
         commit = self._find_abbreviated_commit(version)
         return f"{version_players.ENGINE}{commit}" if commit else engine
@@ -348,13 +355,13 @@ class PlayerNameResolver:
         return next((version.revision(10) for version in listed if prefix and version.digest.startswith(prefix)), "")
 
     @cached_property
-    def _stored_options(self) -> dict[str, dict[str, str]]:
+    def _stored_options_by_player(self) -> dict[str, dict[str, str]]:
         plans = self._state.plans.values()
         return {player: options for plan in plans if plan.options for player, options in plan.options.items()}
 
     def _describe_options(self, player: str) -> str:
         """Return a player's options as users write them, or their hash if no match plan stores them any more."""
-        options = self.options.get(player) or self._stored_options.get(player)
+        options = self.options.get(player) or self._stored_options_by_player.get(player)
         if options is None:
             return player.removeprefix(player_options.strip_player_options(player))
         return "".join(f",{name}={value}" for name, value in sorted(options.items()))
@@ -397,6 +404,6 @@ def build_model_display_names(state: State, digests: Iterable[str], derivation: 
     }
 
 
-def _looks_like_a_model(name: str) -> bool:
+def _looks_like_model_name(name: str) -> bool:
     digits = len(name) >= MIN_DIGITS and not name.strip(string.hexdigits)
     return name == CHAMPION or digits or GENERATION.fullmatch(name) is not None

@@ -11,7 +11,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 from executors.jobs import templates
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.call import RequestContext
-from ringrift_cluster.api.feature_levels import level_required_message
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import add_upstream_inputs
@@ -187,7 +187,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
         )
     if later := templates.find_placeholders_unsupported_at_level(template, {*command.params, *input_names}, level):
         subject = f"the automatic value of {{{later[0]}}} in template {name!r}"
-        return f"{subject} {level_required_message(AUTOMATIC_PLACEHOLDERS, level)}"
+        return f"{subject} {format_feature_level_requirement(AUTOMATIC_PLACEHOLDERS, level)}"
     return work_defaults.explain_unsupported_engine(state, name, command.params)
 
 

@@ -10,7 +10,7 @@ from fastapi import APIRouter
 from msgspec.structs import replace
 
 from ringrift_cluster.api.admission.match_plans import (
-    PlanDisplayData,
+    MatchPlanDisplayData,
     cancel_plan,
     copy_plans_for_display,
     find_plan,
@@ -112,7 +112,7 @@ def _describe_winner(plan: Plan, winner: str, names: dict[str, str]) -> str:
     return f"H0 accepted: {names[a]} is less than {test.elo1:+g} {unit} relative to {names[b]}"
 
 
-def _build_abtest_view(plan_rows: PlanDisplayData) -> AbTest:
+def _build_abtest_view(plan_rows: MatchPlanDisplayData) -> AbTest:
     plan, spec, names = plan_rows.plan, plan_rows.plan.spec, plan_rows.names
     record = PlanScoreboard(plan, plan_rows.results)
     error_rate = spec.error_milli / 1000
@@ -159,7 +159,7 @@ async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbT
     `elo` is the Elo advantage of player `a` over player `b`, computed only from the games of this A/B test.
     """
 
-    def read_plan_and_counts(state: State) -> tuple[PlanDisplayData, dict[str, int]]:
+    def read_plan_and_counts(state: State) -> tuple[MatchPlanDisplayData, dict[str, int]]:
         plan = find_plan(state, query.test_id, tests=True)
         return copy_plans_for_display(state, [plan])[0], _sum_evaluation_counters_except_score(state, plan.spec.plan)
 
@@ -179,7 +179,7 @@ def _sum_evaluation_counters_except_score(state: State, test: str) -> dict[str, 
 async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> SprtHistory:
     """Get the log-likelihood ratio and the Elo estimate of an A/B test over time."""
 
-    def read_plan_and_matches(state: State) -> tuple[PlanDisplayData, list[Match]]:
+    def read_plan_and_matches(state: State) -> tuple[MatchPlanDisplayData, list[Match]]:
         plan = find_plan(state, query.test_id, tests=True)
         return copy_plans_for_display(state, [plan])[0], list_recorded_matches(state, plan.spec.plan)
 
@@ -196,7 +196,7 @@ async def list_abtests(call: CurrentCall, query: Query[PlanFilter]) -> AbTestLis
     """List A/B tests, newest first."""
     validate_status_filter(query.status, PlanStatus)
 
-    def read_abtest_page(state: State) -> tuple[list[PlanDisplayData], str]:
+    def read_abtest_page(state: State) -> tuple[list[MatchPlanDisplayData], str]:
         rows, after = paginate_plans(state, query, tests=True)
         return copy_plans_for_display(state, rows), after
 

@@ -12,7 +12,7 @@ from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.reads import paginate, read_state, read_state_per_key
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_all, commit_command
+from ringrift_cluster.api.writes import commit_command, commit_commands
 from ringrift_cluster.controllers.experiments import population_history
 from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
@@ -184,10 +184,10 @@ async def stop_branch(call: CurrentCall, body: Body[BranchChange]) -> BranchesEn
 
     Unfinished work items are cancelled. Models and games are kept.
     """
-    runs = await read_state(call, lambda state: _find_runs(state, body), LINEARIZABLE_VIEW)
+    runs = await read_state(call, lambda state: _find_branch_runs_by_name(state, body), LINEARIZABLE_VIEW)
     running = [run.branch for run in runs if run.status is BranchStatus.RUNNING]
     if running:
-        outcomes = await commit_all(
+        outcomes = await commit_commands(
             call, [EndBranch(entry, str(BranchStatus.CANCELLED), body.reason) for entry in running]
         )
         for outcome in outcomes.results:
@@ -196,7 +196,7 @@ async def stop_branch(call: CurrentCall, body: Body[BranchChange]) -> BranchesEn
     return BranchesEnded(running, call.index or 0)
 
 
-def _find_runs(state: State, body: BranchChange) -> list[Branch]:
+def _find_branch_runs_by_name(state: State, body: BranchChange) -> list[Branch]:
     """Return all runs of the named group, or the single named run. Raises Problem if there is no match."""
     branches = state.index.branches.get(body.parent, {})
     key = body.name if body.name in branches else f"{body.parent}.{body.name}"
@@ -217,22 +217,22 @@ def _find_runs(state: State, body: BranchChange) -> list[Branch]:
 @router.post("/branches/take-over", dependencies=[ADMIN])
 async def apply_branch_to_parent(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
     """Apply a branch's settings, code version, champion and games to its parent config."""
-    return await _commit_takeover_change(call, body, TakeOverBranch)
+    return await _commit_branch_takeover_or_undo(call, body, TakeOverBranch)
 
 
 @router.post("/branches/take-back", dependencies=[ADMIN])
 async def undo_branch_takeover(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
     """Undo a take-over, restoring the parent config to its state before the branch was applied."""
-    return await _commit_takeover_change(call, body, TakeBackBranch)
+    return await _commit_branch_takeover_or_undo(call, body, TakeBackBranch)
 
 
-def _select_run(state: State, body: BranchChange) -> str:
+def _resolve_single_branch_run(state: State, body: BranchChange) -> str:
     """Return the name of the run that a take-over or take-back request refers to.
 
     For a population, this is the member that was taken over or, if there is none, the strongest member. Otherwise, it
     is the run with the requested name or the first run of the group.
     """
-    runs = _find_runs(state, body)
+    runs = _find_branch_runs_by_name(state, body)
     population = state.populations.get(f"{body.parent}.{body.name}")
     if population is not None:
         taken_over = next((run.branch for run in runs if run.taken_over is not None), "")
@@ -245,10 +245,10 @@ def _select_run(state: State, body: BranchChange) -> str:
     return next((run.branch for run in runs if run.branch == f"{body.parent}.{body.name}"), runs[0].branch)
 
 
-async def _commit_takeover_change(
+async def _commit_branch_takeover_or_undo(
     call: RequestContext, body: BranchChange, command_type: type[TakeOverBranch | TakeBackBranch]
 ) -> BranchMoved:
-    key = await read_state(call, lambda state: _select_run(state, body), LINEARIZABLE_VIEW)
+    key = await read_state(call, lambda state: _resolve_single_branch_run(state, body), LINEARIZABLE_VIEW)
     outcome = await commit_command(call, command_type(key, body.reason, call.caller.name))
     # A repeated request changes nothing, so its result may omit these fields.
     result, champion = outcome.result, outcome.result.get("champion", "")

@@ -19,7 +19,7 @@ from starlette.responses import StreamingResponse
 from ringrift_cluster.api.compression import build_compressible_stream
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, STREAM, CurrentCall, Query
-from ringrift_cluster.api.feature_levels import level_required_message
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.openapi import declare_response_media
 from ringrift_cluster.api.reads import resolve_config_filter
 from ringrift_cluster.api.routing import ApiRoute
@@ -167,7 +167,7 @@ def read_first_event_page(state: State, query: EventQuery, choice: EventFilter, 
     query filters on.
     """
     if choice.needs_subject and not state.cluster.supports(EVENT_DETAILS):
-        requirement = level_required_message(EVENT_DETAILS, state.cluster.feature_level)
+        requirement = format_feature_level_requirement(EVENT_DETAILS, state.cluster.feature_level)
         raise Problem(Code.INVALID, f"filtering events by work type or config {requirement}")
     resolve_config_filter(state, query.config)
     if since:

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from ringrift_cluster.api.dependencies import ADMIN, JOIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_all
+from ringrift_cluster.api.writes import commit_commands
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.fleet.join_line import build_installer
 from ringrift_cluster.fleet.wheel import WheelUnavailable
@@ -60,7 +60,7 @@ async def change_machine_inventory(call: CurrentCall, body: Body[MachineChanges]
 
     Each change has its own result. A change is rejected with `conflict` if another client modified that machine first.
     """
-    return await commit_all(
+    return await commit_commands(
         call,
         [
             ChangeSetting(

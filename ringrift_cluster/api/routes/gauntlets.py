@@ -11,7 +11,7 @@ from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.match_plans import paginate_gauntlets_or_plans
 from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import level_required_message
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import read_state, validate_status_filter
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.sprt_views import (
@@ -182,7 +182,9 @@ async def cancel_gauntlet(call: CurrentCall, body: Body[GauntletCancel]) -> Outc
         gauntlet, level = _find_gauntlet(state, body.gauntlet_id), state.cluster.feature_level
         if level < REPEATABLE_GATING:
             # Below feature level 2, an abandoned match rejects its candidate.
-            raise Problem(Code.INVALID, f"cancelling a gauntlet {level_required_message(REPEATABLE_GATING, level)}")
+            raise Problem(
+                Code.INVALID, f"cancelling a gauntlet {format_feature_level_requirement(REPEATABLE_GATING, level)}"
+            )
         note = f"cancelled: {body.reason}" if body.reason else "cancelled"
         return conclude_without_verdict(gauntlet, GauntletStatus.ABANDONED, note)
 

@@ -31,7 +31,7 @@ from ringrift_cluster.api.forward import (
 from ringrift_cluster.api.openapi import declare_error_codes, declare_response_media
 from ringrift_cluster.api.reads import paginate, read_state
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_all, commit_command
+from ringrift_cluster.api.writes import commit_command, commit_commands
 from ringrift_cluster.compat import reports as old_reports
 from ringrift_cluster.protocol.base import Outcome, Outcomes, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
@@ -222,7 +222,7 @@ async def report_job_completion(
     The body is a single completion or a list of up to 1000, each of which gets its own result. A worker that claimed
     its work item only once may send `work_id` and `result` instead of `job`, `fence` and `counts`.
     """
-    return await (commit_all(call, body) if isinstance(body, list) else commit_command(call, body))
+    return await (commit_commands(call, body) if isinstance(body, list) else commit_command(call, body))
 
 
 @reports.post("/work/fail", dependencies=[NODE])

@@ -15,7 +15,7 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Qu
 from ringrift_cluster.api.feature_levels import find_feature_level_errors
 from ringrift_cluster.api.openapi import declare_error_codes
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.api.writes import commit_all, record_audit_event
+from ringrift_cluster.api.writes import commit_commands, record_audit_event
 from ringrift_cluster.protocol.base import Outcomes
 from ringrift_cluster.protocol.orphans import (
     PAGE_FILES,
@@ -40,7 +40,7 @@ async def list_orphaned_files(call: CurrentCall, query: Query[OrphanQuery]) -> O
 
     Use `POST /relay/forward` to query another node. To list a bucket, query the node that audits it.
     """
-    holder = _find_orphan_holder(call, query.holder or call.services.replica.status().node_id)
+    holder = _find_local_store_by_name(call, query.holder or call.services.replica.status().node_id)
     if holder is None:
         return OrphanPage(examined=False)
     digests = sorted(digest for digest in await holder.list_orphans() if digest > query.after)
@@ -59,7 +59,7 @@ async def register_orphaned_files(call: CurrentCall, body: Body[OrphanRegistrati
     commands = body.to_commands()
     for reason in (await find_feature_level_errors(call, commands)).values():
         raise Problem(Code.INVALID, reason)
-    return await commit_all(call, commands)
+    return await commit_commands(call, commands)
 
 
 @router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=declare_error_codes("unreachable"))
@@ -68,7 +68,7 @@ async def purge_orphaned_files(call: CurrentCall, body: Body[OrphanPurge]) -> Pu
 
     Files that are registered in this cluster are never deleted.
     """
-    holder = _find_orphan_holder(call, body.holder)
+    holder = _find_local_store_by_name(call, body.holder)
     if holder is None:
         raise Problem(Code.NOT_FOUND, f"this node manages no orphaned files for {body.holder!r}; see GET /sync/orphans")
     await record_audit_event(call, "purge orphans", body.holder)
@@ -94,7 +94,7 @@ async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBuc
     return ClaimedBucket(body.holder)
 
 
-def _find_orphan_holder(call: RequestContext, name: str) -> OrphanedFileStore | None:
+def _find_local_store_by_name(call: RequestContext, name: str) -> OrphanedFileStore | None:
     node = call.services.files.orphans()
     return node.get_scanned_stores().get(name) if node is not None else None
 

@@ -84,7 +84,7 @@ def build_schedule(state: State) -> Schedule:
                 kind,
                 "gpu" if on_gpu else "cpu",
                 round(kinds.get_target_fraction(kind), 4),
-                _fraction_of_total_usage(used, kinds),
+                _compute_fraction_of_total_usage(used, kinds),
             )
             for on_gpu, kinds in balance.types.items()
             for kind, used in sorted(kinds.used.items())
@@ -154,7 +154,7 @@ def _build_config_shares(
     return shares
 
 
-def _fraction_of_total_usage(value: float, claims: ShareTracker) -> float:
+def _compute_fraction_of_total_usage(value: float, claims: ShareTracker) -> float:
     """Return `value` as a fraction of the total usage."""
     return round(value / max(sum(claims.used.values()), 1.0), 4)
 

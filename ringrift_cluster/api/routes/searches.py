@@ -15,7 +15,7 @@ from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission.work import apply_config_defaults, build_add_work_command, find_template_errors
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import level_required_message
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import paginate, read_state, unknown_config_error
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import choose_resource_id, commit_command
@@ -134,7 +134,7 @@ def _prepare_heuristic_tuning(
     if config is None:
         raise unknown_config_error(body.key, state.configs())
     if level < HEURISTIC_PLAYERS:
-        message = f"tuning the weights of a heuristic {level_required_message(HEURISTIC_PLAYERS, level)}"
+        message = f"tuning the weights of a heuristic {format_feature_level_requirement(HEURISTIC_PLAYERS, level)}"
         raise Problem(Code.INVALID, message)
     template = state.template(config.gate.stage.template)
     space = space or heuristic_weights.find_weight_search_space(template.argv if template else ())

@@ -14,7 +14,7 @@ from executors.text.suggestions import similar_ids_hint
 from ringrift_cluster.api.admission import setting_names, versions
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.feature_levels import level_required_message
+from ringrift_cluster.api.feature_levels import format_feature_level_requirement
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_deduplicated
@@ -91,7 +91,9 @@ def get_setting(state: CurrentState, name: str, query: Query[View]) -> SettingVi
             group in settings_codec.GROUPS
             and (required_level := settings_codec.GROUP_LEVELS.get(group, BASE_LEVEL)) > level
         ):
-            raise Problem(Code.NOT_FOUND, f"the setting {name} {level_required_message(required_level, level)}")
+            raise Problem(
+                Code.NOT_FOUND, f"the setting {name} {format_feature_level_requirement(required_level, level)}"
+            )
         if group == "config" and (branch := state.branches.get(name.removeprefix("config/"))) is not None:
             parent = branch.spec.parent
             raise Problem(
@@ -182,7 +184,9 @@ async def remove_setting(call: CurrentCall, body: Body[SettingRemoval]) -> Outco
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
     if not settings_codec.is_removable(name, level):
         required_level = settings_codec.REMOVAL_LEVELS["controller"]
-        raise Problem(Code.INVALID, f"removing the setting {name} {level_required_message(required_level, level)}")
+        raise Problem(
+            Code.INVALID, f"removing the setting {name} {format_feature_level_requirement(required_level, level)}"
+        )
     if not stored and (reason := setting_names.explain_misspelled_name(name, level)):
         raise Problem(Code.NOT_FOUND, reason)
     return await commit_deduplicated(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
@@ -194,4 +198,4 @@ async def require_feature_level_for_setting(call: RequestContext, name: str, val
     if (required_level := settings_codec.required_feature_level(name, value)) > level:
         field = find_field_above_feature_level(value, level)
         subject = f"{field} of the setting {name}" if field else f"the setting {name}"
-        raise Problem(Code.INVALID, f"{subject} {level_required_message(required_level, level)}")
+        raise Problem(Code.INVALID, f"{subject} {format_feature_level_requirement(required_level, level)}")

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from executors.engines.player_options import rejoin_players_with_options
 from ringrift_cluster.api.admission.match_plans import (
-    PlanDisplayData,
+    MatchPlanDisplayData,
     cancel_plan,
     paginate_plans,
     parse_tournament_format,
@@ -86,7 +86,7 @@ async def get_tournament_bracket(call: CurrentCall, query: Query[TournamentQuery
     )
 
 
-def _build_tournament_view(plan_rows: PlanDisplayData, elo: dict[str, tuple[float, float]]) -> Tournament:
+def _build_tournament_view(plan_rows: MatchPlanDisplayData, elo: dict[str, tuple[float, float]]) -> Tournament:
     plan, spec = plan_rows.plan, plan_rows.plan.spec
     reading = compute_plan_state(plan, plan_rows.results)
     return Tournament(
@@ -123,7 +123,9 @@ def build_match_view(pairing: MatchState) -> MatchView:
     )
 
 
-async def _fit_relative_elo_ratings(services: Services, plan_rows: PlanDisplayData) -> dict[str, tuple[float, float]]:
+async def _fit_relative_elo_ratings(
+    services: Services, plan_rows: MatchPlanDisplayData
+) -> dict[str, tuple[float, float]]:
     """Return each player's Elo relative to the mean, with the half-width of its confidence interval.
 
     The result is empty if some players are not yet connected through common opponents, or if there are too many

@@ -53,7 +53,7 @@ def _default_to_saved_ca_directory(context: click.Context, param: click.Paramete
     """Use the CA from `fleet create` if --dir is omitted and the default directory does not exist."""
     source = context.get_parameter_source("directory")
     cluster = find_saved_cluster() if source is not None and source.name == "DEFAULT" and not value.exists() else None
-    return cluster.certs if cluster else value
+    return cluster.certs_dir if cluster else value
 
 
 _HELP = "Directory of the CA files. Keep ca.key secret: it can issue certificates."

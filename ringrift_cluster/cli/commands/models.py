@@ -164,10 +164,10 @@ def _set_model_retention(call: CliContext, words: list[str], *, keep: bool) -> N
     config, name = _split_model_argument(words)
     call.client.keep_model(name, config, keep=keep)
     view = call.client.model(name, ModelQuery(config=config))
-    call.emit(view, _format_retention_result)
+    call.emit(view, _format_deletion_protection_status)
 
 
-def _format_retention_result(value: ModelView) -> Iterable[str]:
+def _format_deletion_protection_status(value: ModelView) -> Iterable[str]:
     model = value.model
     retention = "protected from deletion" if model.kept else "subject to normal retention"
     yield f"{model.config} g{model.generation} is {retention}"
@@ -188,10 +188,13 @@ def reproduce_model(
     The config's training pipeline is not affected. The new model is only stored as a file, unless --candidate is given.
     """
     config, name = _split_model_argument(model)
-    call.emit(call.client.reproduce(Remaking(model=name, config=config, candidate=candidate)), _format_reproduction)
+    call.emit(
+        call.client.reproduce(Remaking(model=name, config=config, candidate=candidate)),
+        _format_reproduction_work_status,
+    )
 
 
-def _format_reproduction(value: Remade) -> Iterable[str]:
+def _format_reproduction_work_status(value: Remade) -> Iterable[str]:
     yield f"{value.work_id} is {value.status}"
     yield from value.notes
 

@@ -24,7 +24,7 @@ from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound, OutcomeUnknown, Unavailable, Unreachable
-from ringrift_cluster.client.defaults import DEFAULT_API, TOKEN_VARIABLES, OwnCluster, find_saved_cluster
+from ringrift_cluster.client.defaults import DEFAULT_API, TOKEN_VARIABLES, SavedClusterDirectory, find_saved_cluster
 from ringrift_cluster.client.session import Session
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError, VotersUnreachableError
 from ringrift_cluster.protocol.elo import RankingQuery
@@ -257,7 +257,7 @@ class CliContext:
         return self._open.enter_context(self.connect())
 
     @property
-    def saved_cluster(self) -> OwnCluster | None:
+    def saved_cluster(self) -> SavedClusterDirectory | None:
         """The cluster that `fleet create` deployed from this machine, if `--api` refers to it."""
         saved_cluster = find_saved_cluster()
         if saved_cluster is None:
@@ -270,7 +270,7 @@ class CliContext:
     def ca_certificate_path(self) -> Path | None:
         """The cluster's CA certificate file, or None if the cluster does not use TLS."""
         if saved_cluster := self.saved_cluster:
-            return saved_cluster.ca
+            return saved_cluster.ca_cert_path
         ca_path = os.environ.get("RINGRIFT_TLS_CA")
         if ca_path and "-----BEGIN" in ca_path:
             from ringrift_cluster.security.trust import write_temporary_ca_file
@@ -283,7 +283,7 @@ class CliContext:
         """The token file, or None if the token was given directly or there is no token."""
         if self.token or self.token_file:
             return self.token_file
-        return self.saved_cluster.token if self.saved_cluster else None
+        return self.saved_cluster.operator_token_path if self.saved_cluster else None
 
     def with_token(self, token: str) -> CliContext:
         return replace(self, token=token, token_file=None)

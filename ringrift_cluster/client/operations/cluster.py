@@ -64,14 +64,16 @@ class ClusterOperations(OperationGroup):
     @operation
     def transfer_leadership(self, target: str | None = None) -> Flow[Transferred]:
         """Transfer leadership to a voter. The request is not retried, because a retry would start a second transfer."""
-        response = yield from self.session.change("/admin/election/start", Transferred, Transfer(target), retry=False)
+        response = yield from self.session.send_write(
+            "/admin/election/start", Transferred, Transfer(target), retry=False
+        )
         self.session.leader_url = None
         return response
 
     @operation
     def pause(self, paused: bool, reason: str = "") -> Flow[Outcome]:
         """Pause or resume job placement and work claims across the cluster."""
-        return self.session.command("/admin/pause", Pause(paused, reason))
+        return self.session.send_command("/admin/pause", Pause(paused, reason))
 
     @operation
     def feature_level(self) -> Flow[FeatureLevel]:
@@ -81,7 +83,7 @@ class ClusterOperations(OperationGroup):
     @operation
     def raise_feature_level(self, level: int) -> Flow[Outcome]:
         """Raise the cluster's feature level to enable that level's features. Every node must support the level."""
-        return self.session.command("/admin/feature-level", Raise(level))
+        return self.session.send_command("/admin/feature-level", Raise(level))
 
     @operation
     def settings(self) -> Flow[SettingList]:
@@ -100,12 +102,12 @@ class ClusterOperations(OperationGroup):
         """
         encoded = value if isinstance(value, Raw) else Raw(msgspec.json.encode(value))
         body = Change(value=encoded, expected_version=expected_version, by=by)
-        return self.session.change(build_resource_path("settings", name), Outcome, body, method="PUT")
+        return self.session.send_write(build_resource_path("settings", name), Outcome, body, method="PUT")
 
     @operation
     def remove_setting(self, name: str, *, by: str = "") -> Flow[Outcome]:
         """Remove a controller's setting, so that the controller uses its defaults."""
-        return self.session.change("/settings/remove", Outcome, SettingRemoval(name=name, by=by))
+        return self.session.send_write("/settings/remove", Outcome, SettingRemoval(name=name, by=by))
 
     @operation
     def history(self, *series: str, begin: int = -86_400, end: int = 0, step: int = 0) -> Flow[History]:

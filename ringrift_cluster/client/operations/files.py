@@ -40,7 +40,7 @@ def stream_artifact(session: Session, digest: str, file: BinaryIO) -> Flow[int]:
     info = yield from session.get(f"{build_resource_path('artifacts', digest)}/info", ArtifactView)
     size, start, hasher = info.artifact.size_bytes, file.tell(), hashlib.sha256()
     while (offset := file.tell() - start) < size:
-        response = yield from session.ask(
+        response = yield from session.send_request(
             "GET",
             build_resource_path("artifacts", digest),
             params={"bring": "true"},
@@ -113,7 +113,7 @@ class FileOperations(OperationGroup):
         """
         body = msgspec.json.encode(Playing(model=model, config=config, moves=tuple(moves), player=player))
         headers = {"content-type": "application/json"}
-        response = yield from self.session.ask("POST", "/games/play", body=body, headers=headers)
+        response = yield from self.session.send_request("POST", "/games/play", body=body, headers=headers)
         return msgspec.json.decode(response.body, type=Played)
 
     def _upload_chunks(self, path: Path, query: dict[str, str]) -> Flow[Stored]:
@@ -132,7 +132,7 @@ class FileOperations(OperationGroup):
                 file.seek(offset)
                 chunk = file.read(PIECE_BYTES)
                 headers = {"content-range": f"bytes {offset}-{offset + len(chunk) - 1}/{size}"} if size else {}
-                response = yield from self.session.ask(
+                response = yield from self.session.send_request(
                     "PUT",
                     build_resource_path("artifacts", digest),
                     params=query,
@@ -167,4 +167,4 @@ class FileOperations(OperationGroup):
     @operation
     def sync(self, *, reason: str = "") -> Flow[Outcome]:
         """Make every node check its stored artifacts now."""
-        return self.session.command("/admin/sync/trigger", Sync(reason))
+        return self.session.send_command("/admin/sync/trigger", Sync(reason))

@@ -40,27 +40,29 @@ class ModelOperations(OperationGroup):
     @operation
     def keep_model(self, model: str, config: str = "", *, keep: bool = True) -> Flow[Outcome]:
         """Exempt a model and the inputs needed to reproduce it from retention. `keep=False` removes the exemption."""
-        return self.session.command("/models/keep", Keeping(model=model, config=config, keep=keep))
+        return self.session.send_command("/models/keep", Keeping(model=model, config=config, keep=keep))
 
     @operation
     def reproduce(self, body: Remaking) -> Flow[Remade]:
         """Reproduce a model by repeating its training."""
-        return self.session.change("/models/reproduce", Remade, body)
+        return self.session.send_write("/models/reproduce", Remade, body)
 
     @operation
     def promote(self, config: str, model: str, reason: str) -> Flow[Outcome]:
         """Promote a candidate model to champion, regardless of any gating match result."""
-        return self.session.command("/models/promote", Promotion(config=config, model=model, reason=reason))
+        return self.session.send_command("/models/promote", Promotion(config=config, model=model, reason=reason))
 
     @operation
     def rollback(self, config: str, model: str, reason: str) -> Flow[Outcome]:
         """Restore a former champion model as the current champion."""
-        return self.session.command("/models/rollback", Rollback(config=config, model=model, reason=reason))
+        return self.session.send_command("/models/rollback", Rollback(config=config, model=model, reason=reason))
 
     @operation
     def gauntlet_run(self, run: GauntletRun) -> Flow[Outcome]:
         """Start a gating match (gauntlet) for a candidate model. An ID is generated if none is given."""
-        return self.session.command("/gauntlet/run", fill_in_missing_id(self.session, run, "gauntlet_id", "gauntlet"))
+        return self.session.send_command(
+            "/gauntlet/run", fill_in_missing_id(self.session, run, "gauntlet_id", "gauntlet")
+        )
 
     @filter_operation(GauntletFilter)
     def gauntlet_results(self, query: GauntletFilter = GauntletFilter()) -> Flow[GauntletList]:
@@ -75,7 +77,7 @@ class ModelOperations(OperationGroup):
     @operation
     def gauntlet_cancel(self, gauntlet_id: str, reason: str = "") -> Flow[Outcome]:
         """Cancel a running gating match. Its candidate is neither promoted nor rejected."""
-        return self.session.command("/gauntlet/cancel", GauntletCancel(gauntlet_id, reason))
+        return self.session.send_command("/gauntlet/cancel", GauntletCancel(gauntlet_id, reason))
 
     @filter_operation(RankingQuery)
     def elo(self, query: RankingQuery = RankingQuery()) -> Flow[RankingTable]:
@@ -100,10 +102,10 @@ class ModelOperations(OperationGroup):
     @operation
     def void_match(self, match_id: str, reason: str) -> Flow[Outcome]:
         """Exclude a match from the ratings."""
-        return self.session.command("/elo/void", Voiding(match_id, reason))
+        return self.session.send_command("/elo/void", Voiding(match_id, reason))
 
     @operation
     def void_node_matches(self, node_id: str, reason: str, *, max_age_s: float = 0) -> Flow[Outcome]:
         """Exclude a node's matches from the ratings. With `max_age_s`, exclude only matches up to that age."""
         body = NodeVoiding(node_id=node_id, reason=reason, max_age_seconds=max_age_s)
-        return self.session.command("/matches/void", body)
+        return self.session.send_command("/matches/void", body)

@@ -52,19 +52,21 @@ class NodeOperations(OperationGroup):
     def doctor(self, node_id: str | None = None) -> Flow[DoctorReport]:
         """Run diagnostics on a node or SSH host (default: the contacted node). A failed check does not raise."""
         body, headers = msgspec.json.encode(DoctorRequest(node_id)), {"content-type": "application/json"}
-        response = yield from self.session.ask("POST", "/admin/doctor", body=body, headers=headers, timeout_s=RELAYED_S)
+        response = yield from self.session.send_request(
+            "POST", "/admin/doctor", body=body, headers=headers, timeout_s=RELAYED_S
+        )
         return msgspec.json.decode(response.body, type=DoctorReport)
 
     @operation
     def drain(self, node_id: str, *, reason: str = "", deadline_s: float = 0.0) -> Flow[Outcome]:
         """Stop placing jobs on a node. With `deadline_s`, jobs still running at the deadline are stopped."""
         body = Drain(node_id=node_id, reason=reason, deadline_seconds=deadline_s)
-        return self.session.command("/admin/drain", body)
+        return self.session.send_command("/admin/drain", body)
 
     @operation
     def undrain(self, node_id: str) -> Flow[Outcome]:
         """Resume scheduling jobs on a drained node."""
-        return self.session.command("/admin/undrain", Undrain(node_id=node_id))
+        return self.session.send_command("/admin/undrain", Undrain(node_id=node_id))
 
     @operation
     def remove_peer(self, node_id: str, reason: str = "", *, force: bool = False) -> Flow[Outcome]:
@@ -72,7 +74,7 @@ class NodeOperations(OperationGroup):
 
         With `force`, remove the node even if it stores the last copy of an artifact.
         """
-        return self.session.command("/admin/peers/remove", Removal(node_id=node_id, reason=reason, force=force))
+        return self.session.send_command("/admin/peers/remove", Removal(node_id=node_id, reason=reason, force=force))
 
     @operation
     def gpus(self, node_id: str = "") -> Flow[GpuList]:
@@ -88,12 +90,12 @@ class NodeOperations(OperationGroup):
     def drain_gpu(self, node_id: str, gpu: str, *, reason: str = "", for_s: float = 0.0) -> Flow[Outcome]:
         """Stop placing jobs on one GPU for `for_s` seconds, or until it is undrained if `for_s` is 0."""
         body = DrainedGpu(node_id=node_id, gpu=gpu, reason=reason, for_seconds=for_s)
-        return self.session.command("/admin/gpus/drain", body)
+        return self.session.send_command("/admin/gpus/drain", body)
 
     @operation
     def undrain_gpu(self, node_id: str, gpu: str) -> Flow[Outcome]:
         """Resume scheduling jobs on a drained GPU."""
-        return self.session.command("/admin/gpus/undrain", UndrainedGpu(node_id=node_id, gpu=gpu))
+        return self.session.send_command("/admin/gpus/undrain", UndrainedGpu(node_id=node_id, gpu=gpu))
 
     @operation
     def voters(self) -> Flow[VoterList]:
@@ -104,13 +106,13 @@ class NodeOperations(OperationGroup):
     def add_voter(self, node_id: str, request_id: str = "") -> Flow[VotersChanged]:
         """Promote a follower to voter, after it has caught up with the Raft log."""
         body = VoterChange(node_id=node_id)
-        return self.session.change("/admin/voters/add", VotersChanged, body, request_id=request_id)
+        return self.session.send_write("/admin/voters/add", VotersChanged, body, request_id=request_id)
 
     @operation
     def remove_voter(self, node_id: str, request_id: str = "") -> Flow[VotersChanged]:
         """Remove a node from the set of voters. If the node is the leader, it transfers leadership first."""
         body = VoterChange(node_id=node_id)
-        return self.session.change("/admin/voters/remove", VotersChanged, body, request_id=request_id)
+        return self.session.send_write("/admin/voters/remove", VotersChanged, body, request_id=request_id)
 
     @operation
     def channels(self) -> Flow[RelayStatus]:
@@ -143,12 +145,14 @@ class NodeOperations(OperationGroup):
         results: list[Settled] = []
         for offset in range(0, len(changes), MACHINES_IN_A_CALL):
             body = MachineChanges(list(changes[offset : offset + MACHINES_IN_A_CALL]), by)
-            response = yield from self.session.change("/fleet/machines", Outcomes, body)
+            response = yield from self.session.send_write("/fleet/machines", Outcomes, body)
             results += response.results
         return results
 
 
 def _send_shutdown_without_retry(session: Session, path: str, body: Struct) -> Flow[ShuttingDown]:
     encoded, headers = msgspec.json.encode(body), {"content-type": "application/json"}
-    response = yield from session.ask("POST", path, body=encoded, headers=headers, retry=False, timeout_s=RELAYED_S)
+    response = yield from session.send_request(
+        "POST", path, body=encoded, headers=headers, retry=False, timeout_s=RELAYED_S
+    )
     return msgspec.json.decode(response.body, type=ShuttingDown)

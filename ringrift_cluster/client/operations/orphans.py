@@ -35,7 +35,7 @@ class OrphanOperations(OperationGroup):
     @operation
     def register_orphans(self, files: Sequence[RegisterOrphan]) -> Flow[Outcomes]:
         """Register up to 200 orphaned files from another cluster as artifacts of this cluster."""
-        return self.session.change("/sync/orphans/register", Outcomes, OrphanRegistration.from_commands(files))
+        return self.session.send_write("/sync/orphans/register", Outcomes, OrphanRegistration.from_commands(files))
 
     @operation
     def purge_orphans(self, node_id: str, digests: Sequence[str], *, holder: str = "") -> Flow[PurgedOrphans]:
@@ -54,7 +54,7 @@ class OrphanOperations(OperationGroup):
         body = msgspec.json.encode({"node_id": node_id, "path": path, **request})
         headers = {"content-type": "application/json"}
         # The relay already retries for a few seconds. Retrying here would only delay reporting that a node is down.
-        response = yield from self.session.ask(
+        response = yield from self.session.send_request(
             "POST", "/relay/forward", body=body, headers=headers, retry=False, timeout_s=30.0
         )
         return msgspec.json.decode(response.body, type=kind)

@@ -16,9 +16,9 @@ class ProjectOperations(OperationGroup):
     @operation
     def add_version(self, new: NewVersion) -> Flow[Selected]:
         """Register a code version and select it for new jobs. Upload its archive first, with the kind `project`."""
-        return self.session.change("/projects/add", Selected, new)
+        return self.session.send_write("/projects/add", Selected, new)
 
     @operation
     def select_version(self, version: str, project: str = "") -> Flow[Selected]:
         """Select the code version for new jobs, by commit prefix, digest prefix, `previous` or `newest`."""
-        return self.session.change("/projects/select", Selected, Selection(version=version, project=project))
+        return self.session.send_write("/projects/select", Selected, Selection(version=version, project=project))

@@ -12,10 +12,10 @@ class RemovalOperations(OperationGroup):
     @operation
     def remove_artifacts(self, *files: str, reason: str = "") -> Flow[Outcome]:
         """Remove files, each given by at least 8 digits of its digest. Either all are removed, or none."""
-        return self.session.command("/artifacts/remove", FileRemoval(files=files, reason=reason))
+        return self.session.send_command("/artifacts/remove", FileRemoval(files=files, reason=reason))
 
     @operation
     def remove_games(self, config: str, *files: str, reason: str = "") -> Flow[Outcome]:
         """Remove games files of a config, each given by digest or by the name under which it was added."""
         removal = FileRemoval(files=files, kind="games", config=config, reason=reason)
-        return self.session.command("/artifacts/remove", removal)
+        return self.session.send_command("/artifacts/remove", removal)

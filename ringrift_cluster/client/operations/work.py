@@ -48,7 +48,7 @@ class WorkOperations(OperationGroup):
     @operation
     def work_add(self, item: NewWork) -> Flow[Added]:
         """Queue a work item. An ID is generated if none is given, so that retries do not create duplicates."""
-        return self.session.change(
+        return self.session.send_write(
             "/work/add", Added, fill_in_missing_id(self.session, item, "work_id", item.work_type)
         )
 
@@ -58,7 +58,7 @@ class WorkOperations(OperationGroup):
 
         After OutcomeUnknown, some of the items may already be queued. Retry with the same IDs to add the rest.
         """
-        return self.session.change(
+        return self.session.send_write(
             "/work/add",
             AddedItems,
             NewItems([fill_in_missing_id(self.session, item, "work_id", item.work_type) for item in items]),
@@ -103,17 +103,17 @@ class WorkOperations(OperationGroup):
             configs=tuple(configs),
             max_items=max_items,
         )
-        return self.session.change("/work/claim", Claimed, claim)
+        return self.session.send_write("/work/claim", Claimed, claim)
 
     @operation
     def work_start(self, job: str, fence: int) -> Flow[Outcome]:
         """Report that a claimed job's process has started."""
-        return self.session.command("/work/start", Start(job, fence))
+        return self.session.send_command("/work/start", Start(job, fence))
 
     @operation
     def work_renew(self, held: Sequence[JobProgress]) -> Flow[Outcome]:
         """Extend the leases of claimed jobs."""
-        return self.session.command("/work/renew", RenewJobs(jobs=tuple(held)))
+        return self.session.send_command("/work/renew", RenewJobs(jobs=tuple(held)))
 
     @operation
     def work_complete(
@@ -130,23 +130,23 @@ class WorkOperations(OperationGroup):
         body = CompleteJob(
             job=job, fence=fence, counts=counts or {}, metrics=metrics or {}, outputs=tuple(outputs), match=match
         )
-        return self.session.command("/work/complete", body)
+        return self.session.send_command("/work/complete", body)
 
     @operation
     def work_fail(self, job: str, fence: int, error: str, *, error_class: str = "user") -> Flow[Outcome]:
         """Report that a claimed job failed. `fence` is the job's fencing token."""
         body = FailJob(job=job, fence=fence, error_class=error_class, error=error)
-        return self.session.command("/work/fail", body)
+        return self.session.send_command("/work/fail", body)
 
     @operation
     def work_cancel(self, work_id: str, reason: str = "") -> Flow[Outcome]:
         """Cancel a work item and stop its job."""
-        return self.session.command("/work/cancel", Cancel(work_id, reason))
+        return self.session.send_command("/work/cancel", Cancel(work_id, reason))
 
     @operation
     def work_retry(self, work_id: str, reason: str = "") -> Flow[Outcome]:
         """Requeue a finished work item and reset its attempt count."""
-        return self.session.command("/work/retry", Retry(work_id=work_id, reason=reason))
+        return self.session.send_command("/work/retry", Retry(work_id=work_id, reason=reason))
 
     @filter_operation(JobFilter)
     def jobs(self, query: JobFilter = JobFilter()) -> Flow[JobList]:

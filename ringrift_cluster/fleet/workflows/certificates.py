@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from executors.storage.disk_errors import diagnose_error
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet.certificate_files import (
     get_certificate_and_key_paths,
     issue_node_certificate,
@@ -35,7 +35,7 @@ from ringrift_cluster.security.certs import (
 from ringrift_cluster.security.trust import revocation_list_path
 
 
-def require_cluster_directory(cluster: ClusterAccess, alternative: str) -> OwnCluster:
+def require_cluster_directory(cluster: ClusterAccess, alternative: str) -> SavedClusterDirectory:
     """Return the operator's directory for the cluster. Raises InvalidFleetInputError if the cluster has none."""
     if cluster.saved_cluster is None:
         raise InvalidFleetInputError(
@@ -45,16 +45,16 @@ def require_cluster_directory(cluster: ClusterAccess, alternative: str) -> OwnCl
     return cluster.saved_cluster
 
 
-def read_authority_key_pair(cluster_files: OwnCluster, key_file: Path | None) -> KeyPair:
+def read_authority_key_pair(cluster_files: SavedClusterDirectory, key_file: Path | None) -> KeyPair:
     """Read the CA's certificate and key. Raises InvalidFleetInputError if the key is missing or of another CA."""
-    path = key_file.expanduser() if key_file else cluster_files.certs / "ca.key"
+    path = key_file.expanduser() if key_file else cluster_files.certs_dir / "ca.key"
     try:
-        authority = KeyPair(cluster_files.ca.read_bytes(), path.read_bytes())
+        authority = KeyPair(cluster_files.ca_cert_path.read_bytes(), path.read_bytes())
         load_ca_certificate_and_key(authority)
     except (OSError, CertificateError) as error:
         raise InvalidFleetInputError(
-            f"cannot issue certificates with {path}: {_describe_read_error(error)}; pass the key of {cluster_files.ca} "
-            "with --ca-key."
+            f"cannot issue certificates with {path}: {_describe_read_error(error)}; "
+            f"pass the key of {cluster_files.ca_cert_path} with --ca-key."
         ) from error
     return authority
 
@@ -91,15 +91,15 @@ def renew_certificates(
     targets = select_named_or_all_machines(hosts, fleet)
     runner.validate_forget_host_key_options(targets, fleet if is_current else None)
     targets = runner.confirm_unknown_host_keys(targets)
-    revoked_serials = read_revoked_serials(cluster_files.certs)
-    revocation_files = _read_revocation_list_if_present(cluster_files.ca)
+    revoked_serials = read_revoked_serials(cluster_files.certs_dir)
+    revocation_files = _read_revocation_list_if_present(cluster_files.ca_cert_path)
 
     async def renew_node_certificate(name: str, shell: SshMachineConnection) -> None:
         installation = await shell.send_request("inspect")
         if not installation["installed"] and not hosts:
             return
         if installation["installed"] and not ca_bundle_contains_certificate(installation["authority"], authority.cert):
-            raise MachineFailed(f"the node does not trust {cluster_files.ca}, so its files were not changed")
+            raise MachineFailed(f"the node does not trust {cluster_files.ca_cert_path}, so its files were not changed")
         files = dict(revocation_files)
         if installation["has_certificate"]:
             # The role and hosts come from the operator's copy, because a machine must not choose its own.
@@ -109,8 +109,8 @@ def renew_certificates(
                     f"its certificate is revoked; to renew it anyway, run `ringrift-node fleet renew-certs {name}`"
                 )
             node_hosts = tuple(host for host in old.hosts if host not in LOOPBACK_HOSTS)
-            issue_node_certificate(cluster_files.certs, name, old.voter, node_hosts, days, authority)
-            pair = read_key_pair(cluster_files.certs, name)
+            issue_node_certificate(cluster_files.certs_dir, name, old.voter, node_hosts, days, authority)
+            pair = read_key_pair(cluster_files.certs_dir, name)
             files |= {"tls_key": pair.key, "tls_cert": pair.cert}
         response = await shell.send_request("certificates", files)
         is_renewed = "tls_cert" in files
@@ -132,9 +132,9 @@ def ca_bundle_contains_certificate(bundle: str, certificate: bytes) -> bool:
     return any(len(block) > 100 and block in "".join(bundle.split()) for block in blocks)
 
 
-def _read_issued_certificate(cluster_files: OwnCluster, node: str) -> CertificateInfo:
+def _read_issued_certificate(cluster_files: SavedClusterDirectory, node: str) -> CertificateInfo:
     """Read the operator's copy of a node's certificate. Raises MachineFailed."""
-    path, _ = get_certificate_and_key_paths(cluster_files.certs, node)
+    path, _ = get_certificate_and_key_paths(cluster_files.certs_dir, node)
     try:
         certificate = read_certificate(path.read_bytes(), utc_now())
         if certificate.node_id != node:
@@ -146,12 +146,14 @@ def _read_issued_certificate(cluster_files: OwnCluster, node: str) -> Certificat
     return certificate
 
 
-def renew_browser_certificate(reporter: FleetReporter, cluster_files: OwnCluster, authority: KeyPair) -> None:
+def renew_browser_certificate(
+    reporter: FleetReporter, cluster_files: SavedClusterDirectory, authority: KeyPair
+) -> None:
     """Write the CA certificate for browsers, and report whether browsers have to import it again."""
     previous_certificate = b""
     with suppress(OSError):
-        previous_certificate = cluster_files.browser_ca.read_bytes()
-    certificate = write_browser_ca_certificate(cluster_files.certs, authority)
+        previous_certificate = cluster_files.browser_ca_cert_path.read_bytes()
+    certificate = write_browser_ca_certificate(cluster_files.certs_dir, authority)
     try:
         new_hosts = find_hosts_missing_from_browser_ca(previous_certificate, certificate.hosts)
     except CertificateError:

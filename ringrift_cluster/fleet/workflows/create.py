@@ -1,7 +1,7 @@
 """Deploys a new cluster with certificates and tokens over SSH.
 
-The operator's files are stored in one directory (`OwnCluster`). They can be regenerated until the first voter starts.
-After that, the voter list is fixed, and running the command again performs only the missing steps.
+The operator's files are stored in one directory (`SavedClusterDirectory`). They can be regenerated until the first
+voter starts. After that, the voter list is fixed, and running the command again performs only the missing steps.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 
 from executors.drivers.ssh.login import resolve_host_name
 from ringrift_cluster.client import Client
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import SettingsError, parse_voter_list
 from ringrift_cluster.fleet.certificate_files import (
     AUTHORITY_FILE_STEM,
@@ -61,7 +61,7 @@ class CreatedCluster(msgspec.Struct, frozen=True):
 class NewClusterPlan:
     """The voters of a new cluster and their configuration."""
 
-    cluster_files: OwnCluster
+    cluster_files: SavedClusterDirectory
     targets: Sequence[NamedMachine]
     #: The voters, in the format of `--cluster`.
     voter_entries: tuple[str, ...]
@@ -71,7 +71,7 @@ class NewClusterPlan:
 
 def plan_new_cluster(
     runner: MachineRunner,
-    cluster_files: OwnCluster,
+    cluster_files: SavedClusterDirectory,
     targets: Sequence[NamedMachine],
     voter_addresses: str,
     settings: Mapping[str, Any],
@@ -88,11 +88,11 @@ def plan_new_cluster(
     return NewClusterPlan(cluster_files, targets, voter_entries, settings, extras)
 
 
-def _reject_directory_of_other_cluster(cluster_files: OwnCluster, voter_entries: tuple[str, ...]) -> None:
+def _reject_directory_of_other_cluster(cluster_files: SavedClusterDirectory, voter_entries: tuple[str, ...]) -> None:
     """Raise ValueError if the operator's directory already belongs to a cluster with different voters."""
-    if not cluster_files.voters.exists():
+    if not cluster_files.voter_list_path.exists():
         return
-    saved_entries = tuple(cluster_files.voters.read_text(encoding="utf-8").split())
+    saved_entries = tuple(cluster_files.voter_list_path.read_text(encoding="utf-8").split())
     if saved_entries != voter_entries:
         raise ValueError(
             f"{cluster_files.folder} already belongs to a cluster with the voters {' '.join(saved_entries)};"
@@ -123,7 +123,7 @@ def deploy_new_cluster(
         cluster_files.save_api_addresses(f"https://{member.address}" for member in parse_voter_list(plan.voter_entries))
     with connect() as client:
         record_in_inventory(runner, client, pending, installed)
-        if not cluster_files.token.exists():
+        if not cluster_files.operator_token_path.exists():
             create_operator_token(client, cluster_files)
         save_inventory(cluster_files, client.fleet())
         unreachable = {row.node_id for row in client.voters().voters if row.state == "silent"}
@@ -132,8 +132,8 @@ def deploy_new_cluster(
     users += [inventory[name].machine.user for name in existing_names]
     return CreatedCluster(
         page=cluster_files.read_api_addresses().partition(",")[0],
-        browser_ca=str(cluster_files.browser_ca),
-        token_file=str(cluster_files.token),
+        browser_ca=str(cluster_files.browser_ca_cert_path),
+        token_file=str(cluster_files.operator_token_path),
         next=_suggest_install_command(runner, plan, users[0], inventory),
         missing=[target.name for target in pending if target.name not in installed],
         down=[name for name in existing_names if name in unreachable],
@@ -180,7 +180,7 @@ def _install_voters(
 ) -> dict[str, InstallResult]:
     """Install voters and return those that are ready. A new cluster starts only if every installation succeeds."""
     cluster_files = plan.cluster_files
-    is_resuming = cluster_files.voters.exists()
+    is_resuming = cluster_files.voter_list_path.exists()
     if not is_resuming:
         _create_cluster_credentials(cluster_files, plan.voter_entries)
     wheel = get_wheel_or_raise("")
@@ -197,27 +197,32 @@ def _install_voters(
             f"installation failed on {', '.join(failed_names)}, so no nodes were started. Fix the errors above and run"
             " this command again."
         )
-    write_files((cluster_files.voters, "\n".join(plan.voter_entries).encode(), 0o600))
+    write_files((cluster_files.voter_list_path, "\n".join(plan.voter_entries).encode(), 0o600))
     return install_nodes(runner, [target for target in targets if target.name in prepared], specs)
 
 
-def _create_cluster_credentials(cluster_files: OwnCluster, voter_entries: tuple[str, ...]) -> None:
+def _create_cluster_credentials(cluster_files: SavedClusterDirectory, voter_entries: tuple[str, ...]) -> None:
     """Create the CA, a certificate for each voter, and the root token."""
     cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    if not cluster_files.ca.exists():
-        create_ca_files(cluster_files.certs)
-    if not cluster_files.root_token.exists():
-        write_files((cluster_files.root_token, generate_secret().encode(), 0o600))
+    if not cluster_files.ca_cert_path.exists():
+        create_ca_files(cluster_files.certs_dir)
+    if not cluster_files.root_token_path.exists():
+        write_files((cluster_files.root_token_path, generate_secret().encode(), 0o600))
     members = parse_voter_list(voter_entries)
     for member in members:
-        issue_node_certificate(cluster_files.certs, member.id, True, (member.host,), VOTER_DAYS)
-    authority = read_key_pair(cluster_files.certs, AUTHORITY_FILE_STEM)
+        issue_node_certificate(cluster_files.certs_dir, member.id, True, (member.host,), VOTER_DAYS)
+    authority = read_key_pair(cluster_files.certs_dir, AUTHORITY_FILE_STEM)
     browser_certificate = create_browser_ca_certificate(authority, [member.host for member in members], utc_now())
-    write_files((cluster_files.browser_ca, browser_certificate, 0o644))
+    write_files((cluster_files.browser_ca_cert_path, browser_certificate, 0o644))
 
 
-def _read_voter_credentials(cluster_files: OwnCluster, node: str) -> dict[str, bytes]:
+def _read_voter_credentials(cluster_files: SavedClusterDirectory, node: str) -> dict[str, bytes]:
     """Read the token and TLS files that a voter needs, keyed by setting name."""
-    cert, key = get_certificate_and_key_paths(cluster_files.certs, node)
-    paths = {"auth_token_file": cluster_files.root_token, "tls_ca": cluster_files.ca, "tls_cert": cert, "tls_key": key}
+    cert, key = get_certificate_and_key_paths(cluster_files.certs_dir, node)
+    paths = {
+        "auth_token_file": cluster_files.root_token_path,
+        "tls_ca": cluster_files.ca_cert_path,
+        "tls_cert": cert,
+        "tls_key": key,
+    }
     return {name: path.read_bytes() for name, path in paths.items()}

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from ringrift_cluster.client import Client
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import Member, parse_member
 from ringrift_cluster.fleet.certificate_files import create_ca_files, write_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
@@ -80,7 +80,7 @@ class ClusterRestoreInProgress:
         runner, cluster_files = installer.runner, installer.cluster_files
         (first_voter, _), *other_voters = plan.voters
         with cluster.connect(retry_s=RETRY_S) as client:
-            operator_token = read_optional_text(cluster_files.token)
+            operator_token = read_optional_text(cluster_files.operator_token_path)
             if not operator_token or is_token_rejected(cluster, operator_token):
                 create_operator_token(client, cluster_files)
             record_in_inventory(runner, client, [first_voter], {first_voter.name: self._first_result})
@@ -107,7 +107,7 @@ class ClusterRestoreInProgress:
         installer, plan = self._installer, self._plan
         specs = {}
         for target in plan.followers:
-            files = read_ca_and_revocation_list(installer.cluster_files.ca)
+            files = read_ca_and_revocation_list(installer.cluster_files.ca_cert_path)
             if target in plan.root_token_holders:
                 files["auth_token_file"] = installer.root_token.encode()
             settings = {"node_id": plan.installations[target.name]["node_id"]}
@@ -122,7 +122,7 @@ class ClusterRestoreInProgress:
 
 def begin_restore(
     runner: MachineRunner,
-    cluster_files: OwnCluster,
+    cluster_files: SavedClusterDirectory,
     plan: RestorePlan,
     spec: InstallSpec,
     *,
@@ -133,10 +133,10 @@ def begin_restore(
     """Restore a verified, uncompressed backup on the first voter and start that voter. Raises FleetError."""
     if spec.keeps_release:
         _abort_if_node_release_is_too_old(plan)
-    if not cluster_files.ca.exists() and ca_key is None:
+    if not cluster_files.ca_cert_path.exists() and ca_key is None:
         cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        create_ca_files(cluster_files.certs)
-        runner.reporter.report_notice(f"created a new CA, because {cluster_files.ca} does not exist")
+        create_ca_files(cluster_files.certs_dir)
+        runner.reporter.report_notice(f"created a new CA, because {cluster_files.ca_cert_path} does not exist")
     authority = read_authority_key_pair(cluster_files, ca_key)
     root_token = _find_or_create_root_token(runner, cluster_files, plan)
     installer = VoterInstaller(runner, cluster_files, authority, root_token, spec)
@@ -163,16 +163,16 @@ def _format_add_voter_command(target: NamedMachine, member: Member) -> str:
     return f"ringrift-node fleet add-voter {target.format_as_argument()} {shlex.join(options)}"
 
 
-def _find_or_create_root_token(runner: MachineRunner, cluster_files: OwnCluster, plan: RestorePlan) -> str:
+def _find_or_create_root_token(runner: MachineRunner, cluster_files: SavedClusterDirectory, plan: RestorePlan) -> str:
     """Return the operator's root token or that of an old voter. If none is left, create one; no backup contains it."""
-    if token := read_optional_text(cluster_files.root_token):
+    if token := read_optional_text(cluster_files.root_token_path):
         return token
     for response in runner.broadcast_request(plan.root_token_holders, "root_token").values():
         if response["token"]:
             return str(response["token"])
     token = generate_secret()
-    write_files((cluster_files.root_token, token.encode(), 0o600))
-    runner.reporter.report_notice(f"created a new root token in {cluster_files.root_token}")
+    write_files((cluster_files.root_token_path, token.encode(), 0o600))
+    runner.reporter.report_notice(f"created a new root token in {cluster_files.root_token_path}")
     return token
 
 

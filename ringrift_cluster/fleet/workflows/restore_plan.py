@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from executors.drivers.ssh.login import resolve_host_name
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import DEFAULT_PORT, Member, SettingsError, format_host_port, parse_member
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.fleet.errors import InvalidFleetInputError, OperationAbortedError
@@ -51,7 +51,7 @@ class RestorePlan:
 
 def plan_restore(
     runner: MachineRunner,
-    cluster_files: OwnCluster,
+    cluster_files: SavedClusterDirectory,
     state: State,
     hosts: Sequence[str],
     voter_addresses: str,
@@ -67,7 +67,7 @@ def plan_restore(
     # The saved inventory also has the machines that were added or moved after the backup.
     views = {view.name: view for view in (*inventory.build_fleet_view(state).machines, *saved_fleet.machines)}
     fleet = Fleet(list(views.values()), [])
-    saved_entries = read_optional_text(cluster_files.voters).split()
+    saved_entries = read_optional_text(cluster_files.voter_list_path).split()
     old_voters = [parse_member(entry) for entry in (*inventory.format_voter_entries(state.voters), *saved_entries)]
     latest_voter_names = [view.name for view in saved_fleet.machines if view.votes]
     if not latest_voter_names:
@@ -82,7 +82,7 @@ def plan_restore(
     new_voters = all_machines[: len(new_voters)]
     installations = runner.broadcast_request(all_machines, "inspect")
 
-    ca = cluster_files.ca.read_bytes() if cluster_files.ca.exists() else b""
+    ca = cluster_files.ca_cert_path.read_bytes() if cluster_files.ca_cert_path.exists() else b""
     known_voters = {*old_voters, *members.values()}
     usable_names = {
         name for name in installations if not _belongs_to_other_cluster(installations[name], ca, known_voters)
@@ -176,7 +176,7 @@ def _choose_voter_addresses(
 
 def _require_old_cluster_down(
     runner: MachineRunner,
-    cluster_files: OwnCluster,
+    cluster_files: SavedClusterDirectory,
     old_voters: Sequence[Member],
     installed: Sequence[NamedMachine],
     installations: Mapping[str, Any],

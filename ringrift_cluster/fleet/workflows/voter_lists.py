@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ringrift_cluster.client import Client
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import Member, SettingsError, parse_member, parse_voter_list
 from ringrift_cluster.fleet.certificate_files import write_files
 from ringrift_cluster.fleet.inventory import format_voter_entry
@@ -41,10 +41,10 @@ def parse_configured_voters(installations: Iterable[Mapping[str, Any]]) -> list[
     return members
 
 
-def save_voter_list(cluster_files: OwnCluster, voters: Sequence[str]) -> None:
+def save_voter_list(cluster_files: SavedClusterDirectory, voters: Sequence[str]) -> None:
     """Save the voter list and the addresses that commands connect to."""
     members = parse_voter_list(tuple(voters))
-    write_files((cluster_files.voters, "\n".join(map(format_member_entry, members)).encode(), 0o600))
+    write_files((cluster_files.voter_list_path, "\n".join(map(format_member_entry, members)).encode(), 0o600))
     cluster_files.save_api_addresses(f"https://{member.address}" for member in members)
 
 

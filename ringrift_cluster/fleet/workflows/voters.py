@@ -11,7 +11,7 @@ from typing import Any
 
 from executors.drivers.ssh.login import resolve_host_name
 from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.config.members import (
     Member,
     SettingsError,
@@ -64,7 +64,7 @@ class VoterInstaller:
     """Installs nodes with the credentials of a voter."""
 
     runner: MachineRunner
-    cluster_files: OwnCluster
+    cluster_files: SavedClusterDirectory
     authority: KeyPair
     root_token: str
     #: The release, extras and settings. Its voter list and files are ignored.
@@ -82,10 +82,10 @@ class VoterInstaller:
                 f"port {host_info['taken'][0]} is already in use on the machine; choose other ports with --set "
                 "port=NUMBER"
             )
-        certs = self.cluster_files.certs
+        certs = self.cluster_files.certs_dir
         issue_node_certificate(certs, member.id, True, (member.host,), VOTER_DAYS, self.authority)
         pair = read_key_pair(certs, member.id)
-        files = read_ca_and_revocation_list(self.cluster_files.ca)
+        files = read_ca_and_revocation_list(self.cluster_files.ca_cert_path)
         files |= {"auth_token_file": self.root_token.encode(), "tls_cert": pair.cert, "tls_key": pair.key}
         settings = {
             "bind": host_info["bind"] if host_info else member.host,
@@ -223,11 +223,11 @@ def _remove_voter(client: Client, runner: MachineRunner, name: str) -> None:
 
 
 def _reject_machine_with_conflicting_node(
-    target: NamedMachine, installation: Mapping[str, Any], cluster_files: OwnCluster, fleet: Fleet
+    target: NamedMachine, installation: Mapping[str, Any], cluster_files: SavedClusterDirectory, fleet: Fleet
 ) -> None:
     """Abort if the machine has another cluster's node, or its name belongs to a running node."""
     if installation["installed"] and not ca_bundle_contains_certificate(
-        installation["authority"], cluster_files.ca.read_bytes()
+        installation["authority"], cluster_files.ca_cert_path.read_bytes()
     ):
         raise OperationAbortedError(
             f"{installation['folder']} contains a node of another cluster; choose another machine or --dir."
@@ -283,10 +283,10 @@ def _choose_voter_address(
 
 
 def _find_root_token(
-    cluster: ClusterAccess, runner: MachineRunner, cluster_files: OwnCluster, fleet: Fleet, old: str
+    cluster: ClusterAccess, runner: MachineRunner, cluster_files: SavedClusterDirectory, fleet: Fleet, old: str
 ) -> str:
     """Return the operator's copy of the root token, or else read it from a voter. Raises OperationAbortedError."""
-    token = read_optional_text(cluster_files.root_token)
+    token = read_optional_text(cluster_files.root_token_path)
     if token and not is_token_rejected(cluster, token):
         return token
     voters = [NamedMachine(view.name, view.machine) for view in fleet.machines if view.votes]
@@ -295,4 +295,4 @@ def _find_root_token(
         response = runner.broadcast_request([voter], "root_token").get(voter.name)
         if response and response["token"]:
             return str(response["token"])
-    raise OperationAbortedError(f"no voter provided the root token; copy it to {cluster_files.root_token}.")
+    raise OperationAbortedError(f"no voter provided the root token; copy it to {cluster_files.root_token_path}.")

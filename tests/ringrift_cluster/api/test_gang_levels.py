@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.api.feature_levels import required_level_including_settings
+from ringrift_cluster.api.feature_levels import get_feature_level_required_by_command
 from ringrift_cluster.raft.proposals import _validate_commands
 from statemachine.commands import Command, IdempotentCommand, SignedCommand
 from statemachine.commands.searches import StartSearch
@@ -22,7 +22,7 @@ def commands_with_needs(nodes: int) -> list[Command]:
 
 def test_the_api_and_the_leader_refuse_a_gang_at_level_3() -> None:
     for command in commands_with_needs(nodes=2):
-        assert required_level_including_settings(command) == 4
+        assert get_feature_level_required_by_command(command) == 4
         assert _validate_commands([command], 3) is not None
         assert _validate_commands([command], 4) is None
     assert _validate_commands(commands_with_needs(nodes=1), 3) is None

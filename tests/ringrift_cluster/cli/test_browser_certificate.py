@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.cli.commands import certs
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet.certificate_files import read_key_pair
 from tests.ringrift_cluster.security.test_tls import shakes_hands
 
@@ -17,10 +17,10 @@ def test_renewal_covers_new_hosts_and_drops_revoked_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], is_own_cluster: bool
 ) -> None:
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path))
-    own = OwnCluster.for_current_user()
+    own = SavedClusterDirectory.for_current_user()
     own.save_api_addresses(["https://10.0.0.1:8770"])
-    directory = own.certs if is_own_cluster else tmp_path / "other"
-    browser_file = own.browser_ca if is_own_cluster else directory / "browser.pem"
+    directory = own.certs_dir if is_own_cluster else tmp_path / "other"
+    browser_file = own.browser_ca_cert_path if is_own_cluster else directory / "browser.pem"
 
     def is_trusted(node: str, host: str) -> bool:
         return shakes_hands(browser_file.read_bytes(), read_key_pair(directory, node), host, tmp_path)

@@ -18,7 +18,7 @@ import pytest
 
 import ringrift_cluster
 from ringrift_cluster.client import Client, NewWork
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet import node_service, wheel
 from ringrift_cluster.fleet.update import UpdateOutcome
 from statemachine.settings.templates import Template
@@ -49,7 +49,7 @@ class Operator:
             for number, name in enumerate("abc", 1)
         }
         self.port, self.raft_port, self.follower_port = free_ports(3)
-        self.own = OwnCluster(folder / "operator/.config/ringrift")
+        self.own = SavedClusterDirectory(folder / "operator/.config/ringrift")
         for name in self.machines:
             lend_libraries(self.node(name))
         lend_libraries(folder / "a/.ringrift-node/gpu-1")
@@ -104,7 +104,9 @@ class Operator:
 
     def client(self) -> Client:
         return Client(
-            self.own.read_api_addresses().split(","), token=self.own.token.read_text().strip(), ca=self.own.ca
+            self.own.read_api_addresses().split(","),
+            token=self.own.operator_token_path.read_text().strip(),
+            ca=self.own.ca_cert_path,
         )
 
     def processes(self) -> dict[str, str]:
@@ -183,7 +185,7 @@ def test_fleet_create_resumes_after_an_interruption(operator: Operator) -> None:
     assert operator.processes() == after
 
     own = operator.own
-    for file in (own.root_token, own.token, own.certs / "ca.key", own.certs / "a.key"):
+    for file in (own.root_token_path, own.operator_token_path, own.certs_dir / "ca.key", own.certs_dir / "a.key"):
         assert file.stat().st_mode & 0o077 == 0
 
 
@@ -242,7 +244,7 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
     for name in "bc":
         for process in ("keep", "node"):
             os.kill(int((operator.node(name) / f"{process}.pid").read_text()), signal.SIGKILL)
-    voters = operator.own.voters.read_text(encoding="utf-8").strip()
+    voters = operator.own.voter_list_path.read_text(encoding="utf-8").strip()
     operator.run("fleet", "install", operator.place("b", "b"), "--cluster", voters, "--accept-new")
     *updates, _ = operator.run_json("fleet", "update", "--to", str(path), "--restart", "--only", "c")
     expected = UpdateOutcome.STARTED if "c" in names else UpdateOutcome.UPDATED

@@ -100,8 +100,8 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lifecycle]:
         operator.add_machine()
         operator.add_follower()
         operator.run("settings", "change", "timing", "heartbeat_ms=2000", "suspect_after_ms=10000")
-        (operator.own.certs / "ca.key").rename(operator.folder / "ca.key")
-        operator.own.root_token.unlink()
+        (operator.own.certs_dir / "ca.key").rename(operator.folder / "ca.key")
+        operator.own.root_token_path.unlink()
         yield operator
     finally:
         operator.stop()
@@ -130,12 +130,12 @@ def test_a_cluster_that_is_down_gets_new_certificates_and_starts(operator: Lifec
     operator.run("fleet", "renew-certs", *ca_key)
     for name in "abc":
         presented = ssl.get_server_certificate((operator.machines[name].address, operator.port))
-        assert presented == (operator.own.certs / f"{name}.crt").read_text()
+        assert presented == (operator.own.certs_dir / f"{name}.crt").read_text()
     assert operator.processes() == processes
 
     operator.kill("a", "b", "c", "gpu-1")
     shutil.copy(operator.folder / "ca.key", operator.folder / "copy.key")
-    shutil.copy(operator.own.ca, operator.folder / "copy.crt")
+    shutil.copy(operator.own.ca_cert_path, operator.folder / "copy.crt")
     long_ago = dt.datetime.now(dt.UTC) - dt.timedelta(days=9)
     expired = issue_certificate(read_key_pair(operator.folder, "copy"), "a", True, ["127.0.0.1"], long_ago, 1)
     (operator.node("a") / "tls_cert").write_bytes(expired.cert)
@@ -154,7 +154,7 @@ def test_a_lost_voter_is_replaced_and_another_is_rebuilt(operator: Lifecycle) ->
     operator.run(*replacement)
     operator.wait_for("abd", "gpu-1")
     assert {operator.listed_voters(name) for name in ("a", "b", "d", "gpu-1")} == {"abd"}
-    assert not find_hosts_missing_from_browser_ca(operator.own.browser_ca.read_bytes(), ["127.0.0.4"])
+    assert not find_hosts_missing_from_browser_ca(operator.own.browser_ca_cert_path.read_bytes(), ["127.0.0.4"])
     processes = operator.processes()
     operator.run(*replacement)
     assert operator.processes() == processes
@@ -186,7 +186,7 @@ def test_a_backup_is_restored_and_newer_followers_join(operator: Lifecycle) -> N
     operator.run("token", "revoke", "node:gpu-1")
     operator.run("fleet", "install", "gpu-1")
     operator.run("token", "add", "newer", "--scope", "admin", "--out", str(operator.folder / "newer.token"))
-    (operator.folder / "newer.token").replace(operator.own.token)
+    (operator.folder / "newer.token").replace(operator.own.operator_token_path)
 
     operator.kill("a", "d")
     shutil.rmtree(operator.node("a") / "data")

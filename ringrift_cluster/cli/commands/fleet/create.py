@@ -21,7 +21,7 @@ from ringrift_cluster.cli.core.context import (
 )
 from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.client import Client, Unreachable
-from ringrift_cluster.client.defaults import OwnCluster, build_other_cluster_env_warning
+from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.errors import InvalidFleetInputError
@@ -42,7 +42,7 @@ def run_create_command(
     as_json: bool,
 ) -> None:
     """Create a cluster, or finish creating one. Exit with code 1 if a voter is still not installed."""
-    cluster_files = OwnCluster.for_current_user()
+    cluster_files = SavedClusterDirectory.for_current_user()
     try:
         targets = _resolve_voter_machines(hosts, hosts_path)
         overrides = parse_node_settings(settings, validate=True)
@@ -74,9 +74,9 @@ def _resolve_voter_machines(hosts: list[str], hosts_path: Path | None) -> list[N
 
 
 @contextmanager
-def _connect_to_cluster(cluster_files: OwnCluster) -> Iterator[Client]:
+def _connect_to_cluster(cluster_files: SavedClusterDirectory) -> Iterator[Client]:
     """Connect to the running cluster, using the root token until the operator has a personal token."""
-    token_file = None if cluster_files.token.exists() else cluster_files.root_token
+    token_file = None if cluster_files.operator_token_path.exists() else cluster_files.root_token_path
     with CliContext(cluster_files.read_api_addresses(), token_file=token_file).connect() as client:
         try:
             yield client

@@ -10,7 +10,7 @@ from click.exceptions import Exit
 from ringrift_cluster.cli.commands.backup_input import VerifiedBackup
 from ringrift_cluster.cli.core.context import EXIT_INTERRUPTED, EXIT_REFUSED, CliContext, exit_on_fleet_error
 from ringrift_cluster.cli.render.output import print_text
-from ringrift_cluster.client.defaults import OwnCluster, build_other_cluster_env_warning
+from ringrift_cluster.client.defaults import SavedClusterDirectory, build_other_cluster_env_warning
 from ringrift_cluster.fleet.install import InstallSpec
 from ringrift_cluster.fleet.runner import MachineRunner
 from ringrift_cluster.fleet.workflows.restore import RestoredClusterSummary, begin_restore
@@ -28,7 +28,7 @@ def run_restore_command(
     spec: InstallSpec,
 ) -> None:
     """Restore a backup and reconnect the nodes. Exit with code 1 if the restore is refused or a node fails."""
-    cluster_files = OwnCluster.for_current_user()
+    cluster_files = SavedClusterDirectory.for_current_user()
     _warn_about_missing_artifacts(backup)
     state = backup.contents.machine.state
     plan = plan_restore(runner, cluster_files, state, hosts, voter_addresses, spec.settings, replace_logs=replace_logs)

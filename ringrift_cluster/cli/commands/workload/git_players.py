@@ -44,7 +44,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
             raise fail(f"{config} is not registered; run `ringrift-node workload adopt .` first.", EXIT_USAGE)
         register_project(call, project.checkout)
         settings = _read_settings(call.client)
-    if not (name := _find_project_that_compares_code_versions(settings, config)):
+    if not (name := _find_project_supporting_git_players(settings, config)):
         return [*players]
     resolved, packed_commits = [], dict[str, PackedVersion]()
     with tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
@@ -59,7 +59,7 @@ def upload_git_players(call: CliContext, config: str, players: Sequence[str]) ->
                 packed_commits[commit] = _pack_commit(project, commit, Path(temp_dir, commit))
             digest = packed_commits[commit].version.digest
             resolved.append(f"{version_players.format_code_version_player_name(digest)}{comma}{options}")
-        _add_missing_versions(call.client, name, [*packed_commits.values()])
+        _register_missing_code_versions(call.client, name, [*packed_commits.values()])
     return resolved
 
 
@@ -67,7 +67,7 @@ def _read_settings(client: Client) -> setting_changes.Settings:
     return {row.name: row for row in client.settings().settings if row.version}
 
 
-def _find_project_that_compares_code_versions(settings: setting_changes.Settings, config: str) -> str:
+def _find_project_supporting_git_players(settings: setting_changes.Settings, config: str) -> str:
     """Return the project of a config whose evaluation command plays code versions, or an empty string."""
     if (config_row := settings.get(f"config/{config}")) is None:
         return ""
@@ -89,7 +89,7 @@ def _pack_commit(project: Project, commit: str, place: Path) -> PackedVersion:
     return packed
 
 
-def _add_missing_versions(client: Client, project: str, wanted: Sequence[PackedVersion]) -> None:
+def _register_missing_code_versions(client: Client, project: str, wanted: Sequence[PackedVersion]) -> None:
     """Add the versions that the project lacks, without selecting them. Testing listed versions needs no admin scope."""
     for _ in wanted:
         # Read the list each time, because adding a version can drop the oldest, which may be another player.

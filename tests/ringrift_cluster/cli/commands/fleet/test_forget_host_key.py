@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet.certificate_files import create_ca_files
 from ringrift_cluster.fleet.cluster_access import ClusterAccess
 from ringrift_cluster.fleet.saved_inventory import fetch_inventory_or_saved_copy
@@ -92,9 +92,9 @@ def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reinstall
     monkeypatch.setattr("ringrift_cluster.fleet.runner.fetch_host_key_if_unknown", fetch_unknown_key)
     monkeypatch.setattr("ringrift_cluster.fleet.workflows.install.find_or_build_wheel", lambda source: WHEEL)
     with serve_app(create_app(build_services(voter, {}, token="root-token-of-this-cluster"))) as url:
-        cluster_files = OwnCluster.for_current_user()
-        create_ca_files(cluster_files.certs)
-        cluster_files.token.write_text("root-token-of-this-cluster")
+        cluster_files = SavedClusterDirectory.for_current_user()
+        create_ca_files(cluster_files.certs_dir)
+        cluster_files.operator_token_path.write_text("root-token-of-this-cluster")
         cluster_files.save_api_addresses([url])
         yield fleet
 
@@ -193,7 +193,7 @@ def test_create_logs_in_to_a_reinstalled_machine_that_has_no_voter_yet(
     fleet: ReinstalledFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The simulated voter has no HTTPS address, so the command must keep using the served application.
-    monkeypatch.setattr(OwnCluster, "save_api_addresses", lambda cluster_files, urls: None)
+    monkeypatch.setattr(SavedClusterDirectory, "save_api_addresses", lambda cluster_files, urls: None)
     fleet.run_command("create", "b=me@127.0.0.1", "--accept-new", "--forget-host-key", "b")
     assert fleet.logins == {"b"}
     assert fleet.read_recorded_keys()["b"] == NEW_KEY

@@ -23,7 +23,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.backup_input import open_backup
 from ringrift_cluster.cli.commands.fleet.options import SshOptions
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.client.defaults import OwnCluster
+from ringrift_cluster.client.defaults import SavedClusterDirectory
 from ringrift_cluster.fleet import maintenance, saved_inventory
 from ringrift_cluster.fleet.certificate_files import create_ca_files, issue_node_certificate
 from ringrift_cluster.fleet.install import InstallSpec
@@ -61,14 +61,14 @@ class Site:
 
     def __init__(self, folder: Path, voter: FakeVoter, url: str, ports: list[int]) -> None:
         self.folder, self.voter, self.url = folder, voter, url
-        self.own = OwnCluster(folder / "operator")
+        self.own = SavedClusterDirectory(folder / "operator")
         self.running: set[str] = set()
         self.unreachable: set[str] = set()
         self.requests: list[tuple[str, str]] = []
         self.ports = dict(zip("abc", ports, strict=True))
         self.cluster = [f"{name}=127.0.0.1:{port}/{index}" for index, (name, port) in enumerate(self.ports.items(), 1)]
-        create_ca_files(self.own.certs, "test", 3650)
-        self.own.token.write_text(ROOT_TOKEN)
+        create_ca_files(self.own.certs_dir, "test", 3650)
+        self.own.operator_token_path.write_text(ROOT_TOKEN)
         self.own.save_api_addresses([url])
         voters = [
             VoterInfo(name, f"127.0.0.1:{index}", f"http://127.0.0.1:{port}")
@@ -83,7 +83,7 @@ class Site:
             voter.commit_commands(steps.change_setting(f"machine/{name}", Machine(address="127.0.0.1", user="me")))
             self.install(name)
         for name in "abc":
-            issue_node_certificate(self.own.certs, name, True, ("127.0.0.1",), 10)
+            issue_node_certificate(self.own.certs_dir, name, True, ("127.0.0.1",), 10)
             (self.folder / name / "data/raft").mkdir()
             (self.folder / name / "data/raft/journal.db").touch()
 
@@ -91,7 +91,9 @@ class Site:
         node = NodeMaintenanceHandler(str(self.folder), name)
         (node.folder / "data").mkdir(parents=True)
         (node.folder / "lock").touch()
-        files = {"tls_ca": self.own.ca.read_bytes()} | ({"tls_cert": b"", "tls_key": b""} if name in "abc" else {})
+        files = {"tls_ca": self.own.ca_cert_path.read_bytes()} | (
+            {"tls_cert": b"", "tls_key": b""} if name in "abc" else {}
+        )
         node._write_settings(files, {"node_id": name, "cluster": self.cluster})
 
     def make_foreign(self, name: str) -> None:
@@ -205,7 +207,7 @@ def test_start_uses_the_saved_inventory_and_starts_all_voters_before_it_waits(si
     site.run("fleet", "start", code=1)
     assert site.running == {"a", "b", "gpu-1"}
     assert site.requests[:3] == [("a", "start"), ("b", "start"), ("a", "ready")]
-    site.own.machines.write_text("corrupt")
+    site.own.inventory_path.write_text("corrupt")
     site.refuses("start", code=2)
     site.refuses("stop", code=2)
     site.run("fleet", "stop", "a=me@127.0.0.1")
@@ -314,8 +316,8 @@ def test_restore_refuses_raft_logs_and_unsuitable_machines(site: Site) -> None:
     assert "--replace-logs" in site.refuses("restore", backup)
     assert "--replace-logs" in site.refuses("restore", backup, "n=me@127.0.0.1")
     site.refuses("restore", backup, "a", "b", "--replace-logs", code=2)
-    site.refuses("restore", str(site.own.token), "--replace-logs", code=2)
-    site.refuses("restore", backup, "--replace-logs", "--ca-key", str(site.own.certs / "a.key"), code=2)
+    site.refuses("restore", str(site.own.operator_token_path), "--replace-logs", code=2)
+    site.refuses("restore", backup, "--replace-logs", "--ca-key", str(site.own.certs_dir / "a.key"), code=2)
     (site.folder / "gpu-1/current").symlink_to("releases/0.3.0-1a2b3c4d")
     assert "--to" in site.refuses("restore", backup, "--replace-logs")
     site.make_foreign("b")
@@ -408,21 +410,21 @@ def test_a_voter_is_not_removed_before_its_replacement_has_passed_all_checks(sit
     assert "root token" in site.refuses("replace-voter", "c", "gpu-1", "--address", "127.0.0.2")
     site.make_foreign("gpu-1")
     assert "another cluster" in site.refuses("replace-voter", "c", "gpu-1")
-    (site.own.certs / "ca.key").unlink()
+    (site.own.certs_dir / "ca.key").unlink()
     assert "--ca-key" in site.refuses("replace-voter", "c", code=2)
 
 
 def test_renewal_skips_revoked_and_foreign_nodes_and_copies_the_revocation_list(site: Site) -> None:
     site.refuses("renew-certs", "--days", "4000", code=2)
-    site.run("certs", "revoke", "b", "--dir", str(site.own.certs))
+    site.run("certs", "revoke", "b", "--dir", str(site.own.certs_dir))
     site.make_foreign("c")
     site.run("fleet", "renew-certs", code=1)
-    assert (site.folder / "a/tls_cert").read_bytes() == (site.own.certs / "a.crt").read_bytes()
+    assert (site.folder / "a/tls_cert").read_bytes() == (site.own.certs_dir / "a.crt").read_bytes()
     assert [(site.folder / name / "tls_cert").read_bytes() for name in "bc"] == [b"", b""]
-    assert (site.folder / "gpu-1/tls_ca.crl").read_bytes() == (site.own.certs / "ca.crl").read_bytes()
-    assert site.own.browser_ca.exists()
+    assert (site.folder / "gpu-1/tls_ca.crl").read_bytes() == (site.own.certs_dir / "ca.crl").read_bytes()
+    assert site.own.browser_ca_cert_path.exists()
     site.run("fleet", "renew-certs", "b")
-    assert (site.folder / "b/tls_key").read_bytes() == (site.own.certs / "b.key").read_bytes()
+    assert (site.folder / "b/tls_key").read_bytes() == (site.own.certs_dir / "b.key").read_bytes()
 
 
 def test_a_node_gets_a_join_token_only_if_its_own_token_is_rejected(site: Site) -> None:

@@ -15,7 +15,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.commands.fleet.create import format_created_cluster
 from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliContext
-from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, OwnCluster
+from ringrift_cluster.client.defaults import CONNECTION_VARIABLES, DEFAULT_API, SavedClusterDirectory
 from ringrift_cluster.fleet.workflows.create import CreatedCluster
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from tests.support.messages import mentions
@@ -45,10 +45,10 @@ def show(call: CliContext) -> None:
 def test_commands_ask_the_cluster_that_was_made_here_unless_told_otherwise(
     tmp_path: Path, arguments: str, environment: dict[str, str], said: str
 ) -> None:
-    own = OwnCluster(tmp_path)
+    own = SavedClusterDirectory(tmp_path)
     environment = {"RINGRIFT_HOME": str(tmp_path), **environment}
     assert CliRunner().invoke(Command("show", show), [], env=environment).output.startswith(("a:1", DEFAULT_API))
-    own.api.write_text(f"{OWN}\n")
+    own.api_addresses_path.write_text(f"{OWN}\n")
     result = CliRunner().invoke(Command("show", show), arguments.split(), env=environment)
     assert result.output == f"{said}\n"
 
@@ -57,7 +57,7 @@ def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path))
-    own = OwnCluster(tmp_path)
+    own = SavedClusterDirectory(tmp_path)
     own.save_api_addresses(OWN.split(","))
     rows = [VoterRow(name, "", f"https://{name}:1", "", "voter", "voter", 0, 0, 0) for name in "de"]
     client: Any = SimpleNamespace(voters=lambda: VoterList(rows, 1, "d"))
@@ -86,15 +86,15 @@ def test_certificates_are_those_of_the_own_cluster_where_there_are_no_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    own = OwnCluster(tmp_path / "own")
+    own = SavedClusterDirectory(tmp_path / "own")
 
     def certs(*words: str) -> str:
         return CliRunner().invoke(app, ["certs", *words], env={"RINGRIFT_HOME": str(own.folder)}).output
 
-    certs("init", "--dir", str(own.certs))
-    assert str(own.ca) not in certs("show")
-    own.api.write_text(OWN)
-    assert str(own.ca) in certs("show")
-    assert str(own.certs / "d.crt") in certs("issue", "d", "--voter")
+    certs("init", "--dir", str(own.certs_dir))
+    assert str(own.ca_cert_path) not in certs("show")
+    own.api_addresses_path.write_text(OWN)
+    assert str(own.ca_cert_path) in certs("show")
+    assert str(own.certs_dir / "d.crt") in certs("issue", "d", "--voter")
     certs("init")
     assert str(own.folder) not in certs("show")
