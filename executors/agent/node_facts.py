@@ -126,7 +126,7 @@ class NodeFactsCollector:
         floor = self._resources.options.disk_floor
         disks = self._resources.driver.measure_disk_space()
         was_low = bool(self._low_disk)
-        shortages = (floor.low_disk_message(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
+        shortages = (floor.describe_disk_shortage(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
         self._low_disk = next(filter(None, shortages), "")
         if bool(self._low_disk) != was_low:
             log.warning(

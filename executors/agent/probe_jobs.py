@@ -93,7 +93,7 @@ class ProbeRunner:
         process_control.ensure_private_dir(folder.path.parent)
         process_control.ensure_private_dir(folder.path)
         try:
-            return secrets_file.read(self.env_file) if self.env_file is not None else {}
+            return secrets_file.read_secrets_file(self.env_file) if self.env_file is not None else {}
         except InvalidTextError:
             return {}  # The agent reports an unreadable file separately.
 

@@ -135,7 +135,7 @@ class ProjectBuildCache:
                 packed = await fetch()  # The archive may have been evicted in the meantime.
                 await run_in_thread_pool(self._disk, self._kill_and_delete_build, folder)
                 try:
-                    await run_in_thread_pool(self._disk, packed_tree.unpack, packed, folder / "tree")
+                    await run_in_thread_pool(self._disk, packed_tree.unpack_source_tree, packed, folder / "tree")
                     await self._run_build_command(folder, version, python)
                     self._ready[name] = await run_in_thread_pool(
                         self._disk, _validate_build_and_mark_ready, folder, version
@@ -154,7 +154,7 @@ class ProjectBuildCache:
         base_env = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
         env_file = self._program_env_file
         try:
-            secrets = await run_in_thread_pool(self._disk, secrets_file.read, env_file) if env_file else {}
+            secrets = await run_in_thread_pool(self._disk, secrets_file.read_secrets_file, env_file) if env_file else {}
         except InvalidTextError as error:
             raise BuildFailed(str(error)) from error
         arguments = str(folder / "tree"), version.python, python, *version.build
@@ -202,12 +202,12 @@ class ProjectBuildCache:
         if self._clock.boot_s() >= deadline_s:
             return f"timed out after {BUILD_TIMEOUT_S / 60:.0f} min"
         usage = shutil.disk_usage(self._root)
-        return self._disk_floor.low_disk_message(usage.free, usage.total)
+        return self._disk_floor.describe_disk_shortage(usage.free, usage.total)
 
     def _kill_and_delete_build(self, folder: Path) -> None:
         """Kill the remaining processes of a build and delete its directory. Blocking."""
         build_dir = folder / "build"
-        if shim_process := process_control.find_shim(build_dir, self._boot_id):
+        if shim_process := process_control.find_job_shim_process(build_dir, self._boot_id):
             process_control.kill_shim_and_job(shim_process, build_dir, self._boot_id)
         if build_dir.exists():
             process_control.kill_leftover_processes(build_dir, self._boot_id)

@@ -33,7 +33,7 @@ from executors.agent.state_db import StateDbError
 from executors.drivers.ssh import known_hosts
 from executors.drivers.ssh.address import parse_host_address
 from executors.drivers.ssh.connection import POLL_INTERVAL_S as HOST_POLL_INTERVAL_S
-from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimits
+from executors.drivers.ssh.connection import HostRebooted, RemoteError, SharedSshResources
 from executors.drivers.ssh.driver import SshDriver
 from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
 from executors.machine import host
@@ -125,7 +125,7 @@ class Gateway:
                 for warning in known_hosts.list_warnings_for_skipped_lines(self._ssh_options.known_hosts):
                     log.warning("event=known_hosts_line_skipped detail=%s", warning)
         with ThreadPoolExecutor(4, "hosts-disk") as disk:
-            limits = self._create_shared_ssh_limits(disk)
+            limits = self._create_shared_ssh_resources(disk)
             try:
                 while True:
                     if self._cluster_id():
@@ -139,8 +139,8 @@ class Gateway:
             finally:
                 await self._stop_host_tasks(list(self.hosts))
 
-    def _create_shared_ssh_limits(self, disk: Executor) -> SshLimits:
-        return SshLimits(
+    def _create_shared_ssh_resources(self, disk: Executor) -> SharedSshResources:
+        return SharedSshResources(
             clock=host.HostClock(),
             disk=disk,
             connecting=asyncio.Semaphore(MAX_CONCURRENT_CONNECTS),
@@ -161,7 +161,7 @@ class Gateway:
         reachable_count = sum(entry.driver is not None and entry.driver.is_reachable() for entry in self.hosts.values())
         return {"hosts_spoken_for": len(self.hosts), "hosts_reached": reachable_count}
 
-    async def _apply_host_settings(self, settings: dict[str, Host], limits: SshLimits) -> None:
+    async def _apply_host_settings(self, settings: dict[str, Host], limits: SharedSshResources) -> None:
         for name, entry in list(self.hosts.items()):
             setting = settings.get(name)
             if setting == entry.setting and not entry.task.done():
@@ -224,7 +224,7 @@ class Gateway:
 
     # --- Per-host agents ---
 
-    async def _keep_host_agent_running(self, name: str, setting: Host, limits: SshLimits) -> None:
+    async def _keep_host_agent_running(self, name: str, setting: Host, limits: SharedSshResources) -> None:
         """Run an agent for one host until cancelled, replacing the agent whenever it fails."""
         while True:
             try:
@@ -238,7 +238,7 @@ class Gateway:
                 log.exception("event=host_fault host=%s retry_s=%g", name, RETRY_S)
             await asyncio.sleep(RETRY_S)
 
-    async def _run_agent(self, name: str, setting: Host, limits: SshLimits) -> None:
+    async def _run_agent(self, name: str, setting: Host, limits: SharedSshResources) -> None:
         """Run one agent until it fails. Raises HostRebooted, AgentRefused, StateDbError, RemoteError and OSError."""
         data_dir = self._data_dir / "hosts" / name
         data_dir.mkdir(parents=True, exist_ok=True)

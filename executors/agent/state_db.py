@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 
 from executors.process import control as process_control
 from executors.process.control import ProcessIdentity
-from executors.storage.disk_errors import diagnose_error, is_corruption
+from executors.storage.disk_errors import diagnose_error, is_sqlite_corruption_error
 
 log = logging.getLogger(__name__)
 
@@ -219,7 +219,7 @@ class StateDb:
                 self._raise_database_error("written", error)
 
     def _raise_database_error(self, operation: str, error: sqlite3.Error | OSError) -> NoReturn:
-        if is_corruption(error):
+        if is_sqlite_corruption_error(error):
             raise StateDbError(
                 f"the state database {self._path} cannot be {operation}: {error}; "
                 "move the file away and restart the node"

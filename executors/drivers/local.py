@@ -77,7 +77,7 @@ class LocalDriver:
     async def find_running_shim(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
         if known.pid:
             return known if process_control.is_process_alive(known, self.boot_id) else None
-        return await run_in_thread_pool(self._disk, process_control.find_shim, folder, self.boot_id)
+        return await run_in_thread_pool(self._disk, process_control.find_job_shim_process, folder, self.boot_id)
 
     async def has_exit_record(self, folder: Path) -> bool:
         return shim_client.read_exit_record(folder) is not None

@@ -39,7 +39,7 @@ def list_files_and_links(directory: Path) -> list[Path]:
     return sorted(path for path in paths if path.name != SAVED_DIGEST_FILE and (path.is_symlink() or path.is_file()))
 
 
-def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) -> bool:
+def pack_checkpoint_directory(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) -> bool:
     """Write a directory to `file` as a tar archive. If it has no files, write nothing and return False.
 
     Hard links and symbolic links within the directory are preserved. A link to a file outside it is stored as a copy,
@@ -88,7 +88,7 @@ def _build_tar_headers(directory: Path, links: bool) -> Iterator[tarfile.TarInfo
         yield member
 
 
-def unpack(packed: Path, directory: Path, digest: str) -> None:
+def unpack_checkpoint_archive(packed: Path, directory: Path, digest: str) -> None:
     """Replace a checkpoint directory with the contents of an archive. An invalid archive changes nothing.
 
     Raises OSError and BadCheckpoint.

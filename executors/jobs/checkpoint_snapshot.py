@@ -53,7 +53,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
         _raise_if_directory_changed(directory, before)  # Avoid copying a directory that changes constantly.
         target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.
         with target.open("wb") as file:
-            checkpoint_archive.pack(directory, file, comment=work)
+            checkpoint_archive.pack_checkpoint_directory(directory, file, comment=work)
             size_bytes = file.tell()
         _raise_if_directory_changed(directory, before)
         if size_bytes > checkpoint_archive.MAX_BYTES:
@@ -96,8 +96,8 @@ def _raise_if_save_in_progress(directory: Path) -> None:
 
 def _find_files_open_for_writing(directory: Path) -> Iterator[Path]:
     """Yield the files in a directory tree that this user's processes have open for writing. Requires /proc."""
-    for process in filter(str.isdecimal, _list_dir("/proc")):
-        for number in _list_dir(f"/proc/{process}/fd"):
+    for process in filter(str.isdecimal, _list_directory_or_empty("/proc")):
+        for number in _list_directory_or_empty(f"/proc/{process}/fd"):
             descriptor = Path(f"/proc/{process}/fd/{number}")
             with contextlib.suppress(OSError):
                 name = os.readlink(descriptor)  # noqa: PTH115
@@ -106,7 +106,7 @@ def _find_files_open_for_writing(directory: Path) -> Iterator[Path]:
                     yield Path(name)
 
 
-def _list_dir(directory: str) -> list[str]:
+def _list_directory_or_empty(directory: str) -> list[str]:
     try:
         return os.listdir(directory)  # noqa: PTH208
     except OSError:

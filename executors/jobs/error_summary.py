@@ -24,7 +24,7 @@ _WARNING = re.compile(r"warn", re.IGNORECASE)
 _FRAME = re.compile(r"\s*\d+: \S*::")
 
 
-def summarize(exit_description: str, output: str) -> str:
+def summarize_process_failure(exit_description: str, output: str) -> str:
     """Return the exit description, followed by the error line and the last lines of output."""
     lines = output.strip().splitlines()[-MAX_LINES:]
     if not lines:

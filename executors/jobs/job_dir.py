@@ -126,9 +126,9 @@ class JobDir:
         process_control.ensure_private_dir(self.path.parent)
         process_control.ensure_private_dir(self.path)
         lists: dict[str, Path] = {}
-        for prefix in templates.input_list_prefixes(template):
+        for prefix in templates.list_input_placeholder_prefixes(template):
             paths = [inputs[name] for name in templates.select_inputs_by_prefix(inputs, prefix)]
-            name = templates.input_list_file_name(prefix)
+            name = templates.build_input_list_file_name(prefix)
             (self.path / name).write_text("".join(f"{p}\n" for p in paths))
             lists[prefix] = program.folder / name
         spec = {
@@ -137,7 +137,7 @@ class JobDir:
             "work": work.spec,
             "params": work.spec.params,
             "inputs": {i.name: {"digest": i.digest, "path": str(inputs[i.name])} for i in assignment.inputs},
-            "seed": templates.seed_for_work(job.work),
+            "seed": templates.derive_seed_from_id(job.work),
             "gpus": list(job.gpus),
             "cpu_slots": job.needs.cpu_slots,
             **templates.build_launcher_placeholder_values(job, program.folder),
@@ -296,7 +296,9 @@ class CheckpointDirectory:
         writer = self._blobs.writer(MAX_BYTES)
         try:
             # Including the work item ID makes the digest unique, so the archive can be deleted with its item.
-            if checkpoint_archive.pack(self.path, cast("IO[bytes]", writer), comment=self._work, links=links):
+            if checkpoint_archive.pack_checkpoint_directory(
+                self.path, cast("IO[bytes]", writer), comment=self._work, links=links
+            ):
                 return writer.commit(), writer.size_bytes
             return None
         except FileTooLarge as error:
@@ -309,7 +311,7 @@ class CheckpointDirectory:
 
         Raises OSError and BadCheckpoint.
         """
-        checkpoint_archive.unpack(packed, self.path, digest)
+        checkpoint_archive.unpack_checkpoint_archive(packed, self.path, digest)
 
 
 MAX_RESULT_BYTES = 4 * 1024 * 1024

@@ -29,7 +29,7 @@ print(f"{sorts / (time.perf_counter() - start) / 250:.3g}")
 TIMEOUT_S = 60.0
 
 
-def needs_measurement(template: Template) -> bool:
+def template_needs_speed_benchmark(template: Template) -> bool:
     """Return whether a template uses the placeholder and has no default for it."""
     return MACHINE_SPEED not in template.defaults and MACHINE_SPEED in used_parameter_names(template)
 
@@ -38,6 +38,6 @@ def add_speed_to_template(template: Template, speed: str) -> Template:
     return replace(template, defaults={**template.defaults, MACHINE_SPEED: speed})
 
 
-def measure_locally() -> str:
+def benchmark_local_machine_speed() -> str:
     """Run the benchmark on this machine. Blocking."""
     return subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True).stdout.strip()

@@ -71,7 +71,7 @@ _SHELL_TOKEN = re.compile(rf"\\\n|#[^\n]*|[0-9]*[<>]+&?[ \t]*{_SHELL_WORD}|{_SHE
 _Use = tuple[str, Role]
 
 
-def placeholder_roles(template: Template) -> MappingProxyType[str, Role]:
+def classify_template_placeholders(template: Template) -> MappingProxyType[str, Role]:
     """Return the most powerful role of each placeholder. A list of inputs has the key `PREFIX*`."""
     return _compute_placeholder_roles(template.argv, template.result, tuple(template.env.values()), template.cwd)
 
@@ -92,7 +92,7 @@ def _compute_placeholder_roles(
     ]
     roles = dict.fromkeys(sorted(NODE_CODE), Role.PROGRAM)
     for text, role in uses:
-        for name in templates.find_referenced_value_names(text):
+        for name in templates.find_placeholder_names_in_text(text):
             is_program = name in JOB_DIRECTORIES or _PROGRAM_NAME.fullmatch(name.removesuffix("*"))
             roles[name] = Role.PROGRAM if is_program else max(role, roles.get(name, role))
     return MappingProxyType(roles)

@@ -45,7 +45,9 @@ def run_build_commands(folder: Path, commands: Sequence[str], log: Path, environ
             output_tail = output.read().decode("utf-8", "replace")
         exit_description = f"exit code {result.returncode}" if result.returncode > 0 else f"signal {-result.returncode}"
         subject = "the build script" if "\n" in command else f"the build command `{command}`"
-        raise BuildFailed(error_summary.summarize(f"{subject} failed with {exit_description}", output_tail))
+        raise BuildFailed(
+            error_summary.summarize_process_failure(f"{subject} failed with {exit_description}", output_tail)
+        )
 
 
 def _get_python_environment_dir(python: str) -> str:
@@ -53,7 +55,7 @@ def _get_python_environment_dir(python: str) -> str:
     return str(PurePosixPath(python).parent.parent)
 
 
-def bind_template_to_build(program: Template, version: ProjectVersion, tree: Path) -> Template:
+def point_template_at_built_code(program: Template, version: ProjectVersion, tree: Path) -> Template:
     """Return a copy of the template that runs in the built source tree of a code version."""
     from msgspec.structs import replace  # Imported lazily, because the build process does not need it.
 

@@ -22,7 +22,7 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _QUOTED = re.compile(r"[“”„](.*)[“”]|[‘’‚](.*)[‘’]", re.DOTALL)  # noqa: RUF001
 
 
-def read(path: Path) -> dict[str, str]:
+def read_secrets_file(path: Path) -> dict[str, str]:
     """Return the variables in a secrets file. Raises InvalidTextError if it is invalid or other users can read it."""
     try:
         with path.open("rb") as file:
@@ -31,13 +31,13 @@ def read(path: Path) -> dict[str, str]:
             raise InvalidTextError(f"other users can read the file (mode {mode & 0o777:o}); run chmod 600 on it")
         if len(data) > MAX_BYTES:
             raise InvalidTextError(f"the file exceeds the limit of {MAX_BYTES} bytes")
-        return parse(text_files.decode_text(data))
+        return parse_secret_variables(text_files.decode_text(data))
     except (InvalidTextError, OSError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise InvalidTextError(f"program_env_file {path}: {reason}") from None
 
 
-def parse(text: str) -> dict[str, str]:
+def parse_secret_variables(text: str) -> dict[str, str]:
     """Parse NAME=value lines into a dictionary. Raises InvalidTextError."""
     variables: dict[str, str] = {}
     for line in parse_stream(io.StringIO(text)):
@@ -59,7 +59,7 @@ def describe_secrets_file_error(path: Path | None) -> str:
     """Return the reason that the secrets file is unusable, or "" if it is valid or `path` is None."""
     try:
         if path is not None:
-            read(path)
+            read_secrets_file(path)
     except InvalidTextError as error:
         return str(error)
     return ""

@@ -5,7 +5,7 @@ value, or a template default. `{inputs:PREFIX}` is a file that lists the inputs 
 argument with `{each:PREFIX}` is repeated for each of those inputs, and omitted if there are none. `{NAME:.EXT}` is the
 path of an input with that file extension, for programs that check the extension. `{{` and `}}` are literal braces.
 
-A new built-in placeholder that names code or a directory must be listed in `placeholder_roles`.
+A new built-in placeholder that names code or a directory must be listed in `placeholder_roles.py`.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class JobPaths:
     lists: Mapping[str, Path] = field(default_factory=dict)
 
 
-def seed_for_work(work: str) -> int:
+def derive_seed_from_id(work: str) -> int:
     """Derive a seed in 0..2**31-1 from a work item ID. All jobs of the item get the same seed."""
     return int.from_bytes(hashlib.sha256(work.encode()).digest()[:4], "big") & 0x7FFFFFFF
 
@@ -88,7 +88,7 @@ def build_launcher_placeholder_values(job: Job, job_dir: Path) -> dict[str, int 
         nodes, address, port = job.needs.nodes, job.gang.address, job.gang.port
     else:
         # The fence separates the jobs of one node, and the directory separates several nodes on one machine.
-        offset = seed_for_work(str(job_dir.parent)) + job.fence
+        offset = derive_seed_from_id(str(job_dir.parent)) + job.fence
         nodes, address, port = 1, "127.0.0.1", SINGLE_NODE_PORTS[offset % len(SINGLE_NODE_PORTS)]
     return dict(zip(LAUNCHER, (nodes, job.rank, len(job.gpus), len(job.gpus) or 1, address, port), strict=True))
 
@@ -99,8 +99,11 @@ def parse_config_key(config: str) -> dict[str, str]:
     return {"board": match[1] or match[3], "players": match[2] or match[4]} if match else {}
 
 
-def input_list_prefixes(template: Template) -> tuple[str, ...]:
-    """Return the prefix of each `{inputs:PREFIX}` placeholder. The list files must exist before `render` is called."""
+def list_input_placeholder_prefixes(template: Template) -> tuple[str, ...]:
+    """Return the prefix of each `{inputs:PREFIX}` placeholder.
+
+    The list files must exist before `render_job_command` is called.
+    """
     prefixes = {
         name.removeprefix("inputs:")
         for _, text in _list_fields_with_placeholders(template)
@@ -125,10 +128,10 @@ def find_single_and_list_placeholders(template: Template) -> tuple[set[str], set
     names = _list_template_placeholders(template)
     single = {_strip_placeholder_modifiers(name) for name in names if not name.startswith("each:")}
     listed = {_strip_placeholder_modifiers(name) for name in names if name.startswith("each:")}
-    return single, listed | {*input_list_prefixes(template)}
+    return single, listed | {*list_input_placeholder_prefixes(template)}
 
 
-def find_referenced_value_names(text: str) -> list[str]:
+def find_placeholder_names_in_text(text: str) -> list[str]:
     """Return the names of the values that a text uses. A list of inputs is returned as `PREFIX*`."""
     sources = []
     for placeholder in filter(None, _BRACES.findall(text)):
@@ -168,7 +171,7 @@ def missing_placeholders(template: Template, work: AddWork, inputs: Collection[s
     texts = [
         expanded
         for _, text in _list_fields_with_placeholders(template)
-        for expanded in _expand_each_placeholder(text, inputs, work.params)
+        for expanded in _expand_argument_per_matching_input(text, inputs, work.params)
     ]
     required = dict.fromkeys(_strip_placeholder_modifiers(name) for name in _extract_placeholder_names(tuple(texts)))
     return [name for name in required if name not in available]
@@ -204,14 +207,14 @@ def add_input_extension_aliases(template: Template, files: Mapping[str, Path]) -
     texts = [
         expanded
         for _, text in _list_fields_with_placeholders(template)
-        for expanded in _expand_each_placeholder(text, files)
+        for expanded in _expand_argument_per_matching_input(text, files)
     ]
     placeholders = {name for text in texts for name in _BRACES.findall(text)}
     extension_matches = (match for name in sorted(placeholders) if (match := _EXTENSION.fullmatch(name)))
     return {**files, **{match[1] + match[2]: files[match[1]] for match in extension_matches if match[1] in files}}
 
 
-def input_list_file_name(prefix: str) -> str:
+def build_input_list_file_name(prefix: str) -> str:
     """Return the name of the list file for a prefix. Slashes in the prefix are escaped."""
     return f"inputs-{prefix.replace('/', '%2F')}.txt"
 
@@ -245,13 +248,13 @@ def validate(template: Template) -> list[str]:
         ("summary", template.summary, True),
         ("transient", template.transient, False),
     ):
-        problems += _validate_pattern(location, text, groups)
+        problems += _validate_output_regex(location, text, groups)
     for rule in template.outputs:
         problems += _validate_output_rule(rule, template)
     return problems
 
 
-def _validate_pattern(location: str, text: str, needs_groups: bool) -> list[str]:
+def _validate_output_regex(location: str, text: str, needs_groups: bool) -> list[str]:
     if not text:
         return []
     try:
@@ -293,7 +296,9 @@ def _validate_output_rule(rule: OutputRule, template: Template) -> list[str]:
     return problems
 
 
-def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherited: Mapping[str, str]) -> ShimJobSpec:
+def render_job_command(
+    template: Template, work: AddWork, job: Job, paths: JobPaths, inherited: Mapping[str, str]
+) -> ShimJobSpec:
     """Render the template for one job. The caller sets the limits in the returned order.
 
     `inherited` is the base environment. Its RINGRIFT_ variables are removed, because they hold the node's configuration
@@ -306,7 +311,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
         "config": work.params.get(CONFIG, work.config),
         **parse_config_key(work.config),
         "fence": str(job.fence),
-        "seed": str(seed_for_work(work.work)),
+        "seed": str(derive_seed_from_id(work.work)),
         "gpus": ",".join(job.gpus),
         "job_dir": str(paths.job_dir),
         "out": str(paths.job_dir / "out"),
@@ -356,7 +361,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
     argv = tuple(
         render_field(f"argv[{i}]", expanded)
         for i, text in enumerate(arguments)
-        for expanded in _expand_each_placeholder(text, paths.inputs, work.params)
+        for expanded in _expand_argument_per_matching_input(text, paths.inputs, work.params)
     )
     result = tuple(render_field(f"result[{i}]", text) for i, text in enumerate(template.result))
     variables = {name: render_field(f"env {name}", text) for name, text in template.env.items()}
@@ -365,7 +370,7 @@ def render(template: Template, work: AddWork, job: Job, paths: JobPaths, inherit
     return ShimJobSpec(argv, env, cwd, template.nice, result=result)
 
 
-def _expand_each_placeholder(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:
+def _expand_argument_per_matching_input(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:
     """Expand an `{each:PREFIX}` argument for each matching input, or for the parameter PREFIX if no input matches."""
     match = _EACH.search(text)
     if not match:

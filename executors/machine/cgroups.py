@@ -14,7 +14,7 @@ MOUNT = Path("/sys/fs/cgroup")
 MEMBERSHIP = Path("/proc/self/cgroup")
 
 
-def usable_cores() -> int:
+def count_usable_cores() -> int:
     """Return the number of cores that this process may use (at least 1), taking container limits into account."""
     core_count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     return max(min([core_count, *(int(quota) for quota in _read_cpu_quotas())]), 1)
@@ -28,16 +28,16 @@ def compute_usable_memory_bytes(machine_bytes: int) -> int:
 def _read_cpu_quotas() -> Iterator[float]:
     """Yield the CPU quota, in cores, of each of this process's cgroups that sets a quota."""
     for folder in _list_cgroup_directories("cpu"):
-        quota, _, period = _read_text(folder / "cpu.max").partition(" ")
-        quota = quota or _read_text(folder / "cpu.cfs_quota_us")
-        period = period or _read_text(folder / "cpu.cfs_period_us")
+        quota, _, period = _read_cgroup_file(folder / "cpu.max").partition(" ")
+        quota = quota or _read_cgroup_file(folder / "cpu.cfs_quota_us")
+        period = period or _read_cgroup_file(folder / "cpu.cfs_period_us")
         if quota.isdecimal() and period.isdecimal() and int(period):
             yield int(quota) / int(period)
 
 
 def _read_memory_limits() -> Iterator[int]:
     for folder in _list_cgroup_directories("memory"):
-        limit = _read_text(folder / "memory.max") or _read_text(folder / "memory.limit_in_bytes")
+        limit = _read_cgroup_file(folder / "memory.max") or _read_cgroup_file(folder / "memory.limit_in_bytes")
         if limit.isdecimal() and int(limit):
             yield int(limit)
 
@@ -47,7 +47,7 @@ def _list_cgroup_directories(controller: str) -> Iterator[Path]:
 
     cgroup v1 has a separate hierarchy for each controller, while cgroup v2 has a single hierarchy.
     """
-    for line in _read_text(MEMBERSHIP).splitlines():
+    for line in _read_cgroup_file(MEMBERSHIP).splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers and controller not in controllers.split(","):
             continue
@@ -59,7 +59,7 @@ def _list_cgroup_directories(controller: str) -> Iterator[Path]:
         yield from (folder for folder in (group_dir, *group_dir.parents) if folder == tree or tree in folder.parents)
 
 
-def _read_text(path: Path) -> str:
+def _read_cgroup_file(path: Path) -> str:
     try:
         return path.read_text().strip()
     except (OSError, ValueError):

@@ -18,7 +18,7 @@ class FreeSpaceThreshold:
     percent: float = 10.0
     free_bytes: int = 20 * GIB
 
-    def low_disk_message(self, free: int, total: int, was_low: bool = False) -> str:
+    def describe_disk_shortage(self, free: int, total: int, was_low: bool = False) -> str:
         """Return a low-disk message, or an empty string if there is enough free space.
 
         A disk that was low stays low until its free space is 20 % above a threshold.

@@ -112,7 +112,7 @@ def read_host_facts(data_dir: Path) -> HostFacts:
     return HostFacts(
         hostname=platform.node()[:256],
         platform=f"{sys.platform}-{platform.machine()}",
-        cpu_cores=cgroups.usable_cores(),
+        cpu_cores=cgroups.count_usable_cores(),
         ram_bytes=ram_bytes,
         disk_bytes=shutil.disk_usage(data_dir).total,
         metal=detect_apple_gpu(

@@ -99,7 +99,7 @@ class PreemptionNoticePoller:
     async def poll(self) -> str:
         """Return the current notice as a single line, or an empty string if there is no notice."""
         self.left_s = None
-        for poll_source in (self._poll_file, self._poll_command, self._poll_url):
+        for poll_source in (self._poll_notice_file, self._run_notice_command, self._poll_notice_url):
             if notice := await poll_source():
                 now = time.monotonic()
                 self._since_s = now if self._since_s is None else self._since_s
@@ -122,7 +122,7 @@ class PreemptionNoticePoller:
             log.warning("event=notice_not_asked source=%s name=%s error=%s", source, name, reason)
         self._last_errors[source] = reason
 
-    async def _poll_file(self) -> str:
+    async def _poll_notice_file(self) -> str:
         if self._file is None:
             return ""
         try:
@@ -134,7 +134,7 @@ class PreemptionNoticePoller:
             return ""
         return _extract_first_line(text) or str(self._file)
 
-    async def _poll_command(self) -> str:
+    async def _run_notice_command(self) -> str:
         if not self._command:
             return ""
         name = self._command[0]
@@ -171,7 +171,7 @@ class PreemptionNoticePoller:
         self.left_s = _seconds_until_preemption(_decode_json(text), datetime.now(UTC))
         return _extract_first_line(text) or name
 
-    async def _poll_url(self) -> str:
+    async def _poll_notice_url(self) -> str:
         if not self._url:
             return ""
         reason = notice = ""
@@ -183,7 +183,7 @@ class PreemptionNoticePoller:
                 async with asyncio.timeout(URL_POLL_TIMEOUT_S):
                     response = await self._request_notice(http)
                     if response.status_code == httpx.codes.OK:
-                        notice = await self._parse_response(response, http)
+                        notice = await self._extract_notice_from_response(response, http)
                     elif response.status_code != httpx.codes.NOT_FOUND:
                         reason = f"received HTTP {response.status_code}"
             except TimeoutError:
@@ -212,7 +212,7 @@ class PreemptionNoticePoller:
         self._token = token.text.strip()
         return await http.get(self._url, headers={"X-aws-ec2-metadata-token": self._token})
 
-    async def _parse_response(self, response: httpx.Response, http: httpx.AsyncClient) -> str:
+    async def _extract_notice_from_response(self, response: httpx.Response, http: httpx.AsyncClient) -> str:
         """Return the notice contained in an HTTP response, or an empty string if the response has no notice."""
         if _extract_first_line(response.text).lower() in NO_NOTICE:
             return ""

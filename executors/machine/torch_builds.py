@@ -89,7 +89,7 @@ CUDA_BUILDS = (
 )
 
 
-def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), architecture: str = "") -> TorchBuild:
+def choose_torch_build(driver_cuda: str, capabilities: Iterable[Capability] = (), architecture: str = "") -> TorchBuild:
     """Return the preferred build for a driver and its GPUs. Raises NoTorchBuildError.
 
     `driver_cuda` is the CUDA version that the driver supports, such as "12.8"; empty means that there is no driver.
@@ -122,11 +122,11 @@ def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), arch
     )
 
 
-def query_driver(visible_devices: str | None = None) -> tuple[str, list[Capability]]:
+def query_cuda_version_and_capabilities(visible_devices: str | None = None) -> tuple[str, list[Capability]]:
     """Query `nvidia-smi` for the CUDA version and compute capabilities. Raises DriverQueryError.
 
-    The result is the input of `choose_build`. `visible_devices` has the format of CUDA_VISIBLE_DEVICES. Only the major
-    CUDA version is returned, and it is empty if there is no driver or no visible GPU.
+    The result is the input of `choose_torch_build`. `visible_devices` has the format of CUDA_VISIBLE_DEVICES. Only the
+    major CUDA version is returned, and it is empty if there is no driver or no visible GPU.
     """
     if visible_devices is not None and visible_devices.strip() in ("", "-1"):
         return "", []

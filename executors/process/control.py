@@ -164,7 +164,7 @@ def find_job_pids(job_dir: Path, name: str) -> list[int]:
     return pids
 
 
-def find_shim(job_dir: Path, boot_id: str) -> ProcessIdentity | None:
+def find_job_shim_process(job_dir: Path, boot_id: str) -> ProcessIdentity | None:
     """Find a job's running shim by its environment. The guard has the same variable, but is not a session leader."""
     for pid in find_job_pids(job_dir, SHIM_VARIABLE):
         with contextlib.suppress(ProcessLookupError):
@@ -285,7 +285,7 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_
             stderr=stderr,
             start_new_session=True,
         )
-        output = _read_output(process, time.monotonic() + within_s, max_bytes)
+        output = _read_process_output_with_limits(process, time.monotonic() + within_s, max_bytes)
         timed_out = process.poll() is None
         if timed_out:
             os.killpg(process.pid, signal.SIGKILL)
@@ -301,7 +301,7 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_
     return output
 
 
-def _read_output(process: subprocess.Popen[bytes], deadline_s: float, max_bytes: int) -> bytes:
+def _read_process_output_with_limits(process: subprocess.Popen[bytes], deadline_s: float, max_bytes: int) -> bytes:
     """Read a process's output until it exits, the deadline passes, or the output exceeds the size limit.
 
     This does not wait for the pipe to close, because a leftover child process could keep it open indefinitely.

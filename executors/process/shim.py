@@ -168,7 +168,7 @@ def kill_adopted_processes(deadline: float, guard: int) -> None:
         time.sleep(0.002)  # Wait for the killed processes to exit, so that their children are adopted.
 
 
-def signal_group(pgid: int, number: int) -> bool:
+def signal_process_group(pgid: int, number: int) -> bool:
     """Signal a process group. Return False if the group has no members."""
     try:
         os.killpg(pgid, number)
@@ -183,7 +183,7 @@ def kill_process_group(pgid: int, job_dir: str) -> bool:
     """Kill the process group and any job processes that left it. Return False if any remain after `KILL_TIMEOUT_S`."""
     deadline = seconds_since_boot() + KILL_TIMEOUT_S
     while True:
-        any_alive = signal_group(pgid, signal.SIGKILL) if pgid else False
+        any_alive = signal_process_group(pgid, signal.SIGKILL) if pgid else False
         for pid in find_job_pids(job_dir):
             any_alive = True
             try:
@@ -319,12 +319,12 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
             pass  # The hard limit has been lowered, so the job keeps the inherited limit.
     clear_oom_protection()
     os.chdir(order["cwd"])
-    check_shebang(argv[0], order["env"])
+    require_shebang_interpreter(argv[0], order["env"])
     env = {**order["env"], **json.loads(os.environ.get(SECRETS, "{}"))}
     os.execvpe(argv[0], argv, env)  # noqa: S606
 
 
-def check_shebang(program: str, env: dict[str, str]) -> None:
+def require_shebang_interpreter(program: str, env: dict[str, str]) -> None:
     """Raise FileNotFoundError if a script's shebang line does not specify an existing interpreter.
 
     The kernel's error for this case is "No such file or directory", which wrongly suggests that the script is missing.
@@ -417,10 +417,10 @@ def supervise_job_process(
             cause, kill_at = "lease", now
         elif now >= ends_at - margin_s - grace_s and cause == "exited":
             cause, kill_at = "lease", ends_at - margin_s
-            signal_group(pid, signal.SIGTERM)
+            signal_process_group(pid, signal.SIGTERM)
         if now >= kill_at:
             is_killed = True
-            signal_group(pid, signal.SIGKILL)
+            signal_process_group(pid, signal.SIGKILL)
             kill_at = now + 0.05
         next_s = min(kill_at, ends_at - margin_s - (grace_s if cause == "exited" else 0.0))
         ready, _, _ = select.select([wake], [], [], min(max(next_s - now, 0.01), MAX_SLEEP_S))
@@ -435,13 +435,13 @@ def supervise_job_process(
                     os.waitpid(orphan, os.WNOHANG)
         if status is not None:
             is_stopping = not is_killed and (cause in ("stop", "lease") or signal.SIGTERM in signals)
-            if not (is_stopping and os.WTERMSIG(status) == signal.SIGTERM and signal_group(pid, 0)):
+            if not (is_stopping and os.WTERMSIG(status) == signal.SIGTERM and signal_process_group(pid, 0)):
                 return status, cause
         if signal.SIGUSR1 in signals:
             cause, kill_at = "kill", seconds_since_boot()
         elif signal.SIGTERM in signals and cause == "exited":
             cause, kill_at = "stop", seconds_since_boot() + grace_s
-            signal_group(pid, signal.SIGTERM)
+            signal_process_group(pid, signal.SIGTERM)
         for name in ("stdout.log", "stderr.log"):
             rotate_log(f"{job_dir}/{name}", max_log_bytes)
 
@@ -458,7 +458,7 @@ def poll_exit_status(pid: int, is_stopping: bool = False) -> int | None:
             return None
         if not (is_stopping and ended.si_code == os.CLD_KILLED and ended.si_status == signal.SIGTERM):
             # The process is still a zombie, so its process group ID cannot have been reused.
-            signal_group(pid, signal.SIGKILL)
+            signal_process_group(pid, signal.SIGKILL)
     reaped, status = os.waitpid(pid, os.WNOHANG)
     return status if reaped else None
 

@@ -94,7 +94,9 @@ def determine_job_outcome(
         and (trace := logs.read_last_visible_lines(folder.path, "shim", LAST_LINES).strip())
     ):
         # The shim can fail on a full disk, for example.
-        return Failure("infrastructure", error_summary.summarize("the job's shim process failed", trace))
+        return Failure(
+            "infrastructure", error_summary.summarize_process_failure("the job's shim process failed", trace)
+        )
     result, no_result_error = folder.read_result_file(), outcome.NO_RESULT
     if result is None and exit_record is not None and has_result_collection_rules(template):
         try:
@@ -104,7 +106,7 @@ def determine_job_outcome(
             no_result_error = str(error)
     last_output = logs.read_last_output_lines(folder.path, LAST_LINES)
     stdout_tail = logs.read_last_visible_lines(folder.path, "stdout", LAST_LINES)
-    no_result_error = error_summary.summarize(no_result_error, last_output)
+    no_result_error = error_summary.summarize_process_failure(no_result_error, last_output)
     return outcome.classify_job_outcome(
         exit_record, result, work, template, stop_cause, last_output, no_result_error, stdout_tail, notice
     )
@@ -286,7 +288,7 @@ def _get_rule_base_directory(folder: Path, rule: OutputRule) -> Path:
 
 def is_directory_output(path: Path) -> bool:
     """Return whether a path is a directory with files, or such a directory that an SSH host has packed."""
-    return directory_archive.is_archive(path) if path.is_file() else directory_archive.has_files(path)
+    return directory_archive.is_directory_archive(path) if path.is_file() else directory_archive.has_files(path)
 
 
 def _get_path_relative_to_out_dir(folder: Path, path: Path) -> Path:

@@ -30,7 +30,7 @@ from typing import Annotated
 from msgspec import Meta, Struct, structs
 
 from executors.jobs import output_patterns
-from executors.jobs.error_summary import summarize
+from executors.jobs.error_summary import summarize_process_failure
 from executors.jobs.job_dir import MAX_RESULT_BYTES
 from executors.jobs.templates import parse_config_key
 from executors.machine.gpu.errors import INCOMPATIBLE_GPU
@@ -176,7 +176,9 @@ def classify_job_outcome(
     """
     code = get_exit_code(ended) if ended else 0
     if stop_cause == "timeout":
-        return Failure("timeout", summarize("the job exceeded its time limit and was stopped", stderr), code)
+        return Failure(
+            "timeout", summarize_process_failure("the job exceeded its time limit and was stopped", stderr), code
+        )
     if ended is None:
         if stop_cause:
             return Failure("stopped", "the job was asked to stop; its shim was killed before recording an exit code")
@@ -199,7 +201,9 @@ def classify_job_outcome(
     if stopped:
         if ended.cause == "lease" and not stop_cause:
             return Failure("infrastructure", "the job's lease expired while the cluster was unreachable", code)
-        return Failure("stopped", summarize(f"the job was asked to stop; {_describe_exit(ended)}", stderr), code)
+        return Failure(
+            "stopped", summarize_process_failure(f"the job was asked to stop; {_describe_exit(ended)}", stderr), code
+        )
     return failure
 
 
@@ -388,7 +392,7 @@ def _classify_failure(ended: ExitRecord, template: Template, last_output: str, n
     error_class = _determine_error_class(ended, template, last_output, notice)
     if error_class == "user" and signal_number and signal_number not in _CRASH_SIGNALS:
         description += UNKNOWN_SENDER
-    error = summarize(description, last_output)
+    error = summarize_process_failure(description, last_output)
     return Failure(
         error_class, f"{error}\n{OUT_OF_MEMORY_ADVICE}" if error_class == "oom" else error, get_exit_code(ended)
     )

@@ -21,7 +21,7 @@ _TYPE_OFFSET = 156
 _BUFFER_BYTES = 1024 * 1024
 
 
-def is_archive(path: Path) -> bool:
+def is_directory_archive(path: Path) -> bool:
     """Return whether a file is a packed directory. Raises OSError."""
     with path.open("rb") as file:
         header, records = file.read(tarfile.BLOCKSIZE), file.read(tarfile.BLOCKSIZE)
@@ -80,7 +80,7 @@ def copy_or_unpack_directory(source: Path, target: Path) -> bool:
     """Create `target` from a directory or its archive. Return False, and do nothing, if `source` is another file."""
     if source.is_dir():
         shutil.copytree(source, target, symlinks=True)
-    elif is_archive(source):
+    elif is_directory_archive(source):
         unpack(source, target)
     else:
         return False

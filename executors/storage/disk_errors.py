@@ -67,7 +67,7 @@ class DiskError(Exception):
         return self.number in _MESSAGES and self.number != errno.EIO
 
 
-def is_corruption(error: Exception) -> bool:
+def is_sqlite_corruption_error(error: Exception) -> bool:
     """Return whether a SQLite error means that the database file is corrupt."""
     return _get_sqlite_error_code(error) & 0xFF in _SQLITE_CORRUPTION_CODES
 

@@ -102,7 +102,7 @@ class ObjectStore(Protocol):
         """List all files and their metadata objects."""
         ...
 
-    async def describe_orphan(self, contents: BucketContents, digest: str) -> OrphanedCopy:
+    async def read_orphan_metadata(self, contents: BucketContents, digest: str) -> OrphanedCopy:
         """Read the latest metadata of a file in `contents`."""
         ...
 
@@ -110,15 +110,15 @@ class ObjectStore(Protocol):
         """Delete a file and the metadata that `clusters` stored for it."""
         ...
 
-    async def check_owner(self) -> None:
+    async def verify_owned_by_this_cluster(self) -> None:
         """Raise an error unless the store belongs to this cluster."""
         ...
 
-    async def take_over(self) -> None:
+    async def claim_store_for_this_cluster(self) -> None:
         """Make this cluster the owner of the store, but not of the files in it."""
         ...
 
-    async def finish_takeover(self) -> None:
+    async def mark_no_foreign_files_remain(self) -> None:
         """Record that no file of another cluster remains."""
         ...
 
@@ -174,7 +174,7 @@ class ArtifactDownloader:
         attempt = 0
         while True:
             try:
-                return await self.fetch_once(item.digest, item.size_bytes, item.holders, item.store_nodes)
+                return await self.fetch_file_without_retry(item.digest, item.size_bytes, item.holders, item.store_nodes)
             except FetchFailed as error:
                 elapsed_s = self.clock_s() - started_s
                 if error.retry_after_s:
@@ -191,7 +191,7 @@ class ArtifactDownloader:
             await asyncio.sleep(pause)
             item = await refresh_holders()
 
-    async def fetch_once(
+    async def fetch_file_without_retry(
         self, digest: str, size_bytes: int, holders: Sequence[Holder], store_nodes: Sequence[Holder] = ()
     ) -> Path:
         """Try each holder once, then the object store, either directly or through one of `store_nodes`.

@@ -149,9 +149,9 @@ class UploadLimiter:
                 self._sent.setdefault(digest, deque(maxlen=1_000)).append((self._clock_s(), upload.sent_bytes))
             if not self._sending[digest]:
                 del self._sending[digest]
-            self._prune_history()
+            self._prune_upload_history()
 
-    def _prune_history(self) -> None:
+    def _prune_upload_history(self) -> None:
         """Drop the history of files that have not been uploaded recently, once the history is large."""
         if len(self._sent) > 10_000:
             cutoff_s = self._clock_s() - WINDOW_S

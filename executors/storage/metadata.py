@@ -10,7 +10,7 @@ from statemachine.schema.artifacts import Artifact
 from statemachine.schema.models import Derivation, Model
 
 FORMAT = 1
-#: The number of leading bytes that `detect_format` needs.
+#: The number of leading bytes that `detect_file_format` needs.
 HEAD_BYTES = 16
 _SIGNATURES = {b"SQLite format 3": "sqlite", b"PK\x03\x04": "zip", b"\x1f\x8b": "gzip", b"\x80": "pickle", b"{": "json"}
 
@@ -40,11 +40,11 @@ class OrphanedCopy(Struct, frozen=True):
     file_format: str = ""
 
 
-def encode(metadata: ArtifactMetadata) -> bytes:
+def encode_artifact_metadata(metadata: ArtifactMetadata) -> bytes:
     return msgspec.json.encode(metadata)
 
 
-def decode(content: bytes) -> ArtifactMetadata:
+def decode_artifact_metadata(content: bytes) -> ArtifactMetadata:
     """Decode metadata. Metadata that is corrupt or has a newer format is attributed to an unknown cluster."""
     try:
         metadata = msgspec.json.decode(content, type=ArtifactMetadata)
@@ -53,6 +53,6 @@ def decode(content: bytes) -> ArtifactMetadata:
     return metadata if metadata.format == FORMAT else ArtifactMetadata("")
 
 
-def detect_format(head: bytes) -> str:
+def detect_file_format(head: bytes) -> str:
     """Identify a file format from its first bytes; return an empty string if it is not recognized."""
     return next((name for signature, name in _SIGNATURES.items() if head.startswith(signature)), "")

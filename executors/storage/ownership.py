@@ -52,7 +52,10 @@ class StoreOwnership:
 
     def write_metadata(self, digest: str, record: ArtifactMetadata) -> None:
         """Write a stored file's metadata next to it, unless identical metadata is already there."""
-        path, content = get_metadata_file_path(self._blobs.path_for_digest(digest)), metadata.encode(record)
+        path, content = (
+            get_metadata_file_path(self._blobs.path_for_digest(digest)),
+            metadata.encode_artifact_metadata(record),
+        )
         if self._blobs.path(digest) is None or _read_bytes_if_present(path) == content:
             return
         if record.model is not None:
@@ -88,7 +91,7 @@ class StoreOwnership:
                 target.unlink(missing_ok=True)
                 link_or_copy(source, target)
             elif not target.exists():
-                target.write_bytes(metadata.encode(ArtifactMetadata(owner)))
+                target.write_bytes(metadata.encode_artifact_metadata(ArtifactMetadata(owner)))
             self._blobs.move_out_of_store(digest, directory / digest)
         sync_directory(directory)
         sync_directory(self._blobs.root)
@@ -121,7 +124,7 @@ class StoreOwnership:
             record = _load_artifact_metadata(path) or ArtifactMetadata("")
             with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
                 status = path.stat()
-                file_format = "" if record.artifact else metadata.detect_format(file.read(metadata.HEAD_BYTES))
+                file_format = "" if record.artifact else metadata.detect_file_format(file.read(metadata.HEAD_BYTES))
                 orphans.append(OrphanedCopy(digest, status.st_size, int(status.st_mtime * 1000), record, file_format))
         return orphans
 
@@ -135,4 +138,4 @@ def _read_bytes_if_present(path: Path) -> bytes | None:
 
 def _load_artifact_metadata(file: Path) -> ArtifactMetadata | None:
     content = _read_bytes_if_present(get_metadata_file_path(file))
-    return None if content is None else metadata.decode(content)
+    return None if content is None else metadata.decode_artifact_metadata(content)

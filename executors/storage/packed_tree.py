@@ -26,7 +26,7 @@ _FIXED_MTIME_S = 946_684_800
 EXTRACTION_RULES = ExtractionRules(allow_directories=True, restore_executable_bit=True)
 
 
-def pack(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:
+def pack_source_tree(root: Path, paths: Iterable[str], file: IO[bytes]) -> None:
     """Write the files and symbolic links at `paths`, which are relative to `root`, to an archive.
 
     Only the executable bit of each file's mode is preserved. Raises OSError. Raises TreeArchiveError if a path is
@@ -59,7 +59,7 @@ def add_archive_entry(tar: tarfile.TarFile, root: Path, path: str) -> None:
         tar.addfile(member, content)
 
 
-def unpack(packed: Path, folder: Path) -> None:
+def unpack_source_tree(packed: Path, folder: Path) -> None:
     """Extract an archive into `folder`, which must not exist yet. On failure, `folder` is removed again.
 
     Raises OSError. Raises TreeArchiveError if the archive is corrupt, or has a path or link that points outside.

@@ -351,10 +351,10 @@ class BlobStore:
         return [
             path.name
             for path in self._iter_stored_paths()
-            if path.name not in named and self._is_deletable(path, min_age_s)
+            if path.name not in named and self._is_file_old_and_unpinned(path, min_age_s)
         ]
 
-    def _is_deletable(self, path: Path, min_age_s: float) -> bool:
+    def _is_file_old_and_unpinned(self, path: Path, min_age_s: float) -> bool:
         with contextlib.suppress(FileNotFoundError):
             return time.time() - path.stat().st_ctime >= min_age_s and self._pins[path.name] <= 0
         return False
@@ -368,7 +368,7 @@ class BlobStore:
         deleted, now = [], time.time()
         for digest in unreferenced:
             with self._namespace_lock:
-                if self._is_deletable(self.path_for_digest(digest), min_age_s):
+                if self._is_file_old_and_unpinned(self.path_for_digest(digest), min_age_s):
                     self._unlink(digest)
                     deleted.append(digest)
         for path in self.root.glob("??/*.json"):

@@ -75,7 +75,7 @@ def extract_members(
     for index, member in enumerate(members):
         if rules.max_entries is not None and index >= rules.max_entries:
             raise TreeArchiveError(f"the archive has more than {rules.max_entries} files")
-        if not is_contained_path(member.name):
+        if not is_safe_relative_path(member.name):
             raise TreeArchiveError(
                 f"the archive entry {member.name!r} is not a relative path inside the target directory"
             )
@@ -117,7 +117,7 @@ def _create_symbolic_links(links: list[tarfile.TarInfo], directory: Path) -> Non
             raise TreeArchiveError(f"{link.name} is a link to {link.linkname}, which is outside the archive")
 
 
-def is_contained_path(name: str) -> bool:
+def is_safe_relative_path(name: str) -> bool:
     """Return whether the name of an archive entry is a relative path below the target directory."""
     path = PurePosixPath(name)
     return bool(path.parts) and not path.is_absolute() and ".." not in path.parts

@@ -117,7 +117,7 @@ class QuotaExceeded(BlobError):  # noqa: N818
     """The file does not fit into the store's quota."""
 
 
-class WrongOffset(BlobError):  # noqa: N818
+class WrongUploadOffset(BlobError):  # noqa: N818
     """A chunk does not start at the end of the partial file."""
 
     def __init__(self, received_bytes: int) -> None:
@@ -156,8 +156,8 @@ class UploadReceiver:
     ) -> tuple[int, bool]:
         """Append one chunk. Return the bytes received so far, and whether the file is now verified and stored.
 
-        If the connection breaks, the bytes received until then are kept. Raises WrongOffset, UploadBusy, QuotaExceeded,
-        FileTooLarge, WrongDigest and OSError.
+        If the connection breaks, the bytes received until then are kept. Raises WrongUploadOffset, UploadBusy,
+        QuotaExceeded, FileTooLarge, WrongDigest and OSError.
         """
         path = self._get_partial_upload_path(digest, sender)
         active_uploads = self._writing | await self._blobs.run_in_thread(self._find_recently_active_uploads)
@@ -167,7 +167,7 @@ class UploadReceiver:
         try:
             received_bytes = await self._blobs.run_in_thread(self.count_received_bytes, digest, sender)
             if start != received_bytes:
-                raise WrongOffset(received_bytes)
+                raise WrongUploadOffset(received_bytes)
             self.check_quota(size_bytes - received_bytes)
             received_bytes = await self._append_chunk(path, size_bytes, body)
             if received_bytes < size_bytes:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from executors.engines import heuristic_weights, player_options, version_players
 from executors.engines import modes as engine_modes
 from executors.jobs import templates
-from executors.jobs.placeholder_roles import NODE_CODE, Role, placeholder_roles
+from executors.jobs.placeholder_roles import NODE_CODE, Role, classify_template_placeholders
 from ringrift_cluster.api.outside_paths import contains_path_outside_job
 from ringrift_cluster.controllers.experiments.searches import TEMPLATE as OPTIMIZER_TEMPLATE
 from ringrift_cluster.controllers.work_defaults import rename_obsolete_params
@@ -164,7 +164,7 @@ def _find_placeholder_role(template: Template | None, name: str) -> Role | None:
     """Return the role of the parameter or input with this name, or None if the template does not use it."""
     if template is None:
         return Role.PROGRAM if name in NODE_CODE else None
-    roles = placeholder_roles(template)
+    roles = classify_template_placeholders(template)
     listed = (role for key, role in roles.items() if key.endswith("*") and name.startswith(key[:-1]))
     return max(filter(None, (roles.get(name), *listed)), default=None)
 
@@ -223,7 +223,9 @@ def _find_code_choices_in_inputs(
     template: Template | None, names: Iterable[str], takes: Sequence[Take]
 ) -> Iterator[str]:
     """Check the names of an item's inputs. An input replaces the placeholder with its name."""
-    placeholders = [key.removesuffix("*") for key in placeholder_roles(template)] if template is not None else []
+    placeholders = (
+        [key.removesuffix("*") for key in classify_template_placeholders(template)] if template is not None else []
+    )
     names = list(names)
     for take in takes:
         names.append(take.name)
@@ -238,7 +240,7 @@ def _find_code_choices_in_inputs(
 
 def _find_code_choices_in_id_and_config(state: State, item: AddWork, template: Template) -> Iterator[str]:
     """Check the built-in placeholders whose values come from the item's ID and config."""
-    roles = placeholder_roles(template)
+    roles = classify_template_placeholders(template)
     for role in filter(None, map(roles.get, ("work", "job"))):
         # An ID contains no shell syntax, and templates often pass it in a variable as the name of a run.
         if problem := _describe_unsafe_value(Role.SHELL_TEXT if role is Role.SETUP else role, item.work):

@@ -65,7 +65,7 @@ def describe_missing_arguments(state: State, command: AddWork) -> str:
     placeholders = templates.missing_placeholders(template, command, names)
     if placeholders:
         return " and ".join(f"{{{name}}}" for name in placeholders)
-    for prefix in templates.input_list_prefixes(template):
+    for prefix in templates.list_input_placeholder_prefixes(template):
         if not any(name.startswith(prefix) for name in names):
             return f"inputs {prefix}..."
     config = state.config(command.config)

@@ -7,7 +7,7 @@ from itertools import chain
 
 from msgspec import structs
 
-from executors.jobs.templates import seed_for_work
+from executors.jobs.templates import derive_seed_from_id
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
@@ -160,7 +160,7 @@ def build_stage_item(
         config=config,
         priority=stage.priority,
         template=stage.template,
-        params={**stage.params, "seed": str(seed_for_work(name)), **(params or {})},
+        params={**stage.params, "seed": str(derive_seed_from_id(name)), **(params or {})},
         inputs=inputs,
         needs=stage.needs,
         max_attempts=stage.max_attempts,

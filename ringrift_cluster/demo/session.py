@@ -15,7 +15,7 @@ import httpx
 from rich.console import Console
 from rich.live import Live
 
-from executors.machine.cgroups import usable_cores
+from executors.machine.cgroups import count_usable_cores
 from ringrift_cluster.client.defaults import DEFAULT_API, build_other_cluster_env_warning, find_saved_cluster
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.connections.voters import VoterConnection
@@ -90,7 +90,7 @@ def run_demo(options: DemoOptions) -> int:
         )
         console.print(f"running {plan} instead of {requested}: {reason}", highlight=False, soft_wrap=True)
     # Divide the cores among the followers so that a small machine is not oversubscribed.
-    slots = max(usable_cores() // max(plan.followers, 1), 1)
+    slots = max(count_usable_cores() // max(plan.followers, 1), 1)
     nodes = NodeProcesses(plan, options.data_dir.absolute(), slots)
     return asyncio.run(_DemoSession(options, nodes, console).run())
 

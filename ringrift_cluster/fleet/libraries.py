@@ -26,8 +26,8 @@ from executors.machine.torch_builds import (
     DriverQueryError,
     NoTorchBuildError,
     TorchBuild,
-    choose_build,
-    query_driver,
+    choose_torch_build,
+    query_cuda_version_and_capabilities,
 )
 from ringrift_cluster.fleet.node_service import (
     ServiceFailed,
@@ -99,7 +99,7 @@ class VirtualEnvironment:
     def select_torch_build(self) -> TorchBuild | None:
         """Return the torch build for this machine, or None if the GPU driver does not respond."""
         try:
-            return choose_build(*query_driver(self._visible_gpus))
+            return choose_torch_build(*query_cuda_version_and_capabilities(self._visible_gpus))
         except DriverQueryError as error:
             # Driver failures often end with the next reboot, so they do not justify replacing a CUDA build.
             self._report(f"{error}; skipping the check of the torch build")

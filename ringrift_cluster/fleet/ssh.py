@@ -20,9 +20,9 @@ from executors.drivers.ssh.login import (
     SshTarget,
     UntrustedHost,
     can_verify_host_key,
-    error_message,
     fetch_host_key,
     get_connection_exception_types,
+    get_message_or_exception_name,
     log_in,
 )
 from executors.machine import torch_builds
@@ -228,7 +228,7 @@ class SshMachineConnection:
         except TimeoutError:
             raise MachineFailed(f"the `{op}` request timed out") from None
         except get_connection_exception_types() as error:
-            raise MachineFailed(f"the connection was lost: {error_message(error)}") from error
+            raise MachineFailed(f"the connection was lost: {get_message_or_exception_name(error)}") from error
         _, marker, response_text = out.rpartition(f"\n{node_service.RESPONSE_PREFIX}")
         if code == NO_PYTHON:
             raise PythonNotFound(no_python_message)

@@ -20,7 +20,7 @@ from pathlib import Path
 import executors
 import ringrift_cluster
 import statemachine
-from executors.storage.tar_extraction import ExtractionRules, extract_members, is_contained_path
+from executors.storage.tar_extraction import ExtractionRules, extract_members, is_safe_relative_path
 from ringrift_cluster.fleet.libraries import PINS_FILE
 
 PROJECT = "ringrift-cluster"
@@ -145,7 +145,7 @@ def read_bundled_pip_wheel() -> dict[str, bytes]:
 def _extract_files(tar: bytes, folder: Path) -> None:
     """Extract an archive's regular files, skipping links and paths outside `folder`."""
     with tarfile.open(fileobj=io.BytesIO(tar)) as archive:
-        files = [member for member in archive if member.isfile() and is_contained_path(member.name)]
+        files = [member for member in archive if member.isfile() and is_safe_relative_path(member.name)]
         extract_members(archive, files, folder, ExtractionRules())
 
 

@@ -15,7 +15,7 @@ from fnmatch import fnmatchcase
 from itertools import pairwise
 from pathlib import Path
 
-from executors.storage.disk_errors import diagnose_error, is_corruption
+from executors.storage.disk_errors import diagnose_error, is_sqlite_corruption_error
 
 log = logging.getLogger("ringrift.history")
 
@@ -110,14 +110,14 @@ class HistoryStore:
                 try:
                     db = self._connect()
                 except sqlite3.DatabaseError as error:
-                    if not is_corruption(error):
+                    if not is_sqlite_corruption_error(error):
                         raise
                     self._delete_corrupt_database(error)
                     db = self._connect()
                 with closing(db), db:
                     yield db
             except (sqlite3.Error, OSError) as error:
-                if is_corruption(error):
+                if is_sqlite_corruption_error(error):
                     self._delete_corrupt_database(error)  # The next call creates a new database.
                 raise diagnose_error(self._path, error) from error
 

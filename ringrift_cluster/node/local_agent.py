@@ -279,7 +279,7 @@ def make_agents(
 
 def _build_agent_options(config: NodeConfig, *, votes: bool) -> AgentOptions:
     # By default, a voter with enough cores reserves one for Raft.
-    default_reserved = int(votes and cgroups.usable_cores() >= MIN_CORES_TO_RESERVE)
+    default_reserved = int(votes and cgroups.count_usable_cores() >= MIN_CORES_TO_RESERVE)
     return AgentOptions(
         cpu_slots=config.cpu_slots,
         gpu_grant=GpuAllowlist.from_setting_and_environment(config.gpus, os.environ),

@@ -13,7 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.machine.cgroups import usable_cores
+from executors.machine.cgroups import count_usable_cores
 from executors.types import Report
 from ringrift_cluster.projects.manifest import Project, ProjectStage
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose_pipeline_sizes
@@ -92,7 +92,7 @@ class CapabilityTrials:
 
     def detect_capabilities(self, baselines: Sequence[str]) -> ProjectCapabilities:
         """Run the trials, including a match against each of the given baselines, and return the findings."""
-        with ThreadPoolExecutor(2 if usable_cores() > 1 else 1) as pool:
+        with ThreadPoolExecutor(2 if count_usable_cores() > 1 else 1) as pool:
             selfplay_future, match_future = (
                 pool.submit(self._run_selfplay_trials),
                 pool.submit(self._run_evaluation_trials, baselines),

@@ -11,8 +11,8 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.jobs.project_build import BuildFailed, bind_template_to_build, run_build_commands
-from executors.jobs.templates import input_list_prefixes
+from executors.jobs.project_build import BuildFailed, point_template_at_built_code, run_build_commands
+from executors.jobs.templates import list_input_placeholder_prefixes
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
 from executors.storage.tar_extraction import TreeArchiveError
@@ -43,7 +43,7 @@ def pack_project(project: Project, place: Path) -> PackedVersion:
     try:
         files = checkout_files.list_files_to_pack(project.checkout)
         with archive.open("wb") as file:
-            packed_tree.pack(project.checkout, files.paths, file)
+            packed_tree.pack_source_tree(project.checkout, files.paths, file)
     except TreeArchiveError as error:
         raise BadProject(f"{error}; add it to .gitignore, or register the project with --in-place") from error
     except OSError as error:
@@ -77,7 +77,7 @@ def unpack_project(project: Project, packed: PackedVersion, place: Path) -> Proj
     except BadProject as error:
         raise BadProject(f"{build_excluded_file_hint(str(error), project.checkout, folder)}{error}") from error
     stages = tuple(
-        replace(stage, program=bind_template_to_build(stage.program, version, folder)) for stage in project.stages
+        replace(stage, program=point_template_at_built_code(stage.program, version, folder)) for stage in project.stages
     )
     return replace(project, checkout=folder, stages=stages)
 
@@ -85,7 +85,7 @@ def unpack_project(project: Project, packed: PackedVersion, place: Path) -> Proj
 def unpack_and_build(packed: Path, version: ProjectVersion, folder: Path) -> None:
     """Unpack a code version into a new directory and build it. Raises BadProject."""
     try:
-        packed_tree.unpack(packed, folder)
+        packed_tree.unpack_source_tree(packed, folder)
         run_build_commands(folder, version.build, folder.with_name("build.log"), os.environ)
     except (TreeArchiveError, BuildFailed, OSError) as error:
         raise BadProject(str(error)) from error
@@ -110,7 +110,7 @@ def add_failure_hints(stages: Sequence[StageResult], project: Project, copy: Pat
     programs = {stage.name: stage.program for stage in project.stages}
 
     def problem_with_hints(stage: StageResult) -> str:
-        prefixes = input_list_prefixes(programs[stage.stage]) if stage.stage in programs else ()
+        prefixes = list_input_placeholder_prefixes(programs[stage.stage]) if stage.stage in programs else ()
         hints = [
             f"\n{{inputs:{prefix}}} expands to a file that lists the paths; use {{each:{prefix}}} to pass them directly"
             for prefix in prefixes

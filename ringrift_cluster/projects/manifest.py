@@ -252,7 +252,10 @@ def _check_placeholders(stage: ProjectStage, input_name: str, provided: Collecti
     """
     available = {*STAGE_PLACEHOLDERS.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
     available |= {*provided, *filter(None, [input_name])}
-    placeholders = {*templates.used_parameter_names(stage.program), *templates.input_list_prefixes(stage.program)}
+    placeholders = {
+        *templates.used_parameter_names(stage.program),
+        *templates.list_input_placeholder_prefixes(stage.program),
+    }
     placeholders -= {*templates.BUILT_IN, *templates.LAUNCHER}
     for name in sorted(placeholders - available):
         selects_input_files = input_name.startswith(name) or name.startswith(f"{input_name}-")

@@ -20,7 +20,7 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines.protocol import BadMove, EngineResponseError
 from executors.jobs import stage_inputs
 from executors.jobs.templates import ADAPTERS, used_parameter_names
-from executors.machine.cgroups import usable_cores
+from executors.machine.cgroups import count_usable_cores
 from executors.tracking.recorder import find_curve_names
 from executors.types import Progress
 from ringrift_cluster.projects.manifest import FILE, PLAY, REQUIRED_OUTPUTS, SHOW, Project, ProjectStage
@@ -174,7 +174,7 @@ def try_stages(
             yield (result := run_and_record_trial(stage))
             if result.problem:
                 break
-            if stage.name == "initial" and (cores or usable_cores()) > 1:
+            if stage.name == "initial" and (cores or count_usable_cores()) > 1:
                 evaluation_future = pool.submit(run_and_record_trial, evaluation)
         if ("initial" in outputs or project.evaluation_only) and not interrupted():
             yield evaluation_future.result() if evaluation_future else run_and_record_trial(evaluation)

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn
 
-from executors.storage.disk_errors import diagnose_error, is_corruption
+from executors.storage.disk_errors import diagnose_error, is_sqlite_corruption_error
 from executors.storage.durable_files import sync_descriptor
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged, JournalNeverWritten, RaftError
 from ringrift_cluster.raft.log import SCHEMA, JournalWriteBatch, StoredLog
@@ -220,7 +220,7 @@ class SqliteJournalStore:
 
     def _raise_storage_error(self, failed_action: str, error: sqlite3.Error | OSError) -> NoReturn:
         """Raise JournalDamaged if SQLite reported corruption, or DiskFailed for any other error."""
-        if is_corruption(error):
+        if is_sqlite_corruption_error(error):
             raise self._build_corruption_error(f"cannot be {failed_action} ({error})") from error
         disk_error = diagnose_error(self.path, error)
         raise DiskFailed(f"the journal {self.path} cannot be {failed_action}: {disk_error}") from disk_error

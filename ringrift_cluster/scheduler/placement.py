@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from executors.jobs.templates import seed_for_work
+from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.scheduler import gang_selection
 from ringrift_cluster.scheduler.critical_path import CriticalPathRank, compute_critical_path_rank
 from ringrift_cluster.scheduler.node_cache import get_node_cache
@@ -175,7 +175,7 @@ class SchedulingPass:
         self.unmet: set[NodeRequirements] = set()
         # The fencing token increases with every job. Hashing it ensures that no queue always or never hits an aging
         # pass.
-        self.is_aging_pass = seed_for_work(str(state.cluster.fence)) % AGING_PERIOD == 0
+        self.is_aging_pass = derive_seed_from_id(str(state.cluster.fence)) % AGING_PERIOD == 0
         # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
         period_number = state.now_ms // STARVATION_THRESHOLD_MS
         self.is_large_aging_period = period_number % AGING_PERIOD == AGING_PERIOD - 1

@@ -108,7 +108,7 @@ def test_corrupt_object_in_the_bucket_is_detected_and_repaired(run: Callable[...
         await store.put(digest, wrong)
         made.cluster.apply_commands(AddHolder(digest, store.name))
         with pytest.raises(object_store.BlobError, match=hashlib.sha256(wrong.read_bytes()).hexdigest()[:12]):
-            await gate.transfers.fetch_once(digest, 14, (), made.store_nodes(digest))
+            await gate.transfers.fetch_file_without_retry(digest, 14, (), made.store_nodes(digest))
         async with run_storage_maintenance(gate):
             await wait_until_async(lambda: store.name in made.artifact_row(digest).doubted)
             gate.create_artifact(b"the right ones", "model")
@@ -211,7 +211,7 @@ def test_object_missing_from_the_bucket_is_reported(run: Callable[..., None]) ->
         made.cluster.apply_commands(AddHolder(digest, store.name))
         gone(gate)
         with pytest.raises(object_store.BlobError, match=build_mention_pattern(store.name)):
-            await gate.transfers.fetch_once(digest, 1, (), made.store_nodes(digest))
+            await gate.transfers.fetch_file_without_retry(digest, 1, (), made.store_nodes(digest))
         async with run_storage_maintenance(gate):
             await wait_until_async(lambda: made.artifact_row(digest).holders == ())
 

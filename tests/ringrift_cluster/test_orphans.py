@@ -425,7 +425,7 @@ def test_objects_of_an_earlier_release_inherit_the_owner_of_the_bucket(bucket: B
 def test_a_cluster_that_lost_its_bucket_deletes_nothing_there(bucket: Bucket, tmp_path: Path) -> None:
     async def go(nodes: StorageSite) -> None:
         *_, games = await first_cluster(nodes, bucket)
-        await S3ObjectStore(bucket, "restored").take_over()
+        await S3ObjectStore(bucket, "restored").claim_store_for_this_cluster()
         nodes.cluster.apply_commands(ForgetArtifact(games))
         await audit(nodes.nodes["s"])
         assert games in keys(bucket)

@@ -113,7 +113,7 @@ class BucketAudit:
         # Report missing files first, because other nodes rely on these copies and a later deletion may fail.
         missing = sorted(digests.held - contents.files.keys())
         await self._replica.propose_all([DropHolder(digest, self.name) for digest in missing])
-        await self._object_store.check_owner()
+        await self._object_store.verify_owned_by_this_cluster()
         await self._write_metadata(
             [d for d in contents.files if d in digests.known and not contents.has_metadata_from_this_cluster(d)]
         )
@@ -123,7 +123,7 @@ class BucketAudit:
         leftovers = [d for d in contents.find_metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
         await self._delete_objects([*garbage, *leftovers], contents)
         if contents.inherited and not self._orphans:
-            await self._object_store.finish_takeover()
+            await self._object_store.mark_no_foreign_files_remain()
         log.info(
             "event=store_listed store=%s files=%d deleted=%d missing=%d orphans=%d",
             *(self.name, len(contents.files), len(garbage), len(missing), len(self._orphans)),
@@ -166,14 +166,14 @@ class BucketAudit:
         contents = self.contents
         if not contents:
             return []
-        return await _send_concurrent_requests(partial(self._object_store.describe_orphan, contents), digests)
+        return await _send_concurrent_requests(partial(self._object_store.read_orphan_metadata, contents), digests)
 
     async def purge_orphans(self, digests: Sequence[str]) -> list[str]:
         """Delete the orphans among `digests` and return their digests. Raises BlobError and ReplicaError."""
         contents = self.contents
         if contents is None:
             return []
-        await self._object_store.check_owner()
+        await self._object_store.verify_owned_by_this_cluster()
         orphans = await self._cluster.register_copies_and_return_unknown(
             [digest for digest in digests if digest in self._orphans], self.name
         )
@@ -183,7 +183,7 @@ class BucketAudit:
 
     async def take_over_bucket(self) -> None:
         """Make this cluster the owner of the bucket, and audit it at the next check. Raises BlobError."""
-        await self._object_store.take_over()
+        await self._object_store.claim_store_for_this_cluster()
         self._retries.clear()
         self._audited_s = float("-inf")
         self.other_owner = ""

@@ -156,7 +156,7 @@ class ArtifactInventory:
 
         def write_changed_records() -> None:
             for digest, record in records.items():
-                fingerprint = hash(metadata.encode(record))
+                fingerprint = hash(metadata.encode_artifact_metadata(record))
                 if digest in blobs.awaiting_metadata or self._metadata_hashes.get(digest) != fingerprint:
                     self._ownership.write_metadata(digest, record)
                     self._metadata_hashes[digest] = fingerprint

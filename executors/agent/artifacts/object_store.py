@@ -170,7 +170,7 @@ class S3ObjectStore:
         """Stream a file from byte offset `have`, following the `Source` protocol. Raises NotInObjectStore."""
         if self._owner is None:
             # Any cluster may read files. Reading the owner distinguishes a missing bucket from a missing file.
-            await self._read_owner()
+            await self._read_or_create_owner_object()
         import obstore
         from obstore.exceptions import NotFoundError
 
@@ -218,14 +218,15 @@ class S3ObjectStore:
         assert record.artifact is not None
         await self._verify_prefix_ownership()
         await self._write_object(
-            _build_metadata_object_key(self._cluster_id, record.artifact.digest), metadata.encode(record)
+            _build_metadata_object_key(self._cluster_id, record.artifact.digest),
+            metadata.encode_artifact_metadata(record),
         )
 
     async def list_contents(self) -> BucketContents:
         """List all files and their metadata objects, whichever cluster owns the prefix."""
         import obstore
 
-        owner = await self._read_owner()
+        owner = await self._read_or_create_owner_object()
         contents = BucketContents(self._cluster_id, owner.removesuffix(INHERITED), owner.endswith(INHERITED))
         now = datetime.now(UTC)
         with self._convert_obstore_errors():
@@ -241,19 +242,19 @@ class S3ObjectStore:
                         contents.metadata.setdefault(match[2], {})[match[1]] = entry
         return contents
 
-    async def describe_orphan(self, contents: BucketContents, digest: str) -> OrphanedCopy:
+    async def read_orphan_metadata(self, contents: BucketContents, digest: str) -> OrphanedCopy:
         """Read the latest metadata of a file in `contents`, or detect its format if it has none."""
         file, versions = contents.files[digest], contents.metadata.get(digest)
         record, head = ArtifactMetadata(""), b""
         if versions:
             cluster_id = max(versions, key=lambda name: versions[name].modified_ms)
-            record = metadata.decode(
+            record = metadata.decode_artifact_metadata(
                 await self._read_small_object(_build_metadata_object_key(cluster_id, digest)) or b""
             )
         if record.artifact is None and file.size_bytes:
             head_bytes = min(file.size_bytes, metadata.HEAD_BYTES)
             head = await self._read_small_object(_build_artifact_object_key(digest), {"range": (0, head_bytes)}) or b""
-        return OrphanedCopy(digest, file.size_bytes, file.modified_ms, record, metadata.detect_format(head))
+        return OrphanedCopy(digest, file.size_bytes, file.modified_ms, record, metadata.detect_file_format(head))
 
     async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
         """Delete a file, and then the metadata that the given clusters stored for it."""
@@ -268,27 +269,27 @@ class S3ObjectStore:
             with self._convert_obstore_errors(), suppress(FileNotFoundError, NotFoundError):
                 await obstore.delete_async(self._store, key)
 
-    async def check_owner(self) -> None:
+    async def verify_owned_by_this_cluster(self) -> None:
         """Reread the owner of the prefix, and raise StoreMisconfigured if another cluster owns it."""
         self._owner = None
         await self._verify_prefix_ownership()
 
-    async def take_over(self) -> None:
+    async def claim_store_for_this_cluster(self) -> None:
         """Make this cluster the owner of the prefix, but not of the files in it."""
-        if (await self._read_owner()).removesuffix(INHERITED) != self._cluster_id:
+        if (await self._read_or_create_owner_object()).removesuffix(INHERITED) != self._cluster_id:
             await self._write_object(OWNER_OBJECT, f"{self._cluster_id}{INHERITED}".encode())
-            await self.check_owner()
+            await self.verify_owned_by_this_cluster()
 
-    async def finish_takeover(self) -> None:
+    async def mark_no_foreign_files_remain(self) -> None:
         """Record that the prefix no longer contains files of another cluster."""
-        await self.check_owner()
+        await self.verify_owned_by_this_cluster()
         await self._write_object(OWNER_OBJECT, self._cluster_id.encode())
 
     async def _verify_prefix_ownership(self) -> None:
         """Check that this cluster owns the prefix, so that two clusters never both delete a file that they list."""
         if self._owner == self._cluster_id:
             return
-        owner = (await self._read_owner()).removesuffix(INHERITED)
+        owner = (await self._read_or_create_owner_object()).removesuffix(INHERITED)
         if owner != self._cluster_id:
             raise StoreMisconfigured(
                 f"{self.name} is read-only because it belongs to cluster {owner[:64]!r}, not to this cluster "
@@ -297,7 +298,7 @@ class S3ObjectStore:
                 "give this cluster its own prefix"
             )
 
-    async def _read_owner(self) -> str:
+    async def _read_or_create_owner_object(self) -> str:
         """Return the text of the owner object, and create the object if it is missing."""
         content = await self._read_small_object(OWNER_OBJECT)
         if content is None:
@@ -360,7 +361,7 @@ class S3ObjectStore:
             text = f"{self.name} rejected this node's credentials ({type(error).__name__})"
             raise StoreError(f"{text}; check AWS_ACCESS_KEY_ID or object_store_credentials_file") from None
         except (BaseError, FileNotFoundError) as error:
-            raise StoreError(f"{self.name}: {_redact_error(str(error))}") from None
+            raise StoreError(f"{self.name}: {_redact_secrets_from_error(str(error))}") from None
 
 
 def _build_artifact_object_key(digest: str) -> str:
@@ -371,7 +372,7 @@ def _build_metadata_object_key(cluster_id: str, digest: str) -> str:
     return f"metadata/{cluster_id}/{digest}.json"
 
 
-def _redact_error(text: str) -> str:
+def _redact_secrets_from_error(text: str) -> str:
     """Return the first line of an error message, without anything that could be a signed URL or a header."""
     line = text.strip().partition("\n")[0]
     return re.sub(r"(?i)([?&]|x-amz-|authorization|credential|signature)\S*", "", line)[:300]

@@ -134,7 +134,7 @@ class ArtifactReplicator:
         if not await self._inventory.evict_until_file_fits(copy.digest, copy.size_bytes):
             return False
         try:
-            await self._transfers.fetch_once(copy.digest, copy.size_bytes, copy.sources, copy.store_nodes)
+            await self._transfers.fetch_file_without_retry(copy.digest, copy.size_bytes, copy.sources, copy.store_nodes)
         except BlobError as error:
             self._fail(str(error))
             log.info("event=copy_waits digest=%s error=%s", copy.digest, error)

@@ -140,7 +140,9 @@ class StorageService:
         try:
             artifact = await self._replica.resolve_file_holders(digest)
             if await self.inventory.evict_until_file_fits(digest, artifact.size_bytes):
-                await self._transfers.fetch_once(digest, artifact.size_bytes, artifact.holders, artifact.store_nodes)
+                await self._transfers.fetch_file_without_retry(
+                    digest, artifact.size_bytes, artifact.holders, artifact.store_nodes
+                )
         except (ReplicaError, BlobError, OSError) as error:
             self._record_storage_error(str(error) or type(error).__name__)
             log.warning("event=restore_failed digest=%s error=%s", digest, error)

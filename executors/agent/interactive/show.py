@@ -75,9 +75,9 @@ class GameViewCache:
             raise TooManyGameViewRequestsError(
                 f"too many pending requests to show games on this node (limit {MAX_PENDING_REQUESTS})"
             )
-        return await self._games.get_or_compute(game, partial(self._extract_game, digest, number), within_s)
+        return await self._games.get_or_compute(game, partial(self._extract_game_positions, digest, number), within_s)
 
-    async def _extract_game(self, digest: str, number: int) -> tuple[Position, ...]:
+    async def _extract_game_positions(self, digest: str, number: int) -> tuple[Position, ...]:
         resources = self._resources
         try:
             stage_program = await resources.replica.read(

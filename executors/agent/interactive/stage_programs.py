@@ -10,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.resources import NodeResources
-from executors.jobs.project_build import BuildFailed, bind_template_to_build
+from executors.jobs.project_build import BuildFailed, point_template_at_built_code
 from executors.storage.store import BlobError
 from executors.storage.tar_extraction import TreeArchiveError
 from statemachine import queries
@@ -120,7 +120,7 @@ async def _prepare_stage_template(resources: NodeResources, stage_program: Stage
     resolve_holders = partial(resources.replica.resolve_file_holders, packed.digest)
     fetch = partial(resources.store.transfers.fetch, packed, resolve_holders)
     tree = await projects.get_or_build_version(stage_program.version, fetch, program.defaults.get("python", ""))
-    return bind_template_to_build(program, stage_program.version, tree)
+    return point_template_at_built_code(program, stage_program.version, tree)
 
 
 def disable_source_tree_copy(program: Template) -> Template:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from executors.engines import modes as engine_modes
 from executors.jobs import machine_speed, output_patterns, templates
 from executors.jobs.job_dir import BadInputName, JobDir, ProgramContext
-from executors.jobs.secrets_file import read as read_secrets
+from executors.jobs.secrets_file import read_secrets_file
 from executors.jobs.templates import TemplateError
 from executors.machine import host
 from executors.process import control as process_control
@@ -63,13 +63,13 @@ class Trial:
             raise TrialError("; ".join(problems))
         if engine_error := engine_modes.describe_unsupported_engine_error(template.argv, params.get("engine", "")):
             raise TrialError(engine_error)
-        if machine_speed.needs_measurement(template):
-            template = machine_speed.add_speed_to_template(template, machine_speed.measure_locally())
+        if machine_speed.template_needs_speed_benchmark(template):
+            template = machine_speed.add_speed_to_template(template, machine_speed.benchmark_local_machine_speed())
         self._process: ProcessIdentity | None = None
         self._inherited = dict(os.environ if inherited is None else inherited)
         self._template = template
         try:
-            self._secrets = read_secrets(program_env_file) if program_env_file is not None else {}
+            self._secrets = read_secrets_file(program_env_file) if program_env_file is not None else {}
         except InvalidTextError as error:
             raise TrialError(str(error)) from error
         self._grace_s = template.grace_ms / 1000 or grace_s
@@ -86,7 +86,7 @@ class Trial:
         try:
             program = ProgramContext(self.folder.path, sys.executable, self._inherited)
             paths = self.folder.prepare(Assignment(job, self._work, template, resolved, 0), inputs, template, program)
-            self.rendered = templates.render(template, spec, job, paths, program.environ)
+            self.rendered = templates.render_job_command(template, spec, job, paths, program.environ)
             self.folder.populate(inputs, template)
         except (TemplateError, BadInputName, ProgramNotInstalled, OSError, ValueError) as error:
             raise TrialError(str(error)) from error

@@ -26,8 +26,8 @@ from executors.drivers.ssh.login import (
     CONNECT_TIMEOUT_S,
     HostUnreachable,
     SshTarget,
-    error_message,
     get_connection_exception_types,
+    get_message_or_exception_name,
     log_in,
 )
 from executors.drivers.ssh.remote import frames
@@ -104,11 +104,13 @@ class SshConnection:
                 process = await connection.create_process(command, encoding=None)
                 with contextlib.suppress(BrokenPipeError):  # Python already exited; stderr has the reason.
                     process.stdin.write(_build_bootstrap_payload(target.root))
-                await _await_handshake(process)
+                await _wait_for_remote_server_handshake(process)
         except BaseException as error:
             connection.abort()
             if isinstance(error, get_connection_exception_types()):
-                raise HostUnreachable(f"{target.user}@{target.address}: {error_message(error)}") from error
+                raise HostUnreachable(
+                    f"{target.user}@{target.address}: {get_message_or_exception_name(error)}"
+                ) from error
             raise
         return cls(connection, process)
 
@@ -129,7 +131,7 @@ class SshConnection:
             self.abort(f"the host did not respond to the {op} request within {within_s:g} s")
             raise HostUnreachable(self.close_reason) from None
         except get_connection_exception_types() as error:
-            self.abort(error_message(error))
+            self.abort(get_message_or_exception_name(error))
             raise HostUnreachable(self.close_reason) from error
         finally:
             self._pending_responses.pop(request_id, None)
@@ -173,7 +175,7 @@ class SshConnection:
                     response.set_result((header, body))
         except get_connection_exception_types() as error:
             last_stderr_line = self._stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-            self.abort(f"the connection was lost: {last_stderr_line or error_message(error)}"[:500])
+            self.abort(f"the connection was lost: {last_stderr_line or get_message_or_exception_name(error)}"[:500])
 
     async def _read_stderr(self) -> None:
         """Buffer the last part of stderr for use in error messages."""
@@ -202,7 +204,7 @@ def read_module_sources_for_host() -> Mapping[str, str]:
     return {**{f"{package}/__init__.py": "" for package in sorted(packages)}, **texts}
 
 
-async def _await_handshake(process: asyncssh.SSHClientProcess[bytes]) -> None:
+async def _wait_for_remote_server_handshake(process: asyncssh.SSHClientProcess[bytes]) -> None:
     """Discard login output until the server program sends its handshake. Raises HostUnreachable."""
     received = b""
     while not received.endswith(frames.HELLO):
@@ -218,7 +220,7 @@ async def _await_handshake(process: asyncssh.SSHClientProcess[bytes]) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class SshLimits:
+class SharedSshResources:
     """Resources shared by all SSH hosts of a gateway, and per-host limits."""
 
     clock: Clock
@@ -237,7 +239,7 @@ class SshLimits:
     poll_interval_s: float = POLL_INTERVAL_S
 
 
-async def connect(name: str, target: SshTarget, limits: SshLimits) -> tuple[SshConnection, dict[str, Any]]:
+async def connect(name: str, target: SshTarget, limits: SharedSshResources) -> tuple[SshConnection, dict[str, Any]]:
     """Make one connection attempt. Return the connection and the host's response to `hello`.
 
     Raises HostUnreachable.
@@ -276,7 +278,7 @@ class ReconnectingConnection:
     """
 
     def __init__(
-        self, name: str, target: SshTarget, limits: SshLimits, link: SshConnection, hello: Mapping[str, Any]
+        self, name: str, target: SshTarget, limits: SharedSshResources, link: SshConnection, hello: Mapping[str, Any]
     ) -> None:
         """Wrap the open connection `link`. `hello` is the host's response to the `hello` request."""
         self.name = name
@@ -295,7 +297,7 @@ class ReconnectingConnection:
         self.update_clock_offset_and_disk_usage(hello)
 
     @classmethod
-    async def open(cls, name: str, target: SshTarget, limits: SshLimits) -> ReconnectingConnection:
+    async def open(cls, name: str, target: SshTarget, limits: SharedSshResources) -> ReconnectingConnection:
         """Connect, retrying until the host responds."""
         while True:
             try:

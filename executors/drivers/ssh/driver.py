@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from executors.drivers.ssh.connection import ReconnectingConnection, RemoteError, SshConnection, SshLimits
+from executors.drivers.ssh.connection import ReconnectingConnection, RemoteError, SharedSshResources, SshConnection
 from executors.drivers.ssh.files import (
     FileTransfer,
     extract_output_globs_from_result,
@@ -120,7 +120,7 @@ def _parse_int_or_zero(text: str) -> int:
 class SshDriver:
     """The driver for one SSH host, valid until the host reboots. `run` polls the host. Use from one event loop only."""
 
-    def __init__(self, connection: ReconnectingConnection, data_dir: Path, limits: SshLimits) -> None:
+    def __init__(self, connection: ReconnectingConnection, data_dir: Path, limits: SharedSshResources) -> None:
         self.name = connection.name
         self.boot_id = connection.boot_id
         self._connection = connection
@@ -140,7 +140,7 @@ class SshDriver:
         self._superseded: RemoteError | None = None
 
     @classmethod
-    async def open(cls, name: str, target: SshTarget, data_dir: Path, limits: SshLimits) -> SshDriver:
+    async def open(cls, name: str, target: SshTarget, data_dir: Path, limits: SharedSshResources) -> SshDriver:
         """Connect, retrying until the host responds."""
         return cls(await ReconnectingConnection.open(name, target, limits), data_dir, limits)
 
@@ -424,7 +424,7 @@ class SshDriver:
         for path, (archive, size) in sorted(response["archives"].items()):
             target = folder / (path if path == STATE_DIR else validate_output_path(path))
             await self._files.download_output(folder, validate_output_path(archive), int(size))
-            await run_in_thread_pool(self._limits.disk, _move_archive, folder / archive, target)
+            await run_in_thread_pool(self._limits.disk, _move_archive_to_directory_path, folder / archive, target)
 
     async def _fetch_final_logs_and_exit_record(self, folder: Path) -> dict[str, Any] | None:
         """Fetch the remaining logs and return the exit record, or None if the shim wrote none."""
@@ -492,7 +492,7 @@ class SshDriver:
         )
 
 
-def _move_archive(archive: Path, target: Path) -> None:
+def _move_archive_to_directory_path(archive: Path, target: Path) -> None:
     """Move an archive to the path of its directory. Raises OSError."""
     if target.is_dir():
         raise OSError(f"the directory {target.name} is an output, so its files cannot also be outputs on an SSH host")

@@ -57,7 +57,7 @@ class KnownHosts:
         return list(trusted), list(authorities), revoked
 
 
-def read(*paths: Path | None) -> KnownHosts:
+def read_known_hosts_files(*paths: Path | None) -> KnownHosts:
     """Read and merge known_hosts files in any text encoding. Raises OSError."""
     texts = (text_files.decode_text(path.read_bytes(), "replace") for path in dict.fromkeys(paths) if path is not None)
     return _parse("\n".join(texts))
@@ -69,4 +69,4 @@ _parse = lru_cache(maxsize=4)(KnownHosts)
 
 def list_warnings_for_skipped_lines(path: Path | None) -> list[str]:
     """Return a warning for each skipped line. Raises OSError."""
-    return [f"{path}: skipped line {number}: {reason}" for number, reason in read(path).skipped]
+    return [f"{path}: skipped line {number}: {reason}" for number, reason in read_known_hosts_files(path).skipped]

@@ -98,7 +98,7 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
     try:
         host_config = await asyncio.to_thread(_resolve_ssh_config_for_target, target)
         destination = f"{host_config.options.username}@{target.address}"
-        known_keys = known_hosts.read(target.known_hosts, *host_config.known_hosts_files)
+        known_keys = known_hosts.read_known_hosts_files(target.known_hosts, *host_config.known_hosts_files)
         pinned_keys = _parse_pinned_key(target.host_key)
 
         def find_trusted_host_keys(host: str, address: str, port: int | None) -> Any:
@@ -183,7 +183,7 @@ def _describe_login_error(error: Exception) -> str:
             )
         case asyncssh.PermissionDenied():
             return f"{error}; check the user name and that the key is authorized on the host"
-    return error_message(error)
+    return get_message_or_exception_name(error)
 
 
 def _is_interactive_login(target: SshTarget) -> bool:
@@ -251,7 +251,7 @@ def can_verify_host_key(target: SshTarget) -> bool:
     host_config = _resolve_ssh_config_for_target(target)
     options = host_config.options
     port = options.port if options.port != PORT else None
-    known_keys = known_hosts.read(target.known_hosts, *host_config.known_hosts_files)
+    known_keys = known_hosts.read_known_hosts_files(target.known_hosts, *host_config.known_hosts_files)
     trusted, authorities, _ = known_keys.find_keys_for_host(options.host_key_alias or options.host, port=port)
     return bool(target.host_key or trusted or authorities)
 
@@ -286,6 +286,6 @@ async def fetch_host_key(target: SshTarget) -> str:
     return key.export_public_key().decode().strip() if key else ""
 
 
-def error_message(error: BaseException) -> str:
+def get_message_or_exception_name(error: BaseException) -> str:
     """Return the exception's message, or its type name if the message is empty."""
     return str(error).strip() or type(error).__name__

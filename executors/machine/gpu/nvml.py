@@ -431,7 +431,9 @@ class TimeLimitedScanner:
         if self._result_queue is None:
             self._result_queue = Queue()
             # Use a daemon thread, so that a call that hangs in the driver cannot prevent the process from exiting.
-            Thread(target=self._run_scan, args=(self._result_queue,), name="gpus", daemon=True).start()
+            Thread(
+                target=self._scan_gpus_and_queue_result, args=(self._result_queue,), name="gpus", daemon=True
+            ).start()
         try:
             scan = self._result_queue.get(
                 timeout=None if self._timed_out else self._timeout_s, block=not self._timed_out
@@ -443,7 +445,7 @@ class TimeLimitedScanner:
         self._last = scan
         return scan
 
-    def _run_scan(self, results: Queue[GpuScanResult]) -> None:
+    def _scan_gpus_and_queue_result(self, results: Queue[GpuScanResult]) -> None:
         try:
             scan = self._scanner.scan()
         except Exception as error:  # No driver or pynvml error may disrupt CPU-only jobs.

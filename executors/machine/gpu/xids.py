@@ -45,7 +45,7 @@ CATALOG = (
 UNKNOWN = GpuXidErrorAdvice("look up the error in NVIDIA's XID catalog", DrainDuration.FOR_A_WHILE)
 
 
-def _parse_range(text: str) -> range:
+def _parse_xid_range(text: str) -> range:
     first, _, last = text.partition("-")
     return range(int(first), int(last or first) + 1)
 
@@ -54,7 +54,7 @@ _BY_XID = {
     xid: GpuXidErrorAdvice(text, drain)
     for text, drain, xids in CATALOG
     for part in xids.split()
-    for xid in _parse_range(part)
+    for xid in _parse_xid_range(part)
 }
 
 

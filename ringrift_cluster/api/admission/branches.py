@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from executors.jobs.templates import seed_for_work, used_parameter_names
+from executors.jobs.templates import derive_seed_from_id, used_parameter_names
 from executors.text.suggestions import known_names_hint
 from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.reads import unknown_config_error
@@ -102,7 +102,7 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
         )
     names = [f"{body.name}-{number}" for number in range(1, body.size + 1)]
     _check_name_length(body, names)
-    seed = seed_for_work(f"{body.parent}.{body.name}")
+    seed = derive_seed_from_id(f"{body.parent}.{body.name}")
     rng = Random(seed)
     values: dict[str, tuple[str, ...]] = {}
     for path, text in body.vary.items():

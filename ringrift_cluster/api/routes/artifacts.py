@@ -18,7 +18,7 @@ from executors.storage.download import write_stream_chunks
 from executors.storage.fetch import SPREAD_HEADER
 from executors.storage.limits import UploadLimiter
 from executors.storage.store import FileTooLarge, WrongDigest
-from executors.storage.upload import QuotaExceeded, UploadBusy, WrongOffset
+from executors.storage.upload import QuotaExceeded, UploadBusy, WrongUploadOffset
 from executors.types import StorageStatus
 from ringrift_cluster.api.authorizer import ANONYMOUS
 from ringrift_cluster.api.call import RequestContext
@@ -316,7 +316,7 @@ async def _receive_upload(call: RequestContext, digest: str) -> Received | None:
         raise Problem("no_room", str(error)) from None
     except UploadBusy as error:
         raise Problem("busy", str(error)) from None
-    except WrongOffset as error:
+    except WrongUploadOffset as error:
         raise Problem("out_of_step", str(error)) from None
     except FileTooLarge as error:
         raise Problem("too_large", str(error)) from None

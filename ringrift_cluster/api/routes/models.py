@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from executors.jobs.templates import seed_for_work
+from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.api.admission.players import PlayerNameResolver, build_model_display_names, resolve_model
 from ringrift_cluster.api.call import RequestContext
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
@@ -119,7 +119,7 @@ async def reproduce_model(call: CurrentCall, body: Body[Remaking]) -> Remade:
 
     def read_model_seed_and_notes(state: State) -> tuple[Model, int, list[str]]:
         model = state.models[resolve_model(state, body.model, body.config)]
-        return model, seed_for_work(model.work), describe_reproduction_differences(state, model)
+        return model, derive_seed_from_id(model.work), describe_reproduction_differences(state, model)
 
     model, seed, notes = await read_state(call, read_model_seed_and_notes)
     # Derive the suffix from the request ID so that a retried request gets the same work item ID.

@@ -141,7 +141,7 @@ def _download_and_unpack(session: Session, digest: str, path: Path) -> Flow[int]
     with write_via_draft_file(path) as draft:
         with draft.open("wb") as file:
             size = yield from stream_artifact(session, digest, file)
-        if not directory_archive.is_archive(draft):
+        if not directory_archive.is_directory_archive(draft):
             return size
         if is_stream(path):
             detail = f"the output is a directory, and {path} is a pipe or a device; specify a new directory"

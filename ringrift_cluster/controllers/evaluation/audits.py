@@ -12,7 +12,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from executors.jobs.templates import seed_for_work
+from executors.jobs.templates import derive_seed_from_id
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork
 from statemachine.feature_levels import MATCH_AUDITS
@@ -70,7 +70,7 @@ def _build_rerun_of_match_on_other_node(state: State, match: Match) -> AddWork |
         config=spec.config,
         priority=spec.priority,
         template=spec.template,
-        params={"seed": str(seed_for_work(spec.work)), **spec.params, AUDITED: match.match},
+        params={"seed": str(derive_seed_from_id(spec.work)), **spec.params, AUDITED: match.match},
         inputs=spec.inputs,
         needs=replace(needs, peers=tuple(other_nodes[:MAX_PEERS])),
         max_attempts=1,

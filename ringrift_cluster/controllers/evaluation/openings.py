@@ -5,7 +5,7 @@ The cluster does not know the book. A job plays the entries from `first_opening`
 
 from __future__ import annotations
 
-from executors.jobs.templates import FIRST_OPENING, seed_for_work
+from executors.jobs.templates import FIRST_OPENING, derive_seed_from_id
 from statemachine.state import State
 
 
@@ -23,11 +23,11 @@ def choose_start_of_opening_range(state: State, test: str, name: str, group_game
     which would count twice in the ratings.
     """
     if not test:
-        return seed_for_work(f"{name} {state.cluster.seq}")
+        return derive_seed_from_id(f"{name} {state.cluster.seq}")
     stem, _, _ = name.rpartition("-")
     for _, earlier_name in reversed(state.index.numbered_evaluations.get(stem, ())):
         params = state.work[earlier_name].spec.params
         if params.get(FIRST_OPENING, "").isdecimal():
             length = count_openings_of_job(params.get("groups", ""), params.get("games", ""), group_games)
             return int(params[FIRST_OPENING]) + length
-    return seed_for_work(test)
+    return derive_seed_from_id(test)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from executors.engines import version_players
 from executors.engines.player_options import strip_player_options
-from executors.jobs.templates import FIRST_OPENING, seed_for_work, used_parameter_names
+from executors.jobs.templates import FIRST_OPENING, derive_seed_from_id, used_parameter_names
 from ringrift_cluster.controllers.evaluation import openings
 from ringrift_cluster.controllers.work_items import build_stage_item
 from statemachine.commands.work import AddWork
@@ -90,7 +90,7 @@ def _build_evaluation_item(state: State, config: GameConfig, pairing: Pairing, n
         stage = replace(stage, template=version_players.TEMPLATE, params={}, needs=None)
 
     # Item names are reused after old items are purged, and the same seed would replay the same games.
-    seed = seed_for_work(f"{name} {state.cluster.seq}")
+    seed = derive_seed_from_id(f"{name} {state.cluster.seq}")
     params = {"seed": str(seed), "groups": str(groups)}
     # Some programs accept only a game count, not groups. A count that the stage sets takes precedence.
     if "games" not in gate.stage.params:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
-from executors.jobs.templates import seed_for_work
+from executors.jobs.templates import derive_seed_from_id
 from ringrift_cluster.controllers.training.validation import may_become_first_champion
 from ringrift_cluster.controllers.work_defaults import add_default_inputs
 from ringrift_cluster.controllers.work_items import (
@@ -120,7 +120,7 @@ def _queue_initial_model_creation(state: State, key: str, config: GameConfig) ->
         return []
     # Vary the seed, because the seed of a rejected model would produce the same model again.
     model_count = len(state.index.models.get(key, ()))
-    params = {"seed": str(seed_for_work(f"{name}-{model_count}"))}
+    params = {"seed": str(derive_seed_from_id(f"{name}-{model_count}"))}
     return [build_stage_item(name, "initial", key, config.initial, params=params, unique=f"initial/{key}")]
 
 

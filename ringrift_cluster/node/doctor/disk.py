@@ -44,7 +44,7 @@ MOVE_DATA_DIR_FIX = "set data_dir to a directory on a local disk (ext4, XFS or A
 
 def check_free_space(disk: DiskSpace, floor: FreeSpaceThreshold, place: str) -> DoctorCheck:
     """Compare a disk's free space with the threshold below which a node accepts no jobs."""
-    if shortage := floor.low_disk_message(disk.free_bytes, disk.total_bytes):
+    if shortage := floor.describe_disk_shortage(disk.free_bytes, disk.total_bytes):
         fix = "free up space on that disk, or lower disk_floor_gib or disk_floor_percent"
         return DoctorCheck("disk", CheckStatus.FAILED, f"{place}: {shortage}", fix)
     detail = f"{place}: {disk.free_bytes / GIB:.1f} of {disk.total_bytes / GIB:.1f} GiB free"

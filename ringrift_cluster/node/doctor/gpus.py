@@ -98,7 +98,7 @@ def _suggest_fix_for_gpu_fault(gpu: Gpu) -> str:
 def _query_compute_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
     """Query the driver for compute capabilities, which an incompatible torch build cannot report. This call blocks."""
     with contextlib.suppress(torch_builds.DriverQueryError):
-        return torch_builds.query_driver(",".join(gpu.part_of or gpu.uuid for gpu in gpus))[1]
+        return torch_builds.query_cuda_version_and_capabilities(",".join(gpu.part_of or gpu.uuid for gpu in gpus))[1]
     return []
 
 
@@ -149,6 +149,8 @@ def _suggest_torch_install_command(
     driver_cuda: str, capabilities: Sequence[Capability], architecture: str, python: str
 ) -> str:
     try:
-        return f"run `{torch_builds.choose_build(driver_cuda, capabilities, architecture).install_command(python)}`"
+        return (
+            f"run `{torch_builds.choose_torch_build(driver_cuda, capabilities, architecture).install_command(python)}`"
+        )
     except torch_builds.NoTorchBuildError as error:
         return str(error)

@@ -14,7 +14,7 @@ from executors.agent.artifacts.object_store import StoreMisconfigured, read_cred
 from executors.agent.reconcile import plan_job_actions
 from executors.agent.runner.restart_policy import RestartDenied, add_restart_count_to_error, decide_restart_delay_s
 from executors.drivers.ssh.address import parse_login
-from executors.process.shim import check_shebang
+from executors.process.shim import require_shebang_interpreter
 from executors.storage.disk_errors import DiskError
 from tests.executors.agent import test_reconcile
 from tests.executors.agent.runner import test_restart_policy
@@ -73,7 +73,7 @@ def test_invalid_first_lines_of_scripts(snapshot: SnapshotAssertion, tmp_path: P
     script.touch(0o755)
     for text in ("#!/bin/sh\r\n", "\ufeff#!/bin/sh\n", "#!/no/such/python\n"):
         script.write_bytes(text.encode())
-        lines.append(message_of(FileNotFoundError, check_shebang, str(script), {}))
+        lines.append(message_of(FileNotFoundError, require_shebang_interpreter, str(script), {}))
     assert "\n".join(lines).replace(str(tmp_path), "DIR") == snapshot
 
 

@@ -46,7 +46,7 @@ def errors(read: Callable[[str], object], texts: Iterable[str], error_type: type
         pytest.param(lambda text: text_files.decode_text(text.encode("cp1252")), ["größe"], id="encoding"),
         pytest.param(numbers.parse_finite_number, ["12,345", "1.234.567", "85 %", "nan", "3m"], id="number"),
         pytest.param(AvailabilitySchedule, INVALID_HOURS, id="hours"),
-        pytest.param(secrets_file.parse, ["KEY: x", "RINGRIFT_AUTH_TOKEN=x", "KEY=\0"], id="secrets"),
+        pytest.param(secrets_file.parse_secret_variables, ["KEY: x", "RINGRIFT_AUTH_TOKEN=x", "KEY=\0"], id="secrets"),
     ],
 )
 def test_invalid_text(read: Callable[[str], object], texts: Iterable[str], snapshot: SnapshotAssertion) -> None:
@@ -108,7 +108,7 @@ def test_reasons_to_refuse_work(snapshot: SnapshotAssertion) -> None:
     reasons = [
         hours.find_reason_to_refuse_jobs(at("Sat 09:00")),
         hours.find_reason_to_refuse_jobs(at("Tue 07:46")),
-        FreeSpaceThreshold().low_disk_message(5 * GIB, 500 * GIB),
+        FreeSpaceThreshold().describe_disk_shortage(5 * GIB, 500 * GIB),
     ]
     assert "\n".join(reasons) == snapshot
 

@@ -77,7 +77,7 @@ async def test_full_disk_requeues_work_and_is_reported(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path, options=full) as one:
         refusal = one.cluster.state.peers["n1"].facts.not_ready
         assert refusal
-        assert refusal in full.disk_floor.low_disk_message(0, 1)
+        assert refusal in full.disk_floor.describe_disk_shortage(0, 1)
 
 
 async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:

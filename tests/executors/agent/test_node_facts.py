@@ -53,7 +53,7 @@ def test_machine_load_is_reported_once_all_nodes_support_it(tmp_path: Path) -> N
 
 
 def test_reserved_core_counts_against_the_cpu_quota(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("executors.machine.cgroups.usable_cores", lambda: 2)
+    monkeypatch.setattr("executors.machine.cgroups.count_usable_cores", lambda: 2)
     monkeypatch.setattr("executors.machine.host.list_cpu_cores_for_jobs", lambda reserve: tuple(range(reserve, 64)))
 
     async def go() -> None:

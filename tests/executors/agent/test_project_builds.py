@@ -65,7 +65,7 @@ class Fleet:
         source.mkdir()
         (source / "play.py").write_text(play)
         file = io.BytesIO()
-        packed_tree.pack(source, ["play.py"], file)
+        packed_tree.pack_source_tree(source, ["play.py"], file)
         data = file.getvalue() + bytes(number)  # what follows the compressed part is ignored
         self.holders.append(Holder(data))
         digest = hashlib.sha256(data).hexdigest()
@@ -158,7 +158,7 @@ def test_insufficient_disk_space_for_a_version_is_a_machine_fault(fleet: Any, mo
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     async def go(one: Fleet) -> None:
-        monkeypatch.setattr(packed_tree, "unpack", full)
+        monkeypatch.setattr(packed_tree, "unpack_source_tree", full)
         version = one.select(*BUILD)
         one.begin("a")
         assert os.strerror(errno.ENOSPC) in await one.lacks(version)

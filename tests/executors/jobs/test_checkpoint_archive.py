@@ -13,7 +13,12 @@ from typing import IO
 import pytest
 
 from executors.jobs import checkpoint_archive, checkpoint_snapshot
-from executors.jobs.checkpoint_archive import BadCheckpoint, is_directory_as_new_as_archive, pack, unpack
+from executors.jobs.checkpoint_archive import (
+    BadCheckpoint,
+    is_directory_as_new_as_archive,
+    pack_checkpoint_directory,
+    unpack_checkpoint_archive,
+)
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, take_snapshot
 
 
@@ -32,8 +37,8 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def moved(directory: Path, *, links: bool = True) -> Path:
     packed, destination = directory.parent / "packed", directory.parent / "other node/w"
     with packed.open("wb") as file:
-        assert pack(directory, file, "w", links=links)
-    unpack(packed, destination, "digest")
+        assert pack_checkpoint_directory(directory, file, "w", links=links)
+    unpack_checkpoint_archive(packed, destination, "digest")
     return destination
 
 
@@ -94,7 +99,7 @@ def test_an_archive_with_bad_links_changes_nothing(directory: Path, members: lis
             tar.addfile(member)
     before = sorted(directory.parent.rglob("*"))
     with pytest.raises(BadCheckpoint):
-        unpack(packed, directory, "digest")
+        unpack_checkpoint_archive(packed, directory, "digest")
     assert sorted(directory.parent.rglob("*")) == before
 
 
@@ -124,10 +129,10 @@ def test_a_change_during_the_copy_discards_it(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: Callable[[Path], object]
 ) -> None:
     def pack_and_change(source: Path, file: IO[bytes], comment: str) -> None:
-        pack(source, file, comment)
+        pack_checkpoint_directory(source, file, comment)
         change(directory)
 
-    monkeypatch.setattr(checkpoint_archive, "pack", pack_and_change)
+    monkeypatch.setattr(checkpoint_archive, "pack_checkpoint_directory", pack_and_change)
     assert take_snapshot(tmp_path, "w", "").problem
     assert not (tmp_path / SNAPSHOT).exists()
 

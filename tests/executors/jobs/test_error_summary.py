@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from executors.jobs.error_summary import MAX_CHARS, combine_stderr_and_stdout, summarize
+from executors.jobs.error_summary import MAX_CHARS, combine_stderr_and_stdout, summarize_process_failure
 
 HOW = "it exited with code 1"
 TRACEBACK = """Traceback (most recent call last):
@@ -17,18 +17,18 @@ KeyError: 'hex9'"""
 
 
 def test_an_error_begins_with_the_cause_and_holds_the_end_of_the_traceback() -> None:
-    assert summarize(HOW, TRACEBACK + "\n") == f"{HOW}: KeyError: 'hex9'\n{TRACEBACK}"
-    assert summarize(HOW, "no such board\n") == f"{HOW}: no such board"
-    assert summarize(HOW, " \n") == HOW
+    assert summarize_process_failure(HOW, TRACEBACK + "\n") == f"{HOW}: KeyError: 'hex9'\n{TRACEBACK}"
+    assert summarize_process_failure(HOW, "no such board\n") == f"{HOW}: no such board"
+    assert summarize_process_failure(HOW, " \n") == HOW
 
 
 def test_long_output_is_truncated_at_the_start() -> None:
     said = "\n".join([*(f"{n} {'x' * 400}" for n in range(30)), "ValueError: it is too large"])
-    quoted = summarize(HOW, said)
+    quoted = summarize_process_failure(HOW, said)
     assert quoted.startswith(f"{HOW}: ValueError: it is too large\n")
     assert quoted.endswith("x\nValueError: it is too large")
     assert len(quoted) <= MAX_CHARS
-    line = summarize(HOW, "{" + "y" * 100_000 + "the end")
+    line = summarize_process_failure(HOW, "{" + "y" * 100_000 + "the end")
     assert line.endswith("the end")
     assert len(line) <= MAX_CHARS
 
@@ -47,20 +47,20 @@ def test_long_output_is_truncated_at_the_start() -> None:
     ],
 )
 def test_the_line_that_says_what_is_wrong_comes_first(said: str, fault: str) -> None:
-    assert summarize(HOW, said).startswith(f"{HOW}: {fault}")
+    assert summarize_process_failure(HOW, said).startswith(f"{HOW}: {fault}")
 
 
 def test_an_exception_of_a_group_is_found_in_what_python_prints() -> None:
     code = "raise ExceptionGroup('two', [KeyError('a'), ValueError('b')])"
     said = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False).stderr
-    assert summarize(HOW, said).startswith(f"{HOW}: ValueError: b\n")
+    assert summarize_process_failure(HOW, said).startswith(f"{HOW}: ValueError: b\n")
 
 
 def test_stdout_is_quoted_where_stderr_does_not_say_what_is_wrong() -> None:
     warning = "play.py:3: UserWarning: an unknown setting\n  warnings.warn(text)\n"
-    assert summarize(HOW, combine_stderr_and_stdout(warning, "begun\nno such board: hex9\n")).startswith(
-        f"{HOW}: no such board: hex9\n"
-    )
+    assert summarize_process_failure(
+        HOW, combine_stderr_and_stdout(warning, "begun\nno such board: hex9\n")
+    ).startswith(f"{HOW}: no such board: hex9\n")
     assert "UserWarning" in combine_stderr_and_stdout(warning, "begun\n")
     assert combine_stderr_and_stdout(TRACEBACK, "begun\n") == TRACEBACK
     assert combine_stderr_and_stdout("", "begun\n") == "begun"

@@ -6,7 +6,7 @@ import shlex
 
 import pytest
 
-from executors.jobs.placeholder_roles import Role, placeholder_roles
+from executors.jobs.placeholder_roles import Role, classify_template_placeholders
 from ringrift_cluster.projects.shell_commands import build_stage_argv
 from statemachine.settings.templates import Template
 
@@ -76,17 +76,17 @@ SCRIPTS = {
 @pytest.mark.parametrize(("command", "role"), [(text, role) for role, texts in COMMANDS.items() for text in texts])
 def test_the_role_in_a_command(command: str, role: Role):
     words = tuple(shlex.split(command))
-    assert placeholder_roles(Template(argv=words))["x"] is role
-    assert placeholder_roles(Template(argv=("true",), result=words))["x"] is role
+    assert classify_template_placeholders(Template(argv=words))["x"] is role
+    assert classify_template_placeholders(Template(argv=("true",), result=words))["x"] is role
 
 
 @pytest.mark.parametrize(("script", "role"), [(text, role) for role, texts in SCRIPTS.items() for text in texts])
 def test_the_role_in_the_script_of_a_project(script: str, role: Role):
-    assert placeholder_roles(Template(argv=tuple(build_stage_argv(script, shell=True))))["x"] is role
+    assert classify_template_placeholders(Template(argv=tuple(build_stage_argv(script, shell=True))))["x"] is role
 
 
 def test_the_most_powerful_use_decides():
-    roles = placeholder_roles(Template(argv=("engine", "{x}", "{y}"), env={"A": "{x}"}, cwd="/opt/{y}"))
+    roles = classify_template_placeholders(Template(argv=("engine", "{x}", "{y}"), env={"A": "{x}"}, cwd="/opt/{y}"))
     assert (roles["x"], roles["y"]) == (Role.SETUP, Role.PROGRAM)
 
 
@@ -94,9 +94,9 @@ def test_the_most_powerful_use_decides():
     "argv", [("sh", "{each:x}"), ("sh", "{inputs:x}"), build_stage_argv("sh {each:x}", shell=True)]
 )
 def test_a_list_of_inputs_has_a_role(argv: tuple[str, ...]):
-    assert placeholder_roles(Template(argv=tuple(argv)))["x*"] is Role.PROGRAM
+    assert classify_template_placeholders(Template(argv=tuple(argv)))["x*"] is Role.PROGRAM
 
 
 @pytest.mark.parametrize("name", ["program", "referee_program", "script", "command", "checkout", "options"])
 def test_a_name_marks_an_argument_as_code(name: str):
-    assert placeholder_roles(Template(argv=("referee", f"--engine={{{name}}}")))[name] is Role.PROGRAM
+    assert classify_template_placeholders(Template(argv=("referee", f"--engine={{{name}}}")))[name] is Role.PROGRAM

@@ -33,7 +33,7 @@ def test_a_file_means_the_same_however_it_was_saved(tmp_path: Path, text: str, e
     path = tmp_path / "programs.env"
     path.touch(mode=0o600)
     path.write_bytes(text.encode(encoding))
-    assert secrets_file.read(path) == MEANT
+    assert secrets_file.read_secrets_file(path) == MEANT
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_invalid_secrets_file_is_rejected_without_quoting_it(tmp_path: Path, tex
     path.touch(mode=0o600)
     path.write_text(text)
     with pytest.raises(InvalidTextError, match=words) as raised:
-        secrets_file.read(path)
+        secrets_file.read_secrets_file(path)
     assert "hidden" not in str(raised.value)
 
 

@@ -9,11 +9,11 @@ from executors.jobs import templates
 from executors.jobs.templates import (
     JobPaths,
     TemplateError,
-    input_list_file_name,
-    input_list_prefixes,
+    build_input_list_file_name,
+    derive_seed_from_id,
+    list_input_placeholder_prefixes,
     missing_placeholders,
-    render,
-    seed_for_work,
+    render_job_command,
     used_parameter_names,
     validate,
 )
@@ -49,13 +49,13 @@ def job(gpus: tuple[str, ...] = (), needs: Needs | None = None) -> Job:
         ("{inputs:data}", "/j/inputs-data.txt"),
         ("{job}/{work}/{config}/{fence}", "w1.2/w1/square8_2p/5"),
         ("{job_dir} {out} {checkpoint} {python}", "/j /j/out /j/checkpoint /usr/bin/python"),
-        ("{seed}", str(seed_for_work("w1"))),
+        ("{seed}", str(derive_seed_from_id("w1"))),
         ("{gpus}", "GPU-1,GPU-2"),
         ('{{"a": {games}}}', '{"a": 50}'),
     ],
 )
 def test_placeholder_precedence_is_parameter_then_input_then_built_in(text: str, filled: str) -> None:
-    rendered = render(Template(argv=("p", text)), WORK, job(("GPU-1", "GPU-2")), PATHS, {})
+    rendered = render_job_command(Template(argv=("p", text)), WORK, job(("GPU-1", "GPU-2")), PATHS, {})
     assert rendered.argv == ("p", filled)
 
 
@@ -71,14 +71,14 @@ def test_placeholder_precedence_is_parameter_then_input_then_built_in(text: str,
 )
 def test_unresolved_placeholder_is_reported(text: str, words: list[str]) -> None:
     with pytest.raises(TemplateError) as error:
-        render(Template(argv=("p", text)), WORK, job(), PATHS, {})
+        render_job_command(Template(argv=("p", text)), WORK, job(), PATHS, {})
     assert all(word in str(error.value) for word in words), error.value
 
 
 @pytest.mark.parametrize("text", ["s3cret{nothing}", "s3cret{"])
 def test_an_error_names_a_variable_and_not_its_text(text: str) -> None:
     with pytest.raises(TemplateError, match="TOKEN") as error:
-        render(Template(argv=("p",), env={"TOKEN": text}), WORK, job(), PATHS, {})
+        render_job_command(Template(argv=("p",), env={"TOKEN": text}), WORK, job(), PATHS, {})
     assert "s3cret" not in str(error.value)
 
 
@@ -87,7 +87,7 @@ def test_environment_precedence_is_contract_then_template_then_inherited() -> No
         argv=("p",), env={"A": "{games}", "OMP_NUM_THREADS": "3", "CUDA_VISIBLE_DEVICES": "all", "RINGRIFT_JOB_ID": "x"}
     )
     inherited = {"PATH": "/bin", "RINGRIFT_TOKEN": "secret", "A": "old"}
-    env = render(template, WORK, job(("GPU-1",)), PATHS, inherited).env
+    env = render_job_command(template, WORK, job(("GPU-1",)), PATHS, inherited).env
     assert env["A"] == "50"
     assert env["PATH"] == "/bin"
     assert env["OMP_NUM_THREADS"] == "3"
@@ -100,29 +100,29 @@ def test_environment_precedence_is_contract_then_template_then_inherited() -> No
 
 
 def test_a_job_without_gpus_sees_none() -> None:
-    assert render(Template(argv=("p",)), WORK, job(), PATHS, {}).env["CUDA_VISIBLE_DEVICES"] == ""
+    assert render_job_command(Template(argv=("p",)), WORK, job(), PATHS, {}).env["CUDA_VISIBLE_DEVICES"] == ""
 
 
 def test_a_job_with_more_slots_gets_more_threads() -> None:
-    env = render(Template(argv=("p",)), WORK, job(needs=Needs(cpu_slots=4)), PATHS, {}).env
+    env = render_job_command(Template(argv=("p",)), WORK, job(needs=Needs(cpu_slots=4)), PATHS, {}).env
     assert env["OMP_NUM_THREADS"] == "4"
 
 
 def test_the_working_directory_is_the_job_folder_unless_the_template_says_otherwise() -> None:
-    assert render(Template(argv=("p",)), WORK, job(), PATHS, {}).cwd == "/j"
-    assert render(Template(argv=("p",), cwd="{out}/x"), WORK, job(), PATHS, {}).cwd == "/j/out/x"
+    assert render_job_command(Template(argv=("p",)), WORK, job(), PATHS, {}).cwd == "/j"
+    assert render_job_command(Template(argv=("p",), cwd="{out}/x"), WORK, job(), PATHS, {}).cwd == "/j/out/x"
 
 
 def test_the_seed_belongs_to_the_item_and_not_to_the_attempt() -> None:
-    assert seed_for_work("w1") == seed_for_work("w1")
-    assert seed_for_work("w1") != seed_for_work("w2")
-    assert 0 <= seed_for_work("w1") < 2**31
+    assert derive_seed_from_id("w1") == derive_seed_from_id("w1")
+    assert derive_seed_from_id("w1") != derive_seed_from_id("w2")
+    assert 0 <= derive_seed_from_id("w1") < 2**31
 
 
 def test_list_files_are_found_everywhere_and_have_flat_names() -> None:
     template = Template(argv=("p", "--l={inputs:games/a}"), env={"X": "{inputs:data}"}, cwd="{inputs:}")
-    assert input_list_prefixes(template) == ("", "data", "games/a")
-    assert input_list_file_name("games/a") == "inputs-games%2Fa.txt"
+    assert list_input_placeholder_prefixes(template) == ("", "data", "games/a")
+    assert build_input_list_file_name("games/a") == "inputs-games%2Fa.txt"
 
 
 @pytest.mark.parametrize(
@@ -148,28 +148,31 @@ def test_a_template_with_unknown_names_may_still_fit_an_item() -> None:
 def test_built_ins_are_the_documented_ones() -> None:
     text = " ".join(f"{{{name}}}" for name in templates.BUILT_IN)
     template = Template(argv=("p", text), tree="/src", private=True)
-    assert "{" not in render(template, WORK, job(), PATHS, {}).argv[1]
+    assert "{" not in render_job_command(template, WORK, job(), PATHS, {}).argv[1]
 
 
 def test_a_corner_that_the_template_does_not_ask_for_is_not_known() -> None:
     for name in ("tree", "home", "tmp"):
         with pytest.raises(TemplateError, match=f"{{{name}}}"):
-            render(Template(argv=("p", f"{{{name}}}")), WORK, job(), PATHS, {})
+            render_job_command(Template(argv=("p", f"{{{name}}}")), WORK, job(), PATHS, {})
 
 
 def test_board_and_players_come_from_the_config_unless_the_item_names_them() -> None:
     template = Template(argv=("p", "{board} {players} {games} {epochs}"), defaults={"games": "1", "epochs": "20"})
-    assert render(template, WORK, job(), PATHS, {}).argv[1] == "square8 2 50 20"
+    assert render_job_command(template, WORK, job(), PATHS, {}).argv[1] == "square8 2 50 20"
 
 
 def test_an_argument_is_given_once_for_each_input_with_a_prefix() -> None:
     template = Template(argv=("p", "--db={each:games}", "x"))
     files = JobPaths(Path("/j"), "py", {n: Path("/i") / n for n in ("games-1", "games-0", "m")})
-    argv = templates.render(template, AddWork("w", "t"), job(), files, {}).argv
+    argv = templates.render_job_command(template, AddWork("w", "t"), job(), files, {}).argv
     assert argv == ("p", "--db=/i/games-0", "--db=/i/games-1", "x")
     none = JobPaths(Path("/j"), "py")
-    assert templates.render(template, AddWork("w", "t"), job(), none, {}).argv == ("p", "x")
-    assert templates.render(template, AddWork("w", "t", params={"games": "g"}), job(), none, {}).argv[1] == "--db=g"
+    assert templates.render_job_command(template, AddWork("w", "t"), job(), none, {}).argv == ("p", "x")
+    assert (
+        templates.render_job_command(template, AddWork("w", "t", params={"games": "g"}), job(), none, {}).argv[1]
+        == "--db=g"
+    )
     assert validate(template) == []
     (problem,) = validate(Template(argv=("p",), cwd="{each:games}"))
     assert "cwd" in problem
@@ -183,7 +186,7 @@ def test_input_gets_the_file_extension_that_the_program_requires() -> None:
         "a.pth": Path("/store/12"),
     }
     paths = JobPaths(Path("/j"), "py", {"a": Path("/j/inputs/a")})
-    argv = templates.render(template, AddWork("w", "t", params={"b": "heuristic"}), job(), paths, {}).argv
+    argv = templates.render_job_command(template, AddWork("w", "t", params={"b": "heuristic"}), job(), paths, {}).argv
     assert argv == ("p", "/j/inputs/a.pth", "heuristic")
 
 
@@ -201,7 +204,7 @@ def test_an_item_lacks_something_exactly_when_its_template_cannot_be_filled_in(t
     work = AddWork("w1", "selfplay", config=config, params={"games": "50"})
     lacks = missing_placeholders(template, work, PATHS.inputs)
     with pytest.raises(TemplateError, match=rf"\{{{lacks[0]}") if lacks else nullcontext():
-        render(template, work, job(), PATHS, {})
+        render_job_command(template, work, job(), PATHS, {})
 
 
 def test_the_parameters_of_a_template_are_what_it_asks_for_and_its_defaults():

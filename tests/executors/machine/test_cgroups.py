@@ -29,7 +29,7 @@ def have(groups: Path, membership: str, **texts: str) -> None:
 
 
 def seen() -> tuple[int, int]:
-    return cgroups.usable_cores(), cgroups.compute_usable_memory_bytes(256 * GIB) // GIB
+    return cgroups.count_usable_cores(), cgroups.compute_usable_memory_bytes(256 * GIB) // GIB
 
 
 def test_a_machine_without_limits_is_usable_whole(groups: Path) -> None:
@@ -74,7 +74,7 @@ def test_groups_of_version_1_count_as_well(groups: Path) -> None:
     assert seen() == (3, 6)
     have(groups, "4:memory:/\n3:cpu,cpuacct:/", memory__memory_dot_limit_in_bytes="9223372036854771712")
     (folder / "cpu.cfs_quota_us").write_text("-1")
-    assert cgroups.usable_cores() == 64
+    assert cgroups.count_usable_cores() == 64
 
 
 def test_the_facts_of_a_node_are_those_of_its_container(groups: Path) -> None:

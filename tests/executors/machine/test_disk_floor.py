@@ -19,16 +19,16 @@ from executors.machine.host import GIB
     ],
 )
 def test_disk_is_low_only_below_both_the_percentage_and_the_size(free: int, total: int, low: bool) -> None:
-    assert bool(FreeSpaceThreshold().low_disk_message(free, total)) is low
+    assert bool(FreeSpaceThreshold().describe_disk_shortage(free, total)) is low
 
 
 def test_a_low_disk_recovers_only_clearly_above_the_floor() -> None:
     floor = FreeSpaceThreshold(percent=10, free_bytes=10 * GIB)
-    assert not floor.low_disk_message(11 * GIB, 1000 * GIB)
-    assert floor.low_disk_message(11 * GIB, 1000 * GIB, was_low=True)
-    assert not floor.low_disk_message(13 * GIB, 1000 * GIB, was_low=True)
+    assert not floor.describe_disk_shortage(11 * GIB, 1000 * GIB)
+    assert floor.describe_disk_shortage(11 * GIB, 1000 * GIB, was_low=True)
+    assert not floor.describe_disk_shortage(13 * GIB, 1000 * GIB, was_low=True)
 
 
 def test_a_shortage_says_how_much_is_free_and_what_the_floor_is() -> None:
-    text = FreeSpaceThreshold().low_disk_message(5 * GIB, 500 * GIB)
+    text = FreeSpaceThreshold().describe_disk_shortage(5 * GIB, 500 * GIB)
     assert all(value in text for value in ("5.0 GiB", "1.0 %", "20.0 GiB", "10 %"))

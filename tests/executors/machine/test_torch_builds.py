@@ -8,7 +8,12 @@ from pathlib import Path
 import pytest
 
 from executors.machine import torch_builds
-from executors.machine.torch_builds import DriverQueryError, NoTorchBuildError, choose_build, query_driver
+from executors.machine.torch_builds import (
+    DriverQueryError,
+    NoTorchBuildError,
+    choose_torch_build,
+    query_cuda_version_and_capabilities,
+)
 from tests.support.nvidia_smi import simulate_nvidia_smi
 
 
@@ -28,7 +33,7 @@ from tests.support.nvidia_smi import simulate_nvidia_smi
     ],
 )
 def test_the_build_matches_driver_and_gpus(cuda, capabilities, architecture, build):
-    assert choose_build(cuda, capabilities, architecture).name == build
+    assert choose_torch_build(cuda, capabilities, architecture).name == build
 
 
 @pytest.mark.parametrize(
@@ -44,7 +49,7 @@ def test_the_build_matches_driver_and_gpus(cuda, capabilities, architecture, bui
 )
 def test_a_machine_without_a_build_is_told_the_fix(cuda, capabilities, architecture, fix):
     with pytest.raises(NoTorchBuildError, match=fix):
-        choose_build(cuda, capabilities, architecture)
+        choose_torch_build(cuda, capabilities, architecture)
 
 
 def test_the_table_describes_the_pinned_release():
@@ -53,7 +58,7 @@ def test_the_table_describes_the_pinned_release():
 
 
 def test_the_install_command_names_interpreter_build_and_index():
-    words = shlex.split(choose_build("12.8", architecture="x86_64").install_command("/my env/python"))
+    words = shlex.split(choose_torch_build("12.8", architecture="x86_64").install_command("/my env/python"))
     assert words[0] == "/my env/python"
     assert words[-3].endswith("+cu126")
     assert words[-1].endswith("/cu126")
@@ -72,12 +77,12 @@ def test_the_install_command_names_interpreter_build_and_index():
 )
 def test_the_driver_is_read_from_nvidia_smi(tmp_path, monkeypatch, driver, visible, expected):
     monkeypatch.setenv("PATH", str(simulate_nvidia_smi(tmp_path, driver, "6.1", "12.0")))
-    assert query_driver(visible) == expected
+    assert query_cuda_version_and_capabilities(visible) == expected
 
 
 def test_a_missing_driver_differs_from_a_broken_one(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert query_driver() == ("", [])
+    assert query_cuda_version_and_capabilities() == ("", [])
     simulate_nvidia_smi(tmp_path, "580.65.06")
     with pytest.raises(DriverQueryError):
-        query_driver()
+        query_cuda_version_and_capabilities()

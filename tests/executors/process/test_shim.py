@@ -140,7 +140,7 @@ def test_script_without_an_interpreter_is_not_reported_as_missing(tmp_path: Path
         assert os.strerror(errno.ENOENT) not in str(refused.value)
         assert os.strerror(errno.ENOEXEC) not in str(refused.value)
     with pytest.raises(FileNotFoundError, match=said):
-        shim.check_shebang("play", {"PATH": f"/nowhere:{tmp_path}"})
+        shim.require_shebang_interpreter("play", {"PATH": f"/nowhere:{tmp_path}"})
 
 
 def test_a_long_name_that_is_cut_within_a_character_is_still_an_exit_record(tmp_path: Path) -> None:

@@ -12,7 +12,13 @@ from typing import Any
 import pytest
 
 from executors.storage import disk_errors
-from executors.storage.disk_errors import DiskError, diagnose_error, find_disk_cause, is_corruption, probe_disk
+from executors.storage.disk_errors import (
+    DiskError,
+    diagnose_error,
+    find_disk_cause,
+    is_sqlite_corruption_error,
+    probe_disk,
+)
 
 
 def said_by_sqlite(code: int) -> sqlite3.Error:
@@ -60,11 +66,11 @@ def test_only_corruption_detected_by_sqlite_counts_as_damage(tmp_path: Path) -> 
     (tmp_path / "text").write_bytes(b"this is no database" * 100)
     with pytest.raises(sqlite3.DatabaseError) as caught:
         sqlite3.connect(tmp_path / "text").execute("select 1 from sqlite_master")
-    assert is_corruption(caught.value)
-    assert is_corruption(said_by_sqlite(sqlite3.SQLITE_CORRUPT_INDEX))
+    assert is_sqlite_corruption_error(caught.value)
+    assert is_sqlite_corruption_error(said_by_sqlite(sqlite3.SQLITE_CORRUPT_INDEX))
     for code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_IOERR_SHMSIZE):
-        assert not is_corruption(said_by_sqlite(code))
-    assert not is_corruption(OSError(errno.EIO, ""))
+        assert not is_sqlite_corruption_error(said_by_sqlite(code))
+    assert not is_sqlite_corruption_error(OSError(errno.EIO, ""))
 
 
 def test_a_database_that_another_program_has_locked_is_called_that(tmp_path: Path) -> None:

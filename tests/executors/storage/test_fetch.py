@@ -93,7 +93,7 @@ def test_concurrent_fetches_into_one_store_download_once(tmp_path: Path, holder:
         async with httpx.AsyncClient(timeout=5.0) as client:
             agents = [ArtifactDownloader(blobs, client, name) for name in ("gateway", "host")]
             return await asyncio.gather(
-                *(one.fetch_once(DIGEST, len(DATA), [("n0", source.address)]) for one in agents),
+                *(one.fetch_file_without_retry(DIGEST, len(DATA), [("n0", source.address)]) for one in agents),
             )
 
     assert [path.read_bytes() for path in asyncio.run(go())] == [DATA, DATA]
@@ -160,7 +160,7 @@ async def test_fetch_respects_the_nodes_rate_limit(tmp_path: Path, holder: Calla
 
     async with httpx.AsyncClient() as client:
         one.http = client
-        await one.fetch_once(digest, len(data), [("n0", source.address)])
+        await one.fetch_file_without_retry(digest, len(data), [("n0", source.address)])
     assert slept[-1] >= 4.0
     assert one.fetched_bytes == len(data)
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.storage.packed_tree import pack, unpack
+from executors.storage.packed_tree import pack_source_tree, unpack_source_tree
 from executors.storage.tar_extraction import TreeArchiveError
 
 
@@ -23,7 +23,7 @@ def files_below(folder: Path) -> list[str]:
 
 def packed(folder: Path, *paths: str) -> bytes:
     file = io.BytesIO()
-    pack(folder, paths or files_below(folder), file)
+    pack_source_tree(folder, paths or files_below(folder), file)
     return file.getvalue()
 
 
@@ -43,7 +43,7 @@ def project(tmp_path: Path) -> Path:
 
 def unpacked(data: bytes, tmp_path: Path) -> Path:
     (tmp_path / "packed").write_bytes(data)
-    unpack(tmp_path / "packed", tmp_path / "deep/unpacked")
+    unpack_source_tree(tmp_path / "packed", tmp_path / "deep/unpacked")
     return tmp_path / "deep/unpacked"
 
 
@@ -143,5 +143,5 @@ def test_a_damaged_archive_is_unpacked_or_refused_and_then_leaves_nothing(tmp_pa
 def test_a_folder_that_exists_is_left_alone(project: Path, tmp_path: Path) -> None:
     (tmp_path / "packed").write_bytes(packed(project, "play"))
     with pytest.raises(FileExistsError):
-        unpack(tmp_path / "packed", project)
+        unpack_source_tree(tmp_path / "packed", project)
     assert (project / "src/größe.py").exists()

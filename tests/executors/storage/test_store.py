@@ -24,7 +24,9 @@ def fetch(blobs: BlobStore, *addresses: str, size: int = len(DATA), times: int =
             transfers = ArtifactDownloader(blobs, client, rng=random.Random(1))
             monkey = transfers._order_holders_for_this_node
             transfers._order_holders_for_this_node = lambda digest, given: sorted(monkey(digest, given))  # type: ignore[method-assign]
-            return await asyncio.gather(*(transfers.fetch_once(DIGEST, size, holders) for _ in range(times)))
+            return await asyncio.gather(
+                *(transfers.fetch_file_without_retry(DIGEST, size, holders) for _ in range(times))
+            )
 
     return asyncio.run(go())[0]
 

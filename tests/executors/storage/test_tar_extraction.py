@@ -55,11 +55,11 @@ def extract_entries(kind: str, entries: list[Entry], tmp_path: Path) -> Path:
             member.mode, member.mtime = 0o6777, MODIFIED_S
             tar.addfile(member)
     if kind == "project":
-        packed_tree.unpack(archive, target)
+        packed_tree.unpack_source_tree(archive, target)
     elif kind == "directory":
         directory_archive.unpack(archive, target)
     else:
-        checkpoint_archive.unpack(archive, target, "digest")
+        checkpoint_archive.unpack_checkpoint_archive(archive, target, "digest")
     return target
 
 

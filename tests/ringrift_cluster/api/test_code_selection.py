@@ -86,11 +86,11 @@ def rendered(replica: MemoryReplica, template: Template, work: AddWork) -> ShimJ
     """Return what a node would start for an item. The placeholders that it leaves out get the value 1."""
     single, _ = templates.find_single_and_list_placeholders(template)
     defaults = dict.fromkeys(single - {*BUILT_IN_NAMES}, "1") | {"machine_speed": "1"} | template.defaults
-    lists = dict.fromkeys(templates.input_list_prefixes(template), Path("/job/list"))
+    lists = dict.fromkeys(templates.list_input_placeholder_prefixes(template), Path("/job/list"))
     inputs = {source.name: Path("/job/inputs", source.name) for source in work.inputs}
     paths = templates.JobPaths(Path("/job"), OWN_PYTHON, inputs, lists)
     job = next(iter(replica.machine.state.jobs.values()))
-    return templates.render(replace(template, defaults=defaults), work, job, paths, {})
+    return templates.render_job_command(replace(template, defaults=defaults), work, job, paths, {})
 
 
 def is_allowed(guarded: Services, command: Command, scope: Scope = Scope.SUBMIT) -> bool:

@@ -81,7 +81,7 @@ def argv(work: AddWork, template: Template, folder: Path) -> list[str]:
         inputs={name: folder / name for name in ("model", "init", "a", "b", "games-0000.npz")},
         lists={"games": folder / "inputs-games.txt"},
     )
-    return list(templates.render(template, work, job, paths, {}).argv)
+    return list(templates.render_job_command(template, work, job, paths, {}).argv)
 
 
 @pytest.mark.parametrize("profile", PROFILES)

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from executors.machine.cgroups import usable_cores
+from executors.machine.cgroups import count_usable_cores
 from ringrift_cluster.demo import DemoOptions, run_demo
 from ringrift_cluster.demo.cluster import PORTS_PER_NODE, DemoError, DemoPlan, NodeProcesses, load_or_create_plan
 from ringrift_cluster.demo.session import _DemoSession
@@ -180,7 +180,7 @@ def test_a_demo_that_differs_from_its_flags_says_so(
     class Ended:
         def __init__(self, options: DemoOptions, nodes: NodeProcesses, console: Console) -> None:
             assert nodes.plan == made
-            assert nodes.cpu_slots == usable_cores()
+            assert nodes.cpu_slots == count_usable_cores()
 
         async def run(self) -> int:
             return 0

@@ -97,7 +97,7 @@ def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_pat
     def refuse(*_: object) -> None:
         raise PermissionError(13, "Permission denied", "secret.key")
 
-    monkeypatch.setattr(code_versions.packed_tree, "pack", refuse)
+    monkeypatch.setattr(code_versions.packed_tree, "pack_source_tree", refuse)
     with raises_with(BadProject, checkout, "secret.key"):
         tried(checkout, tmp_path / "a")
 

@@ -70,7 +70,9 @@ def _write_job_files_and_render_command(runner: JobContext, template: Template, 
     program = resources.driver.build_program_context(runner.folder)
     paths = runner.folder.prepare(assignment, prepared.files, template, program)
     gang_variables = build_interface_env_variables(resources.options.gang_interface) if runner.job.gang else {}
-    order = templates.render(template, assignment.work.spec, runner.job, paths, {**program.environ, **gang_variables})
+    order = templates.render_job_command(
+        template, assignment.work.spec, runner.job, paths, {**program.environ, **gang_variables}
+    )
     return replace(
         order,
         cpus=resources.cpus,
@@ -98,7 +100,9 @@ async def start_program(runner: JobContext, prepared: PreparedJob) -> None:
     try:
         env_file = resources.options.program_env_file
         secrets = (
-            await run_in_thread_pool(resources.start_pool, secrets_file.read, env_file) if env_file is not None else {}
+            await run_in_thread_pool(resources.start_pool, secrets_file.read_secrets_file, env_file)
+            if env_file is not None
+            else {}
         )
         process = await driver.start_shim(path, prepared.order, lease_ends_s, secrets)
     except InvalidTextError as error:

@@ -6,7 +6,7 @@ from functools import partial
 
 from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobStartError, PreparedJob, release_unrunnable_job
-from executors.jobs.project_build import BuildFailed, bind_template_to_build
+from executors.jobs.project_build import BuildFailed, point_template_at_built_code
 from executors.storage.fetch import FetchFailed
 from executors.storage.tar_extraction import TreeArchiveError
 
@@ -37,4 +37,4 @@ async def fetch_and_build_project_code(runner: JobContext, prepared: PreparedJob
             runner.runtime.program_failures.record_fetch_failure(packed)
         text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
         release_unrunnable_job(runner, version.digest, text)
-    prepared.template = bind_template_to_build(template, version, tree)
+    prepared.template = point_template_at_built_code(template, version, tree)

@@ -8,7 +8,7 @@ from executors.jobs import machine_speed
 
 
 async def measure_machine_speed(runner: JobContext, prepared: PreparedJob) -> None:
-    if prepared.template is None or not machine_speed.needs_measurement(prepared.template):
+    if prepared.template is None or not machine_speed.template_needs_speed_benchmark(prepared.template):
         return
     resources = runner.resources
     runner.report_starting()

@@ -114,7 +114,9 @@ def pack_checkpoint(folder: Path) -> int:
     Raises BadCheckpoint.
     """
     with (folder / CHECKPOINT_ARCHIVE).open("wb") as file:
-        has_files = checkpoint_archive.pack((folder / "checkpoint").resolve(), file, comment=folder.name)
+        has_files = checkpoint_archive.pack_checkpoint_directory(
+            (folder / "checkpoint").resolve(), file, comment=folder.name
+        )
         return file.tell() if has_files else 0
 
 

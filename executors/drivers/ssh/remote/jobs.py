@@ -57,7 +57,7 @@ class JobRequestHandler:
             folder.mkdir(mode=0o700)
             checkpoint_dir = self._root.checkpoint_dir_path(checkpoint)
             if packed and not checkpoint_archive.is_directory_as_new_as_archive(checkpoint_dir, packed):
-                checkpoint_archive.unpack(self._root.input_file_path(packed), checkpoint_dir, packed)
+                checkpoint_archive.unpack_checkpoint_archive(self._root.input_file_path(packed), checkpoint_dir, packed)
             commit = process_control.create_job_dir(folder, private, tree, checkpoint_dir, leave_out)
             for file, text in texts.items():
                 (folder / file).write_text(text)
@@ -73,7 +73,7 @@ class JobRequestHandler:
         with self._root.hold_file_lock(folder.name), self._root.hold_ownership_lock():
             if (folder / "order.json").exists():
                 time.sleep(shim.EXEC_DELAY_S)  # A new shim cannot be found by its environment until it has called exec.
-                if running_shim := process_control.find_shim(folder, self._boot_id):
+                if running_shim := process_control.find_job_shim_process(folder, self._boot_id):
                     return {"pid": running_shim.pid, "ticks": running_shim.ticks}
                 if (folder / "exit.json").exists():
                     return {"pid": os.getpid(), "ticks": 0}
@@ -88,7 +88,7 @@ class JobRequestHandler:
         recorded_process = ProcessIdentity(self._boot_id, pid, ticks)
         process = recorded_process if process_control.is_process_alive(recorded_process, self._boot_id) else None
         if not pid:
-            process = process_control.find_shim(folder, self._boot_id)
+            process = process_control.find_job_shim_process(folder, self._boot_id)
         ended = (folder / "exit.json").exists()
         return {"pid": process.pid if process else 0, "ticks": process.ticks if process else 0, "ended": ended}
 
@@ -145,7 +145,7 @@ class JobRequestHandler:
         folder = self._root.job_dir_path(name)
         with self._root.hold_file_lock(folder.name):  # Wait until the job is not being created or started.
             if folder.exists():
-                if running_shim := process_control.find_shim(folder, self._boot_id):
+                if running_shim := process_control.find_job_shim_process(folder, self._boot_id):
                     process_control.kill_shim_and_job(running_shim, folder, self._boot_id)
                 process_control.kill_leftover_processes(folder, self._boot_id)
                 remove_tree(folder)

@@ -121,7 +121,7 @@ class HostServer:
             "version": platform.python_version(),
             "hostname": platform.node(),
             "platform": f"{sys.platform}-{platform.machine()}",
-            "cores": cgroups.usable_cores(),
+            "cores": cgroups.count_usable_cores(),
             "ram_bytes": cgroups.compute_usable_memory_bytes(ram),
             "disk": self.root.measure_disk_space(),
             "environ": {k: v for k, v in os.environ.items() if not k.startswith(hidden_prefixes)},

@@ -69,7 +69,7 @@ def read_setting_files(assignments: Sequence[str], node: str, ca: Path | None = 
         contents |= read_ca_and_revocation_list(ca)
     if secrets := contents.get("program_env_file"):
         try:
-            secrets_file.parse(text_files.decode_text(secrets))
+            secrets_file.parse_secret_variables(text_files.decode_text(secrets))
         except text_files.InvalidTextError as error:
             raise ValueError(f"--file program_env_file={paths['program_env_file']}: {error}") from error
     return contents

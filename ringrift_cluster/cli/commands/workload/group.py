@@ -12,7 +12,7 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.agent.interactive.trial import Trial, TrialError
-from executors.jobs.project_build import bind_template_to_build
+from executors.jobs.project_build import point_template_at_built_code
 from executors.text import files as text_files
 from executors.types import Progress, Report
 from ringrift_cluster.cli.commands.init import print_project_file_schema
@@ -198,7 +198,7 @@ def _build_project_and_bind_template(template: Template, work_dir: Path, call: C
         assert version is not None  # The cluster rejects a project setting whose selected version is missing.
         client.download(version.digest, work_dir / "project.tar.gz")
     unpack_and_build(work_dir / "project.tar.gz", version, work_dir / template.project)
-    return bind_template_to_build(template, version, work_dir / template.project)
+    return point_template_at_built_code(template, version, work_dir / template.project)
 
 
 def _format_dry_run(run: TemplateDryRunResult) -> Iterable[Printable]:

@@ -174,7 +174,7 @@ def test_missing_permission_is_distinguished_from_wrong_credentials(code: str, a
         threading.Thread(target=server.handle_request, daemon=True).start()
         place = Bucket("ours", "", f"http://127.0.0.1:{server.server_port}", credentials=s3.credentials(tmp_path))
         with pytest.raises(StoreError, match=advice):
-            asyncio.run(S3ObjectStore(place, "c1").check_owner())
+            asyncio.run(S3ObjectStore(place, "c1").verify_owned_by_this_cluster())
 
 
 def test_credentials_come_from_the_environment_or_a_file(

@@ -123,11 +123,11 @@ async def test_fetch_from_the_bucket_resumes_a_partial_download(bucket: SlowBuck
         while not partial.exists() or not partial.stat().st_size:
             # On a busy machine, the first attempts may fail before any bytes arrive.
             with pytest.raises(FetchFailed):
-                await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
+                await transfers.fetch_file_without_retry(DIGEST, len(DATA), (), [("n1", "")])
         bucket.silent_after = None
         assert not transfers.unreported_corrupt_copies
         transfers = ArtifactDownloader(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
-        path = await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
+        path = await transfers.fetch_file_without_retry(DIGEST, len(DATA), (), [("n1", "")])
         assert path.read_bytes() == DATA
         assert bucket.asked[-1].startswith("GET bytes=")
         assert not transfers.unreported_corrupt_copies
@@ -140,7 +140,7 @@ async def test_an_unfinished_file_that_was_damaged_here_is_fetched_whole(bucket:
 
     async with httpx.AsyncClient(trust_env=False) as http:
         transfers = ArtifactDownloader(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
-        assert (await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])).read_bytes() == DATA
+        assert (await transfers.fetch_file_without_retry(DIGEST, len(DATA), (), [("n1", "")])).read_bytes() == DATA
         assert not transfers.unreported_corrupt_copies
 
 
@@ -198,4 +198,4 @@ def test_a_service_without_conditional_writes_keeps_files_of_one_cluster_too(
     # deleting.
     bucket.objects["ringrift-cluster"] = b"c2"
     with pytest.raises(StoreMisconfigured, match=r"\bc2\b"):
-        asyncio.run(ours.check_owner())
+        asyncio.run(ours.verify_owned_by_this_cluster())

@@ -154,7 +154,7 @@ async def test_a_job_that_was_taken_away_is_killed_and_forgotten(tmp_path: Path)
 async def test_a_shim_that_is_killed_takes_its_program_with_it_and_is_reported(tmp_path: Path) -> None:
     async with run_agent_node(tmp_path) as one:
         job = await one.start_program(STUBBORN)
-        process = process_control.find_shim(one.folder(job.job), host.boot_id())
+        process = process_control.find_job_shim_process(one.folder(job.job), host.boot_id())
         assert process is not None
         os.kill(process.pid, signal.SIGKILL)
         await wait_until_async(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)

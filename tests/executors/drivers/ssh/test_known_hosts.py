@@ -56,10 +56,12 @@ def test_a_line_that_cannot_be_read_is_skipped_and_named_and_the_others_count(tm
     path = tmp_path / "known_hosts"
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
         path.write_text("\n".join([*bad, *good]), encoding=encoding, newline="\r\n")
-        assert known_hosts.read(path).find_keys_for_host("gpu-1") == ([KEYS[1]], [], [])
-        assert [number for number, _ in known_hosts.read(path).skipped] == list(range(1, len(bad) + 1))
+        assert known_hosts.read_known_hosts_files(path).find_keys_for_host("gpu-1") == ([KEYS[1]], [], [])
+        assert [number for number, _ in known_hosts.read_known_hosts_files(path).skipped] == list(
+            range(1, len(bad) + 1)
+        )
         assert [str(path) in complaint for complaint in known_hosts.list_warnings_for_skipped_lines(path)] == [
             True
         ] * len(bad)
     path.write_bytes(f"gpu-1 {LINES[1]} caf\xe9\n".encode("latin-1"))
-    assert known_hosts.read(path).find_keys_for_host("gpu-1") == ([KEYS[1]], [], [])
+    assert known_hosts.read_known_hosts_files(path).find_keys_for_host("gpu-1") == ([KEYS[1]], [], [])

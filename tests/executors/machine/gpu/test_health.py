@@ -24,7 +24,7 @@ from executors.machine.gpu.health import (
     round_with_hysteresis,
 )
 from executors.machine.gpu.nvml import GpuReading, NvmlScanner
-from executors.machine.gpu.xids import CATALOG, DrainDuration, _parse_range, get_advice_for_xid_error
+from executors.machine.gpu.xids import CATALOG, DrainDuration, _parse_xid_range, get_advice_for_xid_error
 from executors.machine.host import detect_apple_gpu
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
@@ -90,7 +90,7 @@ def test_less_severe_suspicion_does_not_replace_a_more_severe_one() -> None:
 
 
 def test_every_xid_has_one_advice() -> None:
-    listed = [xid for _, _, numbers in CATALOG for part in numbers.split() for xid in _parse_range(part)]
+    listed = [xid for _, _, numbers in CATALOG for part in numbers.split() for xid in _parse_xid_range(part)]
     assert len(listed) == len(set(listed))
 
 

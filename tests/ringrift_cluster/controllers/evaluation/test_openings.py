@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from executors.jobs.templates import missing_placeholders, render
+from executors.jobs.templates import missing_placeholders, render_job_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
@@ -66,4 +66,4 @@ def test_the_evaluations_of_a_search_play_different_openings() -> None:
     template, evaluation = state.template(TEMPLATE), build_candidate_evaluation(state, CONFIG, 8)
     items = [replace(evaluation, work=f"search/s/confirm/{number}") for number in range(8)]
     assert missing_placeholders(template, evaluation, ()) == []
-    assert len({int(render(template, item, job(), PATHS, {}).argv[1]) for item in items}) == 8
+    assert len({int(render_job_command(template, item, job(), PATHS, {}).argv[1]) for item in items}) == 8

@@ -58,7 +58,7 @@ def statuses(checks: list[DoctorCheck]) -> list[CheckStatus]:
 @pytest.fixture
 def probes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ProbeRunner]:
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    monkeypatch.setattr(torch_builds, "query_driver", lambda devices: ("", []))
+    monkeypatch.setattr(torch_builds, "query_cuda_version_and_capabilities", lambda devices: ("", []))
     with ThreadPoolExecutor(2) as threads:
         yield ProbeRunner(LocalDriver(tmp_path, threads, threads), tmp_path)
 

@@ -114,7 +114,7 @@ async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gon
         job = one.cluster.place_work("w", "n1")
         await one.wait_for_output(job.job, "up")
         first = tmp_path / "jobs" / f"w.1-{job.fence}"
-        process = process_control.find_shim(first, host.boot_id())
+        process = process_control.find_job_shim_process(first, host.boot_id())
         assert process is not None
         os.kill(process.pid, signal.SIGKILL)
         await wait_until_async(lambda: (tmp_path / "jobs" / f"w.1-{job.fence}.1" / "pids.json").exists())
