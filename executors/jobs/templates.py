@@ -154,7 +154,7 @@ def select_inputs_by_prefix(inputs: Collection[str], prefix: str) -> list[str]:
     return sorted(name for name in inputs if name.startswith(prefix) and name not in repeated)
 
 
-def missing_placeholders(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
+def find_placeholders_without_value(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
     """Return the template's placeholders that have no value for a work item with the given inputs."""
     available = {*BUILT_IN, *LATER}
     if not (template.tree or template.project):

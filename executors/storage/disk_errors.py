@@ -112,7 +112,7 @@ def _allocate_file_space(descriptor: int, size: int) -> None:
         size -= os.write(descriptor, bytes(min(size, 1 << 20)))
 
 
-def find_disk_cause(error: BaseException, path: Path) -> DiskError | None:
+def find_underlying_disk_error(error: BaseException, path: Path) -> DiskError | None:
     """Return the disk problem that caused an error, or None. `path` is used if the error has no file name."""
     cause: BaseException | None = error
     while cause is not None:

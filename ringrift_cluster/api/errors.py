@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from fastapi import Response
 
-from executors.storage.disk_errors import find_disk_cause
+from executors.storage.disk_errors import find_underlying_disk_error
 from ringrift_cluster.protocol.problems import (
     ERROR_KINDS,
     MEDIA_TYPE,
@@ -34,7 +34,7 @@ def exception_to_problem(error: Exception, call: RequestContext) -> Problem:
         return as_problem(error)
     if (
         isinstance(error, OSError)
-        and (disk_error := find_disk_cause(error, call.services.files.blobs.root)) is not None
+        and (disk_error := find_underlying_disk_error(error, call.services.files.blobs.root)) is not None
     ):
         return Problem("no_room" if disk_error.is_full else "not_ready", f"on this node {disk_error}")
     # Do not reveal the exception's details to the client.

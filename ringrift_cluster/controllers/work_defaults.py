@@ -62,7 +62,7 @@ def describe_missing_arguments(state: State, command: AddWork) -> str:
     if template is None:
         return f"the setting template/{command.template}"
     names = list_input_names(command)
-    placeholders = templates.missing_placeholders(template, command, names)
+    placeholders = templates.find_placeholders_without_value(template, command, names)
     if placeholders:
         return " and ".join(f"{{{name}}}" for name in placeholders)
     for prefix in templates.list_input_placeholder_prefixes(template):

@@ -22,7 +22,7 @@ import httpx
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.ssh_gateway import Gateway
 from executors.agent.state_db import StateDbError
-from executors.storage.disk_errors import find_disk_cause
+from executors.storage.disk_errors import find_underlying_disk_error
 from ringrift_cluster.api.context import Services, ShutdownRequest
 from ringrift_cluster.api.server import create_http_server
 from ringrift_cluster.autoscaler.runner import Autoscaler
@@ -233,7 +233,7 @@ class AgentComponent(SupervisedTask):
             agent.stopped = True
             self._shutdown.begin_with_error("node_refused", str(error), EXIT_SETUP)
         except (StateDbError, OSError) as error:
-            disk_error = find_disk_cause(error, self._data_dir)
+            disk_error = find_underlying_disk_error(error, self._data_dir)
             if agent.has_joined or (disk_error is not None and disk_error.is_transient):
                 raise
             agent.stopped = True

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from executors.process import control as process_control
-from executors.storage.disk_errors import diagnose_error, find_disk_cause
+from executors.storage.disk_errors import diagnose_error, find_underlying_disk_error
 from executors.storage.durable_files import write_atomically
 from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig
@@ -90,7 +90,7 @@ def _run_node_and_wait_out_disk_error(config: NodeConfig) -> NodeExitResult:
                 _run_node_restarting_on_role_change(config.copy_with_assigned_port(listener.getsockname()[1]), listener)
             )
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
-        disk_error = find_disk_cause(error, config.data_dir)
+        disk_error = find_underlying_disk_error(error, config.data_dir)
         if disk_error is None:
             raise
         message = f"{config.data_dir} cannot be used: {disk_error}" if isinstance(error, OSError) else str(error)

@@ -22,7 +22,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
-from executors.storage.disk_errors import DiskError, find_disk_cause
+from executors.storage.disk_errors import DiskError, find_underlying_disk_error
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import RaftError, VoterRemoved
 from ringrift_cluster.raft.handshake import VoterAuthSettings
@@ -308,7 +308,7 @@ class ConsensusThread:
             reason,
             exc_info=None if isinstance(failure, RaftError | Halt) else failure,
         )
-        self.disk_error = find_disk_cause(failure, self.config.data_dir)
+        self.disk_error = find_underlying_disk_error(failure, self.config.data_dir)
         self.voter.halt(reason)
 
     async def _shut_down_voter(self, *, orderly: bool) -> None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from executors.storage.disk_errors import diagnose_error, find_disk_cause
+from executors.storage.disk_errors import diagnose_error, find_underlying_disk_error
 from executors.storage.durable_files import sha256_of
 from ringrift_cluster.raft.errors import REPAIR_INSTRUCTIONS, DiskFailed, JournalDamaged
 from ringrift_cluster.raft.pysyncobj_adapter import LEADER
@@ -241,7 +241,7 @@ def _start_snapshot(voter: Voter) -> None:
         try:
             written.append(snapshots.write(frozen, head))
         except DiskFailed as error:
-            disk_error = find_disk_cause(error, snapshots.directory)
+            disk_error = find_underlying_disk_error(error, snapshots.directory)
             if disk_error is None or not disk_error.is_transient:
                 raise
             compaction.last_error = str(error)

@@ -175,7 +175,7 @@ def validate_item_against_template(state: State, command: AddWork) -> str:
         return f"the setting template/{name} does not exist{known_names_hint(name, state.templates())}"
     parameter_names = ", ".join(sorted(templates.used_parameter_names(template)))
     input_names, level = work_defaults.list_input_names(command), state.cluster.feature_level
-    missing = templates.missing_placeholders(template, command, input_names)
+    missing = templates.find_placeholders_without_value(template, command, input_names)
     if missing == ["model"] and state.config(command.config) is not None:
         advice = "add the item again when `ringrift-node models` shows a model"
         return f"template {name!r} requires a model, but {command.config} has none yet; {advice}"

@@ -350,7 +350,9 @@ def plan_tournament(
         raise Problem(Code.NOT_FOUND, f"unknown setting template/{body.template}; add it or specify another template")
     commands = build_tournament_work_items(body, names, body.needs or template.needs or Needs(), at_ms, max_items)
     existing_item = state.work.get(commands[0].work)
-    if existing_item is None and (missing_params := templates.missing_placeholders(template, commands[0], ())):
+    if existing_item is None and (
+        missing_params := templates.find_placeholders_without_value(template, commands[0], ())
+    ):
         message = (
             f"missing parameters for template {body.template!r}: {', '.join(missing_params)}; add them to `params`"
         )

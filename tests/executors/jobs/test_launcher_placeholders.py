@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from executors.jobs.templates import SINGLE_NODE_PORTS, missing_placeholders, render_job_command
+from executors.jobs.templates import SINGLE_NODE_PORTS, find_placeholders_without_value, render_job_command
 from ringrift_cluster.projects.manifest import load_builtin_template
 from statemachine.settings.templates import Template
 from tests.executors.jobs.test_templates import PATHS, WORK, job
@@ -19,7 +19,7 @@ def test_a_single_node_job_gets_a_loopback_rendezvous_with_its_own_port() -> Non
     assert without_gpus.argv[2:4] == ("0", "1")
     assert int(without_gpus.argv[5]) != int(with_gpus.argv[5]) in SINGLE_NODE_PORTS
     assert "MASTER_ADDR" not in with_gpus.env
-    assert missing_placeholders(LAUNCH, WORK, ()) == []
+    assert find_placeholders_without_value(LAUNCH, WORK, ()) == []
 
 
 def test_parameters_and_defaults_with_the_same_names_keep_their_values() -> None:

@@ -11,8 +11,8 @@ from executors.jobs.templates import (
     TemplateError,
     build_input_list_file_name,
     derive_seed_from_id,
+    find_placeholders_without_value,
     list_input_placeholder_prefixes,
-    missing_placeholders,
     render_job_command,
     used_parameter_names,
     validate,
@@ -202,7 +202,7 @@ def test_input_gets_the_file_extension_that_the_program_requires() -> None:
 def test_an_item_lacks_something_exactly_when_its_template_cannot_be_filled_in(text, config, private):
     template = Template(argv=("p", text), defaults={"usual": "1"}, private=private, tree="/tree" if private else "")
     work = AddWork("w1", "selfplay", config=config, params={"games": "50"})
-    lacks = missing_placeholders(template, work, PATHS.inputs)
+    lacks = find_placeholders_without_value(template, work, PATHS.inputs)
     with pytest.raises(TemplateError, match=rf"\{{{lacks[0]}") if lacks else nullcontext():
         render_job_command(template, work, job(), PATHS, {})
 

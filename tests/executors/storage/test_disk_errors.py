@@ -15,7 +15,7 @@ from executors.storage import disk_errors
 from executors.storage.disk_errors import (
     DiskError,
     diagnose_error,
-    find_disk_cause,
+    find_underlying_disk_error,
     is_sqlite_corruption_error,
     probe_disk,
 )
@@ -99,9 +99,9 @@ def test_underlying_disk_error_is_found_and_a_refused_socket_is_not_one(tmp_path
     outer = RuntimeError("outer")
     outer.__cause__ = ValueError("its log cannot be opened")
     outer.__cause__.__cause__ = trouble
-    assert find_disk_cause(outer, tmp_path) is trouble
-    found = find_disk_cause(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)), tmp_path)
+    assert find_underlying_disk_error(outer, tmp_path) is trouble
+    found = find_underlying_disk_error(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)), tmp_path)
     assert found is not None
     assert found.path == tmp_path
-    assert find_disk_cause(PermissionError(errno.EACCES, "Permission denied"), tmp_path) is None
-    assert find_disk_cause(ValueError("a mistake"), tmp_path) is None
+    assert find_underlying_disk_error(PermissionError(errno.EACCES, "Permission denied"), tmp_path) is None
+    assert find_underlying_disk_error(ValueError("a mistake"), tmp_path) is None

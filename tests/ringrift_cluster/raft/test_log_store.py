@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.storage.disk_errors import find_disk_cause
+from executors.storage.disk_errors import find_underlying_disk_error
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import (
     REPAIR_INSTRUCTIONS,
@@ -154,7 +154,7 @@ def test_full_disk_is_not_corruption_and_keeps_earlier_writes(path):
     store._db.execute("PRAGMA max_page_count = 1")  # simulates a full disk
     with pytest.raises(DiskFailed, match=build_mention_pattern(path)) as caught:
         store.write(JournalWriteBatch(entries=[(bytes(100_000), 6, 1)]))
-    trouble = find_disk_cause(caught.value, path)
+    trouble = find_underlying_disk_error(caught.value, path)
     assert trouble.is_full
     assert trouble.is_transient
     store.close()

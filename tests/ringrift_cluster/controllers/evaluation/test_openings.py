@@ -7,7 +7,7 @@ from itertools import pairwise
 import pytest
 from msgspec.structs import replace
 
-from executors.jobs.templates import missing_placeholders, render_job_command
+from executors.jobs.templates import find_placeholders_without_value, render_job_command
 from ringrift_cluster.controllers.evaluation.match_plans import advance_match_plans
 from ringrift_cluster.controllers.experiments.heuristics import build_candidate_evaluation
 from ringrift_cluster.controllers.training.promotion import run_gauntlets
@@ -65,5 +65,5 @@ def test_the_evaluations_of_a_search_play_different_openings() -> None:
     state = arena_with_book().cluster.state
     template, evaluation = state.template(TEMPLATE), build_candidate_evaluation(state, CONFIG, 8)
     items = [replace(evaluation, work=f"search/s/confirm/{number}") for number in range(8)]
-    assert missing_placeholders(template, evaluation, ()) == []
+    assert find_placeholders_without_value(template, evaluation, ()) == []
     assert len({int(render_job_command(template, item, job(), PATHS, {}).argv[1]) for item in items}) == 8
