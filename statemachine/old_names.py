@@ -78,7 +78,7 @@ def current_module_names(module: str) -> tuple[str, ...] | None:
     return (f"{_TYPES}.{name}",) if find_spec(f"{_TYPES}.{name}") else None
 
 
-def module_getattr(module: str) -> Callable[[str], Any]:
+def build_legacy_module_getattr(module: str) -> Callable[[str], Any]:
     """Return the module-level `__getattr__` function for a released module."""
     return partial(_find_moved_name, module)
 
@@ -109,7 +109,7 @@ class LegacyModuleFinder:
             # An import returns the entry of sys.modules, not the module that was created for it.
             sys.modules[module.__name__] = import_module(MOVED[module.__name__])
         else:
-            vars(module)["__getattr__"] = module_getattr(module.__name__)
+            vars(module)["__getattr__"] = build_legacy_module_getattr(module.__name__)
 
 
 # Register this finder last, so that it handles only modules that no other finder can locate.

@@ -34,7 +34,7 @@ from statemachine.work.availability import find_object_store_proxy_nodes, is_art
 from statemachine.work.window import all_item_inputs
 
 if not TYPE_CHECKING:  # pragma: no branch
-    __getattr__ = old_names.module_getattr(__name__)
+    __getattr__ = old_names.build_legacy_module_getattr(__name__)
 
 #: The audit action with which a new leader records its term.
 ELECTED = "leader.elected"

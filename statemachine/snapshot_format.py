@@ -198,7 +198,7 @@ def read_header(src: BinaryIO) -> SnapshotHeader:
     return _decode_header(src.read(size))
 
 
-def read(src: BinaryIO) -> tuple[SnapshotHeader, StateMachine]:
+def read_snapshot_stream(src: BinaryIO) -> tuple[SnapshotHeader, StateMachine]:
     """Verify a snapshot and load it into a new state machine. `src` must be seekable, because it is read twice.
 
     Raises SnapshotDamaged. The caller adds the file name to the message.
@@ -252,14 +252,17 @@ def _load_state_machine(head: SnapshotHeader, frames: Iterator[bytes]) -> StateM
     pool = StringInterner()
     count = 0
     for frame in frames:
-        name, raw = _decode(_section, frame, "a section")
+        name, raw = _decode_or_raise_damaged(_section, frame, "a section")
         if name == _END:
-            if _decode(_number, raw, "the end-of-snapshot marker") != count or next(frames, None) is not None:
+            if (
+                _decode_or_raise_damaged(_number, raw, "the end-of-snapshot marker") != count
+                or next(frames, None) is not None
+            ):
                 raise SnapshotDamaged(f"the end-of-snapshot marker does not match the contents (rows read: {count})")
             break
         if name not in decoders:
             raise SnapshotDamaged(f"table {name!r} is unknown to this release; upgrade to a newer release")
-        rows = _decode(decoders[name], raw, f"a row of table {name}")
+        rows = _decode_or_raise_damaged(decoders[name], raw, f"a row of table {name}")
         count += len(rows)
         pool.intern_rows(name, rows)
         tables[name] += rows
@@ -277,7 +280,7 @@ def _load_state_machine(head: SnapshotHeader, frames: Iterator[bytes]) -> StateM
 
 
 def _decode_header(body: bytes) -> SnapshotHeader:
-    head = _decode(_head, body, "the header")
+    head = _decode_or_raise_damaged(_head, body, "the header")
     if head.format != FORMAT:
         raise SnapshotDamaged(
             f"the snapshot has format {head.format}, but this release reads {FORMAT}; upgrade to a newer release"
@@ -285,7 +288,7 @@ def _decode_header(body: bytes) -> SnapshotHeader:
     return head
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes | msgspec.Raw, description: str) -> T:
+def _decode_or_raise_damaged(decoder: msgspec.msgpack.Decoder[T], data: bytes | msgspec.Raw, description: str) -> T:
     try:
         return decoder.decode(data)
     except UNDECODABLE as error:

@@ -277,7 +277,7 @@ class State:
 
     def apply_setting(self, name: str, text: str) -> None:
         """Decode a setting's value and put it into effect."""
-        value = settings_codec.decode(name, text)
+        value = settings_codec.decode_setting_json(name, text)
         if isinstance(value, st.Timing):
             old_timing, self.timing = self.timing, value
             self._reschedule_deadlines(deadlines.tables_with_shortened_deadlines(old_timing, value))

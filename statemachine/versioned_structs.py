@@ -56,10 +56,10 @@ def struct_type_at_level(kind: type[Struct], level: int) -> type[Struct]:
 
 def convert_to_feature_level(value: Struct, level: int) -> Struct:
     """Convert a value to its type at a feature level, dropping the fields that were added later."""
-    return convert_struct(value, struct_type_at_level(type(value), level))
+    return convert_struct_to_type(value, struct_type_at_level(type(value), level))
 
 
-def convert_struct(value: Struct, kind: type[S]) -> S:
+def convert_struct_to_type(value: Struct, kind: type[S]) -> S:
     """Convert a value between the types of two feature levels."""
     if type(value) is kind:
         return value
@@ -72,12 +72,12 @@ def minimum_feature_level(value: Struct) -> int:
     """Return the lowest feature level that can represent a value, because all later fields have their defaults."""
     kind = type(value)
     levels = count(BASE_LEVEL)
-    return next(n for n in levels if convert_struct(convert_to_feature_level(value, n), kind) == value)
+    return next(n for n in levels if convert_struct_to_type(convert_to_feature_level(value, n), kind) == value)
 
 
 def find_field_above_feature_level(value: Struct, level: int) -> str:
     """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
-    round_tripped = convert_struct(convert_to_feature_level(value, level), type(value))
+    round_tripped = convert_struct_to_type(convert_to_feature_level(value, level), type(value))
     for name in value.__struct_fields__:
         if (field_value := getattr(value, name)) != getattr(round_tripped, name):
             inner = find_field_above_feature_level(field_value, level) if isinstance(field_value, Struct) else ""

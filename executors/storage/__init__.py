@@ -5,4 +5,4 @@ from typing import TYPE_CHECKING
 from statemachine import old_names
 
 if not TYPE_CHECKING:
-    __getattr__ = old_names.module_getattr(__name__)
+    __getattr__ = old_names.build_legacy_module_getattr(__name__)

@@ -138,7 +138,7 @@ def _collect_games_needed_for_rollback(state: State, game: str) -> set[str]:
     for takeover in recent_takeovers.values():
         if setting_name in takeover.settings:
             earlier_text = takeover.settings[setting_name][0]
-            earlier_config = cast(GameConfig, settings_codec.decode(setting_name, earlier_text))
+            earlier_config = cast(GameConfig, settings_codec.decode_setting_json(setting_name, earlier_text))
             limit = max(limit, _count_games_to_retain(state, game, earlier_config.training))
 
     files: list[GamesEntry] = []

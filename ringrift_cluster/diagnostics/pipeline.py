@@ -17,7 +17,7 @@ from statemachine.evaluation.elo import describe_if_target_elo_reached
 from statemachine.evaluation.samples import build_sample
 from statemachine.evaluation.sprt import Sprt
 from statemachine.feature_levels import EXACT_LLR
-from statemachine.models.training_states import find_reason_to_wait
+from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.game_configs import GameConfig
@@ -77,7 +77,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
             )
         return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
     if training := find_unfinished_training_item(state, key):
-        return f"completed for {chains.training_item(state, training).work}"
+        return f"completed for {chains.find_originating_training_item(state, training).work}"
     if state_message := _explain_wait_for_training_state(state, key):
         return state_message
     if any(step.name == name for step in config.after_training) and (
@@ -95,7 +95,7 @@ def explain_idle_stage(state: State, key: str, config: GameConfig, name: str) ->
 
 
 def _explain_wait_for_training_state(state: State, key: str) -> str:
-    wait = find_reason_to_wait(state, key)
+    wait = find_reason_training_must_wait(state, key)
     return f"waiting because {wait.cause}; {wait.advice}" if wait is not None else ""
 
 

@@ -19,7 +19,7 @@ from statemachine.schema.cluster import Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.settings import Machine
 from statemachine.state import State
-from statemachine.versioned_structs import convert_struct, convert_to_feature_level
+from statemachine.versioned_structs import convert_struct_to_type, convert_to_feature_level
 
 PREFIX = "machine/"
 #: Statuses of a machine that is expected to run a node. With any other status, no node is expected.
@@ -57,7 +57,7 @@ def drop_fields_above_feature_level(machine: Machine, level: int) -> Machine:
     """Return a machine without the fields that the given feature level cannot store."""
     if machine.price_per_hour and level < PRICE_HISTORY:
         machine = replace(machine, cents=cents_rounded_up(machine.price_per_hour))
-    return convert_struct(convert_to_feature_level(machine, level), Machine)
+    return convert_struct_to_type(convert_to_feature_level(machine, level), Machine)
 
 
 def compute_import_changes(

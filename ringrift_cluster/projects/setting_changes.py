@@ -190,7 +190,7 @@ def _is_new_stage(stage: Stage | None, settings: Settings) -> bool:
 
 
 def _decode_setting_fields(name: str, value: Raw) -> object:
-    return msgspec.to_builtins(settings_codec.decode(name, bytes(value).decode()))
+    return msgspec.to_builtins(settings_codec.decode_setting_json(name, bytes(value).decode()))
 
 
 def _describe_field_differences(old: object, new: object, path: str = "") -> Iterator[str]:

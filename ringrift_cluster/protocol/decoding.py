@@ -83,9 +83,9 @@ def normalize_json(value: Any) -> Any:
 
 
 def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
-    """Decode a setting with `settings_codec.decode`. Raises ValueError, listing the valid fields if one is unknown."""
+    """Decode a setting's JSON text. Raises ValueError, listing the valid fields if one is unknown."""
     try:
-        return settings_codec.decode(name, value, level)
+        return settings_codec.decode_setting_json(name, value, level)
     except ValueError as error:
         if not isinstance(error.__cause__, msgspec.MsgspecError):
             raise

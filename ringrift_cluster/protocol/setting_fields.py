@@ -93,7 +93,7 @@ def explain_unused_template_parameter(path: str, name: str, template: Template) 
 
 def _is_valid_setting(name: str, value: object) -> bool:
     try:
-        settings_codec.decode(name, msgspec.json.encode(value).decode())
+        settings_codec.decode_setting_json(name, msgspec.json.encode(value).decode())
     except ValueError:
         return False
     return True

@@ -97,10 +97,10 @@ def read_backup(path: Path) -> BackupContents:
         is_archive = source.read(len(snapshot_format.MAGIC)) != snapshot_format.MAGIC
         if not is_archive:
             source.seek(0)
-            return BackupContents(*snapshot_format.read(source))
+            return BackupContents(*snapshot_format.read_snapshot_stream(source))
     with _open_archive(path) as member:
         manifest = _decode_manifest(member(MANIFEST).read())
-        header, machine = snapshot_format.read(cast(BinaryIO, member(STATE)))
+        header, machine = snapshot_format.read_snapshot_stream(cast(BinaryIO, member(STATE)))
         for file in manifest.files:
             checksum = hashlib.sha256()
             _copy_stream_in_chunks(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import FrozenState, SnapshotHeader, read, write
+from statemachine.snapshot_format import FrozenState, SnapshotHeader, read_snapshot_stream, write
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -55,4 +55,4 @@ def rename_snapshot(temporary: Path, final: Path) -> None:
 def load_snapshot(path: Path) -> tuple[SnapshotHeader, StateMachine]:
     """Read and verify a snapshot file. Raises SnapshotDamaged or OSError."""
     with path.open("rb") as source:
-        return read(source)
+        return read_snapshot_stream(source)

@@ -14,7 +14,7 @@ from ringrift_cluster.raft.messages import LogEntry
 from ringrift_cluster.raft.snapshots import SnapshotDir, load_voter_snapshot
 from statemachine.errors import Halt
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_snapshot_stream
 
 #: Maximum number of problems reported for individual entries. One lost page can corrupt many entries.
 MAX_ENTRY_PROBLEMS = 20
@@ -63,7 +63,7 @@ def verify_data_dir(data_dir: Path) -> DataDirIntegrityReport:
 def _verify_follower_snapshot(path: Path, report: DataDirIntegrityReport) -> None:
     try:
         with path.open("rb") as source:
-            report.follower_index = read(source)[0].index
+            report.follower_index = read_snapshot_stream(source)[0].index
     except SnapshotDamaged as damage:
         report.damages.append(
             f"the follower's snapshot {path} is corrupt: {damage}; start the node to download a new one from a voter"

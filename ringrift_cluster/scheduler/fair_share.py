@@ -214,7 +214,10 @@ class FairShareBalance:
         ]
         #: A work item whose priority exceeds that of every gating and training stage is scheduled ahead of them.
         self._max_stage_priority = max(stage_priorities, default=1_000)
-        self.types = {True: ShareTracker(state.schedule.share), False: ShareTracker(state.schedule.share)}
+        self.types = {
+            True: ShareTracker(state.schedule.weight_of_work_type),
+            False: ShareTracker(state.schedule.weight_of_work_type),
+        }
 
         def get_config_share(config: str) -> float:
             return shares.get(config, DEFAULT_PRIORITY)

@@ -106,7 +106,7 @@ def update_histories_after_setting_change(txn: Txn, name: str, value: str) -> No
     if not txn.cluster.supports(PRICE_HISTORY) or group not in ("machine", "rentals"):
         return
     state = txn.state
-    decoded = settings_codec.decode(name, value) if value else None
+    decoded = settings_codec.decode_setting_json(name, value) if value else None
     if isinstance(decoded, Rentals):
         for machine in sorted(decoded.machines.keys() | state.rentals.machines.keys()):
             _append_price_period_if_changed(txn, machine, state.machines().get(machine), decoded.machines.get(machine))

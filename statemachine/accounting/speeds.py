@@ -59,7 +59,7 @@ def count_jobs_sharing_gpus(txn: Txn, peer: str, gpus: tuple[str, ...], job: str
     return 1 + sum(not set(gpus).isdisjoint(job_gpus) for job_gpus in other_jobs_gpus)
 
 
-def job_device(state: State, peer: str, gpus: tuple[str, ...], claim: str) -> str:
+def job_device_name(state: State, peer: str, gpus: tuple[str, ...], claim: str) -> str:
     """Return the device that a job runs on: the name of its first GPU, `cpu`, or the worker that claimed the job."""
     if claim:
         return f"worker {peer}"
@@ -74,7 +74,7 @@ def median_games_per_hour(row: Speed | None) -> int:
     return median_high(row.games_per_hour) if row else 0
 
 
-def choose_game_count(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | UnsetType:
+def choose_games_per_job(txn: Txn, spec: AddWork, device: str, sharers: int) -> int | UnsetType:
     """Return the number of games for a job that is about to be assigned, or UNSET if the item specifies the number."""
     if spec.params.get("games") != AUTO or not txn.cluster.supports(SPEED_MEASUREMENT):
         return UNSET
@@ -113,7 +113,7 @@ def record_job_speed(txn: Txn, job: Job, games: int) -> None:
         return
     if count_jobs_sharing_gpus(txn, job.peer, job.gpus, job.job) != sharer_count:
         return
-    device = job_device(txn.state, job.peer, job.gpus, job.claim)
+    device = job_device_name(txn.state, job.peer, job.gpus, job.claim)
     key = speed_key(job.work_type, job.config, device, sharer_count)
     speed = games * HOUR_MS // duration_ms
     row = txn.speeds.get(key)

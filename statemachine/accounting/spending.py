@@ -22,17 +22,17 @@ from statemachine.state import State, Txn
 FULL_SPEED = 1_000
 
 
-def is_pipeline_job(state: State, job: Job) -> bool:
+def is_training_pipeline_job(state: State, job: Job) -> bool:
     """Return whether a job is part of its config's pipeline: it produces games or models, or plays a gating match."""
     return job.work_type != "evaluation" or state.work[job.work].spec.gauntlet in state.gauntlets
 
 
 def compute_job_spending(state: State, job: Job) -> Spent:
     """Return a job's spending until it finished, or until now if it is running."""
-    if not is_pipeline_job(state, job):
+    if not is_training_pipeline_job(state, job):
         return Spent()
     cost = costs.job_cost(state, job)
-    device = speeds.job_device(state, job.peer, job.gpus, job.claim)
+    device = speeds.job_device_name(state, job.peer, job.gpus, job.claim)
     speed = device_speed_relative_to_fastest(state, state.index.root_config(job.config), device)
     return Spent(cost.machine_ms * speed // FULL_SPEED, cost.cent_ms)
 
@@ -47,11 +47,11 @@ def compute_spending_by_config(state: State, configs: Collection[str]) -> dict[s
         for name in names:
             job = state.jobs[name]
             if job.config in spending:
-                spending[job.config] = add_spending(spending[job.config], compute_job_spending(state, job))
+                spending[job.config] = sum_spending(spending[job.config], compute_job_spending(state, job))
     return spending
 
 
-def add_spending(spent: Spent, increment: Spent) -> Spent:
+def sum_spending(spent: Spent, increment: Spent) -> Spent:
     return Spent(spent.machine_ms + increment.machine_ms, spent.cent_ms + increment.cent_ms)
 
 
@@ -75,4 +75,4 @@ def record_job_spending(txn: Txn, job: Job) -> None:
         return
     totals = config_totals(txn, job.config)
     job_spending = compute_job_spending(txn.state, job)
-    txn.totals.put(job.config, replace(totals, spent=add_spending(totals.spent or Spent(), job_spending)))
+    txn.totals.put(job.config, replace(totals, spent=sum_spending(totals.spent or Spent(), job_spending)))

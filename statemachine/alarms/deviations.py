@@ -73,7 +73,7 @@ def homogeneity_p_value(a: Sequence[int], b: Sequence[int]) -> float | None:
     return chi_square_tail(statistic, len(merged_bins) - 1)
 
 
-def score_fraction(bins: Sequence[int]) -> float:
+def first_player_score_fraction(bins: Sequence[int]) -> float:
     """Return the fraction of the points that the first player scored."""
     return sum(points * count for points, count in enumerate(bins)) / (sum(bins) * (len(bins) - 1))
 
@@ -91,7 +91,9 @@ def compare_each_node_score_with_others(
         other_bins = sum_histograms(all_bins, bins, -1)
         p_value = homogeneity_p_value(bins, other_bins)
         if p_value is not None:
-            comparisons.append((node, score_fraction(bins), score_fraction(other_bins), p_value))
+            comparisons.append(
+                (node, first_player_score_fraction(bins), first_player_score_fraction(other_bins), p_value)
+            )
     return tuple(comparisons)
 
 

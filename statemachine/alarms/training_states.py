@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from statemachine.models.training_states import MAX_NAMED, find_reason_to_wait
+from statemachine.models.training_states import MAX_NAMED, find_reason_training_must_wait
 from statemachine.query_results import Alarm
 from statemachine.state import State
 
 
 def unavailable_training_state_alarms(state: State) -> Iterator[Alarm]:
-    waits = [(key, wait) for key in sorted(state.configs()) if (wait := find_reason_to_wait(state, key))]
+    waits = [(key, wait) for key in sorted(state.configs()) if (wait := find_reason_training_must_wait(state, key))]
     if not waits:
         return
     (key, wait), *others = waits

@@ -91,7 +91,7 @@ def last_copies_on_node(state: State, node: str) -> list[Artifact]:
     return [state.artifacts[digest] for digest in sorted(exposed)]
 
 
-def durable_upload_targets(state: State, digest: str) -> list[Peer]:
+def list_permanent_nodes_to_upload_to(state: State, digest: str) -> list[Peer]:
     """Return the nodes that an ephemeral node uploads a file to, best first: storage nodes, then voters."""
     label = state.artifact_rules.storage_label
     nodes = (peer for peer in live_nodes_not_leaving(state) if label in peer.facts.labels or peer.role == "voter")

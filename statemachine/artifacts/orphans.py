@@ -58,13 +58,13 @@ def register_orphaned_file(txn: Txn, cmd: RegisterOrphan) -> bool:
     """Register an orphan. If the file is already registered, only add its holders and return False."""
     is_new = cmd.digest not in txn.artifacts.rows
     if is_new:
-        _add_artifact(txn, cmd, cmd.origin if isinstance(cmd, RegisterOrphan2) else Origin())
+        _create_artifact_row_for_orphan(txn, cmd, cmd.origin if isinstance(cmd, RegisterOrphan2) else Origin())
     for holder in cmd.holders:
         artifact_registry.add_holder(txn, AddHolder(cmd.digest, holder))
     return is_new
 
 
-def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
+def _create_artifact_row_for_orphan(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
     kind = cmd.artifact_kind
     if kind in ("model", "games") and not cmd.config:
         raise Refused(Code.INVALID, f"file {cmd.digest[:12]} of kind {kind} requires a game config")
@@ -93,7 +93,7 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
         totals = usage.config_totals(txn, cmd.config)
         txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.counts.get("games", 0)))
     elif kind == "model" and cmd.digest not in txn.models.rows:
-        _add_model(txn, cmd, origin)
+        _create_model_row_for_orphan(txn, cmd, origin)
         _register_lost_training_state(txn, cmd.config, origin)
 
 
@@ -114,7 +114,7 @@ def _register_lost_training_state(txn: Txn, config: str, origin: Origin) -> None
         txn.artifacts.put(digest, Artifact(digest, size_bytes, TRAINING_STATE, config, seq, txn.now_ms, job=job))
 
 
-def _add_model(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
+def _create_model_row_for_orphan(txn: Txn, cmd: RegisterOrphan, origin: Origin) -> None:
     """Add a model with the status that it had in its previous cluster.
 
     An imported champion replaces the current champion only if that is a stand-in or never won a gating match. An

@@ -42,8 +42,8 @@ from statemachine.work import chains, checkpoints, project_versions
 
 def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
     """Register an output of a completed job, with the job's node as its holder."""
-    model = chains.training_item(txn.state, work).spec.model
-    kind = _artifact_kind(txn, output, work)
+    model = chains.find_originating_training_item(txn.state, work).spec.model
+    kind = _choose_artifact_kind_for_output(txn, output, work)
     existing = txn.artifacts.get(output.digest)
     is_candidate = kind == "model" and (not work.reproduces or work.reproduces.candidate)
     if existing is not None and is_candidate and _is_intermediate_output(txn, existing):
@@ -86,7 +86,7 @@ def _is_intermediate_output(txn: Txn, file: Artifact) -> bool:
 
 def _register_model(txn: Txn, digest: str, work: Work, job: Job) -> None:
     """Register a job's model as a candidate, with the lineage and the state of the job that trained it."""
-    training = chains.training_item(txn.state, work)
+    training = chains.find_originating_training_item(txn.state, work)
     training_job = job if training is work else txn.jobs.get(training.job)
     if training_job is None:  # Only a user's item can name a training item that has no job.
         training, training_job = work, job
@@ -100,7 +100,7 @@ def _register_model(txn: Txn, digest: str, work: Work, job: Job) -> None:
         txn.models.change(digest, state=states[0])
 
 
-def _artifact_kind(txn: Txn, output: Output, work: Work) -> str:
+def _choose_artifact_kind_for_output(txn: Txn, output: Output, work: Work) -> str:
     """Return the kind under which an output is stored.
 
     Evaluation games are records, which are never trained on. A model that a later stage converts is not a candidate.
@@ -151,7 +151,7 @@ def register_external_file(txn: Txn, cmd: RegisterArtifact) -> bool:
 
 
 @handles(AddGames)
-def add_to_game_total(txn: Txn, cmd: AddGames) -> bool:
+def add_imported_games_to_total(txn: Txn, cmd: AddGames) -> bool:
     """Add a file's games to its config's total, even if the file was uploaded earlier.
 
     Return False if the games have already been counted.
@@ -179,7 +179,7 @@ def add_holder(txn: Txn, cmd: AddHolder) -> bool:
 
 
 @handles(DropHolder)
-def drop_holder(txn: Txn, cmd: DropHolder) -> bool:
+def record_lost_copy(txn: Txn, cmd: DropHolder) -> bool:
     row = txn.artifacts.require(cmd.digest)
     if cmd.peer not in row.holders:
         return False
@@ -188,7 +188,7 @@ def drop_holder(txn: Txn, cmd: DropHolder) -> bool:
 
 
 @handles(ReleaseHolder)
-def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
+def permit_holder_to_delete_copy(txn: Txn, cmd: ReleaseHolder) -> bool:
     """Remove a holder so that it can delete its copy. Refuse if the copy is the last one or is still required."""
     artifact = txn.artifacts.require(cmd.digest)
     if cmd.peer not in artifact.holders:

@@ -109,7 +109,7 @@ def undecodable_setting_error(commands: Iterable[Command]) -> str:
     for effect in map(unwrap_command, commands):
         if isinstance(effect, ChangeSetting) and (effect.value or not settings_codec.is_removable(effect.name)):
             try:
-                settings_codec.decode(effect.name, effect.value)
+                settings_codec.decode_setting_json(effect.name, effect.value)
             except ValueError as error:
                 return str(error)
     return ""

@@ -75,7 +75,7 @@ COMMAND_TYPES = tuple(_walk_subclasses(BaseCommand))
 if TYPE_CHECKING:
     Effect = BaseCommand
 else:
-    __getattr__ = old_names.module_getattr(__name__)
+    __getattr__ = old_names.build_legacy_module_getattr(__name__)
     Effect = reduce(or_, COMMAND_TYPES)
 Command = Effect | IdempotentCommand | SignedCommand
 

@@ -114,8 +114,8 @@ def _apply_and_validate_overrides(txn: Txn, spec: BranchSpec) -> str:
     try:
         branch_settings.build_branch_config(spec.parent, config, spec.changes)
         # An older release refuses a field of a later feature level, so this release must refuse it too.
-        changed_config = branch_settings.apply_changes(config, spec.changes)
-        settings_codec.decode(f"config/{spec.parent}", changed_config, txn.cluster.feature_level)
+        changed_config = branch_settings.apply_config_overrides(config, spec.changes)
+        settings_codec.decode_setting_json(f"config/{spec.parent}", changed_config, txn.cluster.feature_level)
     except ValueError as error:
         if isinstance(error.__cause__, RecursionError) and not txn.cluster.supports(BRANCH_NESTING_CHECK):
             # Release 0.3.0 fails here with the code `internal`, and the code is part of the replicas' digest.

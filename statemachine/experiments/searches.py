@@ -31,7 +31,7 @@ from statemachine.commands.searches import (
 )
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
-from statemachine.schema.searches import BestSearchCandidate, Confirmation, Search, SearchStatus
+from statemachine.schema.searches import BestCandidateReevaluation, BestSearchCandidate, Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK
 from statemachine.state import Txn
 from statemachine.transitions import handles
@@ -106,7 +106,7 @@ def start_search(txn: Txn, cmd: StartSearch, names: tuple[str, ...] = (), confir
     template = cmd.evaluation.template if cmd.evaluation else ""
     if template and txn.state.template(template) is None:
         raise Refused(Code.INVALID, f"setting template/{template} does not exist; add it or specify another template")
-    confirmation = Confirmation(confirmations) if confirmations else UNSET
+    confirmation = BestCandidateReevaluation(confirmations) if confirmations else UNSET
     search = Search(
         cmd,
         SearchStatus.RUNNING,
@@ -233,7 +233,9 @@ def record_best_candidate_reevaluations(txn: Txn, cmd: ConfirmSearch) -> None:
     search = _require_running_search(txn, cmd.search)
     if not must_reevaluate_best_candidate(search):
         raise Refused(Code.CONFLICT, f"search {cmd.search!r} is not waiting for confirmations of its best candidate")
-    txn.searches.change(cmd.search, confirmation=Confirmation(count_best_candidate_reevaluations(search), cmd.values))
+    txn.searches.change(
+        cmd.search, confirmation=BestCandidateReevaluation(count_best_candidate_reevaluations(search), cmd.values)
+    )
 
 
 def map_parameter_names_to_values(search: Search, candidate: tuple[str, ...]) -> dict[str, str]:

@@ -97,7 +97,7 @@ def complete_nonzero_rank_job(txn: Txn, job: Job, cmd: CompleteJob) -> None:
     handle_ended_gang_member(txn, job, "")
 
 
-def record_failure(txn: Txn, job: Job, error_class: str, reason: str, exit_code: int = 0) -> None:
+def stop_gang_after_member_failure(txn: Txn, job: Job, error_class: str, reason: str, exit_code: int = 0) -> None:
     """Stop the gang of a member that is about to end without success. Call this while the member's row is live."""
     node = txn.peers.rows[job.peer]
     is_shutdown = error_class == "stopped" and node.facts.not_ready.startswith((STOPPING, OWNER_HOURS_PREFIX))

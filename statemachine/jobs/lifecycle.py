@@ -46,7 +46,7 @@ _CLAIMED, _WORK_RUNS, _COMPLETED = WorkStatus.CLAIMED, WorkStatus.RUNNING, WorkS
 _STOP = Desired.STOP
 
 
-def require_current_fence(txn: Txn, job: str, fence: int) -> Job:
+def get_job_checking_fencing_token(txn: Txn, job: str, fence: int) -> Job:
     """Return the job if `fence` is its current fencing token and the job is not lost. Otherwise raise Refused."""
     row = txn.jobs.require(job)
     if row.fence != fence:
@@ -64,7 +64,7 @@ def require_current_fence(txn: Txn, job: str, fence: int) -> Job:
     return row
 
 
-def check_transition(job: Job, to: Actual) -> None:
+def refuse_illegal_status_change(job: Job, to: Actual) -> None:
     if (job.actual, to) not in JOB_TRANSITIONS:
         raise Refused(Code.ILLEGAL_TRANSITION, f"job {job.job!r} is {job.actual} and cannot become {to}")
 
@@ -72,13 +72,13 @@ def check_transition(job: Job, to: Actual) -> None:
 @handles(ReportJob)
 def record_job_status(txn: Txn, cmd: ReportJob) -> str:
     """Record that a job is `starting` or `running`. A running job counts as one attempt of its work item."""
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     if cmd.actual not in (_STARTING, _RUNNING):
         raise Refused(Code.INVALID, f"invalid reported job state {cmd.actual!r}; expected starting or running")
     new_state = _RUNNING if cmd.actual == _RUNNING else _STARTING
     if job.actual is new_state or (new_state is _STARTING and job.actual is _RUNNING):
         return job.desired
-    check_transition(job, new_state)
+    refuse_illegal_status_change(job, new_state)
     if new_state is _STARTING:
         txn.jobs.change(job.job, actual=new_state)
     else:
@@ -87,9 +87,9 @@ def record_job_status(txn: Txn, cmd: ReportJob) -> str:
 
 
 @handles(ReportMemberReady)
-def record_member_ready(txn: Txn, cmd: ReportMemberReady) -> str:
+def record_gang_member_at_start_barrier(txn: Txn, cmd: ReportMemberReady) -> str:
     """Record that a gang member waits at the start barrier. Return the job's desired state."""
-    gangs.mark_member_ready(txn, require_current_fence(txn, cmd.job, cmd.fence), cmd)
+    gangs.mark_member_ready(txn, get_job_checking_fencing_token(txn, cmd.job, cmd.fence), cmd)
     return txn.jobs.require(cmd.job).desired
 
 
@@ -159,7 +159,7 @@ def renew_leases(txn: Txn, cmd: RenewJobs) -> dict[str, list[str]]:
 @handles(RestartJob)
 def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
     """Record that a job's failed program is about to restart. Return `run`, or `stop_job` if it must not restart."""
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     if job.actual not in LIVE_JOB:
         raise Refused(
             Code.ILLEGAL_TRANSITION, f"cannot restart the program of job {job.job!r}: the job is {job.actual}"
@@ -188,7 +188,7 @@ def record_program_restart(txn: Txn, cmd: RestartJob) -> str:
 @handles(SaveCheckpoint)
 def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
     """Register a checkpoint. Return False if the work item has finished or the checkpoint is already registered."""
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     if job.actual not in LIVE_JOB:
         raise Refused(Code.ILLEGAL_TRANSITION, f"cannot save a checkpoint: job {job.job!r} is already {job.actual}")
     if job.rank:
@@ -221,7 +221,7 @@ def register_checkpoint(txn: Txn, cmd: SaveCheckpoint) -> bool:
 @handles(ReportCheckpointProblem)
 def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
     """Emit an event for a checkpoint that could not be restored or saved. A lost one also sets the item's `reason`."""
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     if job.actual not in LIVE_JOB:
         raise Refused(
             Code.ILLEGAL_TRANSITION, f"cannot report a checkpoint problem: job {job.job!r} is already {job.actual}"
@@ -239,13 +239,13 @@ def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
 @handles(CompleteJob)
 def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     """Complete a job, recording its totals, artifacts, models and matches atomically and exactly once."""
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     new_state = _STOPPED if cmd.stopped else _SUCCEEDED
     work = txn.work.require(job.work)
     if job.actual in (_SUCCEEDED, _STOPPED):
         published = work.job == job.job and work.status is _COMPLETED
         return {"published": published, "repeat": True}
-    check_transition(job, new_state)
+    refuse_illegal_status_change(job, new_state)
     if job.gang:
         gangs.validate_member_success_report(job, cmd)
         if job.rank:
@@ -300,17 +300,17 @@ def complete_job(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
 @handles(FailJob)
 def fail_job(txn: Txn, cmd: FailJob) -> str:
     """Record a job's failure and return the new status of its work item."""
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     error_class, error = _classify_failure(job, cmd)
     new_state = _STOPPED if error_class == "stopped" else _FAILED
     if job.actual is new_state:
         return txn.work.require(job.work).status
-    check_transition(job, new_state)
+    refuse_illegal_status_change(job, new_state)
     failed_to_start = error_class == "infrastructure" and job.actual is not _RUNNING and job.desired is not _STOP
     if failed_to_start and not missing_input_error(txn.state, txn.work.require(job.work)):
         start_failures.record_failed_start(txn, job, error)
     if job.gang:
-        gangs.record_failure(txn, job, error_class, error, cmd.exit_code)
+        gangs.stop_gang_after_member_failure(txn, job, error_class, error, cmd.exit_code)
     txn.jobs.change(
         job.job,
         actual=new_state,
@@ -362,7 +362,7 @@ def _describe_partial_result(txn: Txn, job: Job) -> str:
 @handles(ReleaseJob)
 def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
     """Release a job that never started, returning its work item to the queue."""
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     if job.actual is _STOPPED:
         return txn.work.require(job.work).status
     if job.actual is _RUNNING:
@@ -370,11 +370,11 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
             Code.ILLEGAL_TRANSITION,
             f"cannot release job {job.job!r} while it is running; stop it and report its outcome",
         )
-    check_transition(job, _STOPPED)
+    refuse_illegal_status_change(job, _STOPPED)
     if job.desired is not _STOP:
         start_failures.record_failed_start(txn, job, cmd.reason)
     if job.gang:
-        gangs.record_failure(txn, job, "released", cmd.reason)
+        gangs.stop_gang_after_member_failure(txn, job, "released", cmd.reason)
     txn.jobs.change(job.job, actual=_STOPPED, desired=_STOP, finished_at_ms=txn.now_ms, reason=cmd.reason)
     txn.emit("JobReleased", job.job, peer=job.peer, reason=cmd.reason, **txn.work_event_details(job))
     return _requeue_or_fail_item_of_ended_job(txn, job, "released", cmd.reason)
@@ -382,7 +382,7 @@ def release_unstarted_job(txn: Txn, cmd: ReleaseJob) -> str:
 
 @handles(StopJob)
 def stop_job(txn: Txn, cmd: StopJob) -> bool:
-    job = require_current_fence(txn, cmd.job, cmd.fence)
+    job = get_job_checking_fencing_token(txn, cmd.job, cmd.fence)
     return job.actual in LIVE_JOB and request_stop(txn, job, cmd.reason, cmd.error_class)
 
 
@@ -400,7 +400,7 @@ def request_stop(txn: Txn, job: Job, reason: str, error_class: str = "") -> bool
 def mark_lost(txn: Txn, job: Job, reason: str) -> None:
     """Mark a job as lost and invalidate its fence. The job does not count against `max_attempts`."""
     if job.gang:
-        gangs.record_failure(txn, job, "lost", reason)
+        gangs.stop_gang_after_member_failure(txn, job, "lost", reason)
     txn.jobs.change(job.job, actual=_LOST, desired=_STOP, finished_at_ms=txn.now_ms, reason=reason)
     txn.emit("JobLost", job.job, peer=job.peer, reason=reason, **txn.work_event_details(job))
     _requeue_or_fail_item_of_ended_job(txn, job, "lost", reason)

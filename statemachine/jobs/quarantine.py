@@ -49,7 +49,7 @@ def is_program_probably_at_fault(txn: Txn, job: Job, error_class: str) -> bool:
     node_threshold = txn.state.limits.poisoned_after_peers
     if txn.cluster.supports(FAIR_QUARANTINE):
         failed_on = {job.peer}
-        for item in (txn.work.require(job.work), *_similar_pending_items(txn, job)):
+        for item in (txn.work.require(job.work), *_iter_pending_items_of_same_type(txn, job)):
             failed_on |= _find_nodes_where_item_failed(txn, item)
         if len(failed_on) < 2:
             return False
@@ -60,14 +60,14 @@ def is_program_probably_at_fault(txn: Txn, job: Job, error_class: str) -> bool:
     if error_class not in AMBIGUOUS:
         return False
     failed_on = {job.peer, *txn.work.require(job.work).failed_on}
-    for item in _similar_pending_items(txn, job):
+    for item in _iter_pending_items_of_same_type(txn, job):
         if item.error_class in AMBIGUOUS:
             failed_on.update(item.failed_on)
     alive = txn.state.index.peers_by_status[PeerStatus.ALIVE]
     return len(failed_on) >= max(2, min(node_threshold, alive))
 
 
-def _similar_pending_items(txn: Txn, job: Job) -> Iterator[Work]:
+def _iter_pending_items_of_same_type(txn: Txn, job: Job) -> Iterator[Work]:
     """Yield the first `MAX_ITEMS` pending items with the same work type and config as a job."""
     # The group exists, because the indexes list the job or its gang as live until the command commits.
     group = txn.state.index.classes[job.work_type][job.config]

@@ -38,7 +38,9 @@ def refuse_completion_without_result(txn: Txn, work: Work, cmd: CompleteJob) -> 
     spec = work.spec
     if spec.work_type == "selfplay" and not cmd.counts.get("games"):
         raise Refused(Code.INVALID, f"selfplay work item {work.work!r} reported no games; report a failure instead")
-    needs_model = spec.work_type in ("training", "initial") or chains.training_item(txn.state, work) is not work
+    needs_model = (
+        spec.work_type in ("training", "initial") or chains.find_originating_training_item(txn.state, work) is not work
+    )
     if needs_model and not chains.has_later_stage(txn.state, work):
         has_model = any(output.kind == "model" for output in cmd.outputs)
         if not has_model:

@@ -132,7 +132,7 @@ def uses_training_state(state: State, key: str) -> bool:
     return template is not None and template.state
 
 
-def find_reason_to_wait(state: State, key: str) -> TrainingWaitReason | None:
+def find_reason_training_must_wait(state: State, key: str) -> TrainingWaitReason | None:
     """Return why a config's next training job must wait for its state, or None if the job can start."""
     if not uses_training_state(state, key):
         return None

@@ -66,7 +66,7 @@ from statemachine.schema.tokens import Token
 from statemachine.schema.work import Work
 
 if not TYPE_CHECKING:  # pragma: no branch
-    __getattr__ = old_names.module_getattr(__name__)
+    __getattr__ = old_names.build_legacy_module_getattr(__name__)
 
 #: A row of any table.
 Row = Struct

@@ -30,7 +30,7 @@ class BestSearchCandidate(Struct, frozen=True, gc=False):
     source: str
 
 
-class Confirmation(Struct, frozen=True, gc=False):
+class BestCandidateReevaluation(Struct, frozen=True, gc=False):
     """The new evaluations of the best candidate with which a search ends."""
 
     evaluations: int
@@ -60,6 +60,6 @@ class Search(Struct, frozen=True, gc=False):
     #: The parameter names, if they replace the names in `spec.space`.
     names: Annotated[tuple[str, ...] | UnsetType, SinceLevel(SEARCH_CONFIRMATIONS)] = UNSET
     #: Unset if the best candidate is not evaluated again.
-    confirmation: Annotated[Confirmation | UnsetType, SinceLevel(SEARCH_CONFIRMATIONS)] = UNSET
+    confirmation: Annotated[BestCandidateReevaluation | UnsetType, SinceLevel(SEARCH_CONFIRMATIONS)] = UNSET
     # Do not add fields: msgpack encodes a map of 16 entries with a different header, so replicas of older releases
     # would appear to diverge.

@@ -23,17 +23,17 @@ STEPS, STEPS_SCHEDULE = "training.stage.params.steps", "steps_per_thousand_games
 INITIAL = "initial."
 
 
-def apply_changes(config: str, changes: Mapping[str, str]) -> str:
+def apply_config_overrides(config: str, changes: Mapping[str, str]) -> str:
     """Return a config's JSON text with the changes applied. Raises ValueError if a change is invalid."""
     try:
-        return _apply_changes(config, changes)
+        return _apply_overrides_to_config_json(config, changes)
     except RecursionError as error:
         # Match the error that `build_branch_config` raises on a replica with enough stack left to decode the change.
         message = f"setting config/branch: the value is nested more than {settings_codec.MAX_DEPTH} levels deep"
         raise ValueError(message) from error
 
 
-def _apply_changes(config: str, changes: Mapping[str, str]) -> str:
+def _apply_overrides_to_config_json(config: str, changes: Mapping[str, str]) -> str:
     value = msgspec.json.decode(config)
     for path, text in changes.items():
         *steps, last = path.split(".")
@@ -67,7 +67,7 @@ def build_branch_config(parent: str, config: str, changes: Mapping[str, str]) ->
 
     Raises ValueError if the changes are invalid for that config.
     """
-    settings = settings_codec.decode("config/branch", apply_changes(config, changes))
+    settings = settings_codec.decode_setting_json("config/branch", apply_config_overrides(config, changes))
     assert isinstance(settings, GameConfig)
     return _add_config_param_to_stages(settings, parent)
 
@@ -77,7 +77,7 @@ def build_disabled_branch_config(parent: str, config: str) -> GameConfig:
     return replace(build_branch_config(parent, config, {}), enabled=False)
 
 
-def changes_architecture(changes: Iterable[str]) -> bool:
+def changes_model_architecture(changes: Iterable[str]) -> bool:
     """Return whether the changed paths indicate that a branch's models have a different architecture."""
     return any(path.startswith(INITIAL) for path in changes)
 

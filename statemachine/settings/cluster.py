@@ -103,7 +103,7 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     def lease_duration_ms(self, work_type: str) -> int:
         return self.lease_ms.get(work_type) or self.lease_ms.get("default", 300_000)
 
-    def timeout(self, work_type: str) -> int:
+    def job_timeout_ms(self, work_type: str) -> int:
         return self.timeout_ms.get(work_type) or self.timeout_ms.get("default", 5_400_000)
 
 
@@ -188,7 +188,7 @@ class Schedule(Struct, frozen=True, forbid_unknown_fields=True):
         default_factory=lambda: {"selfplay": 60, "training": 25, "evaluation": 15, "default": 15}
     )
 
-    def share(self, work_type: str) -> int:
+    def weight_of_work_type(self, work_type: str) -> int:
         """Return the weight that determines a work type's share while other types are waiting."""
         return self.shares.get(work_type) or self.shares.get("default", 15)
 

@@ -82,7 +82,7 @@ def describe_setting_names(level: int) -> str:
     return ", ".join(f"{group}/NAME" if group in KEYED else group for group in setting_groups_at_level(level))
 
 
-def decode(name: str, value: str, level: int = NEWEST) -> Struct:
+def decode_setting_json(name: str, value: str, level: int = NEWEST) -> Struct:
     """Decode a setting's JSON text, accepting only the fields that exist at the feature level.
 
     Raises ValueError, with a message that names the setting, for any value that a release at that level rejects.
@@ -122,11 +122,11 @@ def required_feature_level(name: str, value: Struct) -> int:
 
 
 def canonical_json(name: str, value: str, level: int) -> str:
-    """Return the normalized JSON text that the state stores for a setting. Raises ValueError like `decode`.
+    """Return the normalized JSON text that the state stores for a setting. Raises ValueError if it is invalid.
 
     Defaults are not filled in, so releases with different fields store the same text.
     """
-    decode(name, value, level)
+    decode_setting_json(name, value, level)
     return msgspec.json.encode(msgspec.json.decode(value), order="sorted").decode()
 
 

@@ -25,7 +25,7 @@ from statemachine.work.eligibility import (
     free_gpus,
     is_worker_eligible,
 )
-from statemachine.work.queue import check_transition
+from statemachine.work.queue import refuse_illegal_status_change
 from statemachine.work.window import all_item_inputs
 
 #: Maximum number of pending items that a claim examines at the front of each (work type, config) queue.
@@ -149,7 +149,7 @@ def assign_item_to_node(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
 
 def check_placement(txn: Txn, item: Work, cmd: PlaceWork) -> Needs:
     """Refuse a placement unless the item can start on that node and those GPUs now. Return the item's requirements."""
-    check_transition(item, WorkStatus.CLAIMED)
+    refuse_illegal_status_change(item, WorkStatus.CLAIMED)
     if txn.cluster.paused:
         raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
     peer = txn.peers.require(cmd.peer)
@@ -197,7 +197,7 @@ def create_fenced_job(
     sharers = speeds.count_jobs_sharing_gpus(txn, peer, gpus)
     games: int | UnsetType = UNSET
     if "games" in spec.params:
-        games = speeds.choose_game_count(txn, spec, speeds.job_device(txn.state, peer, gpus, claim), sharers)
+        games = speeds.choose_games_per_job(txn, spec, speeds.job_device_name(txn.state, peer, gpus, claim), sharers)
     version: str | UnsetType = UNSET
     if item.reproduces and item.reproduces.version:
         version = item.reproduces.version
@@ -228,7 +228,7 @@ def create_fenced_job(
         lease_ms=lease_ms,
         renewed_at_ms=now,
         needs=needs,
-        timeout_ms=spec.timeout_ms or timing.timeout(spec.work_type),
+        timeout_ms=spec.timeout_ms or timing.job_timeout_ms(spec.work_type),
         claim=claim,
         gpus=gpus,
         placed=placed,

@@ -75,7 +75,7 @@ def has_later_stage(state: State, work: Work) -> bool:
     return NEXT_ITEM in work.spec.params and state.cluster.supports(STAGES_AFTER_TRAINING)
 
 
-def training_item(state: State, work: Work) -> Work:
+def find_originating_training_item(state: State, work: Work) -> Work:
     """Return the training item that a stage after training follows. Any other item is returned unchanged."""
     params = work.spec.params
     if TRAINING_ITEM not in params or not state.cluster.supports(STAGES_AFTER_TRAINING):

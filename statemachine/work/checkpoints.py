@@ -52,7 +52,7 @@ def is_replicated(state: State, artifact: Artifact) -> bool:
     return any(holder != origin and holder not in artifact.doubted for holder in artifact.holders)
 
 
-def upload_targets(state: State, digest: str) -> list[Peer]:
+def list_nodes_to_replicate_checkpoint_to(state: State, digest: str) -> list[Peer]:
     """Return the nodes to upload a checkpoint to, best first. The list is empty if no further copy is needed.
 
     Storage nodes come first, then voters. The job's own node is excluded, even if it is a storage node. The gateway of

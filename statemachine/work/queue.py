@@ -30,7 +30,7 @@ from statemachine.work import window as work_window
 _PENDING, _COMPLETED = WorkStatus.PENDING, WorkStatus.COMPLETED
 
 
-def check_transition(item: Work, to: WorkStatus) -> None:
+def refuse_illegal_status_change(item: Work, to: WorkStatus) -> None:
     if (item.status, to) not in WORK_TRANSITIONS:
         raise Refused(Code.ILLEGAL_TRANSITION, f"work item {item.work!r} is {item.status} and cannot become {to}")
 
@@ -226,16 +226,16 @@ def cancel_work_item(txn: Txn, cmd: CancelWork) -> str:
     if item.status is WorkStatus.CANCELLED:
         return item.status
     live = item.status in LIVE_WORK
-    check_transition(item, WorkStatus.CANCELLED)
+    refuse_illegal_status_change(item, WorkStatus.CANCELLED)
     reason = cmd.reason or "cancelled"
     if live:
-        for job in _live_jobs(txn, item):
+        for job in _list_live_jobs_of_item(txn, item):
             txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
     cancel_dependents(txn, _mark_cancelled(txn, item, reason))
     return WorkStatus.CANCELLED
 
 
-def _live_jobs(txn: Txn, item: Work) -> list[Job]:
+def _list_live_jobs_of_item(txn: Txn, item: Work) -> list[Job]:
     """Return an item's live job, or the live members of its gang."""
     job = txn.jobs.get(item.job)
     jobs = gang_members.list_gang_members(txn.jobs.rows, job) if job is not None else []
@@ -259,7 +259,7 @@ def retry_work_item(txn: Txn, cmd: RetryWork) -> str:
             f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
         )
     spec = item.spec
-    if stopping_jobs := _live_jobs(txn, item):
+    if stopping_jobs := _list_live_jobs_of_item(txn, item):
         last_job = stopping_jobs[0]
         raise Refused(
             Code.CONFLICT, f"job {last_job.job!r} is still stopping on {last_job.peer!r}; retry after it has stopped"

@@ -137,7 +137,7 @@ def in_process(items: int, ended: float) -> None:
     gc.collect()
     file.seek(0)
     with timed("snapshot read"):
-        snapshot_format.read(file)
+        snapshot_format.read_snapshot_stream(file)
 
 
 async def written(folder: Path, members: str, items: int, ended: float) -> None:

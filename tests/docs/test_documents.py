@@ -311,7 +311,7 @@ def test_every_field_of_a_setting_that_a_document_names_exists(document: Path) -
 def test_every_setting_that_a_document_sets_is_taken(document: Path) -> None:
     for words in command_lines(document.read_text(encoding="utf-8")):
         if words[:2] == ["settings", "set"] and words[3][0] == "{":
-            settings_codec.decode(words[2], words[3])
+            settings_codec.decode_setting_json(words[2], words[3])
 
 
 def unknown_node_settings(text: str) -> set[str]:

@@ -185,9 +185,9 @@ def test_nesting_without_end_is_a_decode_error_like_any_other(decode):
 def test_a_setting_that_nests_too_deeply_is_refused_on_every_replica_alike():
     deep = '{"x":' + "[" * settings_codec.MAX_DEPTH + "]" * settings_codec.MAX_DEPTH + "}"
     with pytest.raises(ValueError, match=rf"\b{settings_codec.MAX_DEPTH}\b"):
-        settings_codec.decode("timing", deep)
+        settings_codec.decode_setting_json("timing", deep)
     with pytest.raises(ValueError, match="`x`"):
-        settings_codec.decode("timing", '{"x":' + "[" * 9 + "]" * 9 + "}")
+        settings_codec.decode_setting_json("timing", '{"x":' + "[" * 9 + "]" * 9 + "}")
 
 
 def test_a_command_that_the_log_would_not_take_is_found_before_it_is_sent():

@@ -19,7 +19,7 @@ def test_an_old_module_has_the_types_of_today(module: str, kind: type) -> None:
 @pytest.mark.parametrize("name", ["Nothing", "__path__of_nothing__"])
 def test_an_unknown_name_of_an_old_module_is_an_error(name: str) -> None:
     with pytest.raises(AttributeError, match=f"'statemachine.values' has no attribute '{name}'"):
-        old_names.module_getattr("statemachine.values")(name)
+        old_names.build_legacy_module_getattr("statemachine.values")(name)
 
 
 @pytest.mark.parametrize("name", ["statemachine.nothing", "ringrift_cluster.api.nothing"])

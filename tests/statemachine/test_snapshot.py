@@ -105,14 +105,14 @@ HEAD = SnapshotHeader(1, "c-1", 7, 2, ("a",), 1, bytes(32))
 
 def damage(data: bytes) -> str:
     with pytest.raises(SnapshotDamaged) as caught:
-        snapshot_format.read(io.BytesIO(data))
+        snapshot_format.read_snapshot_stream(io.BytesIO(data))
     return str(caught.value)
 
 
 def test_every_table_comes_back_with_its_rows_in_their_order():
     cluster = busy()
     assert all(cluster.state.tables.values()), "the sample leaves a table empty"
-    head, machine = snapshot_format.read(io.BytesIO(file_of(cluster.machine)))
+    head, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert {name: list(rows.items()) for name, rows in machine.state.tables.items()} == {
         name: list(rows.items()) for name, rows in cluster.state.tables.items()
     }
@@ -163,7 +163,7 @@ def test_the_same_state_is_the_same_file():
 
 def test_a_table_larger_than_a_slice_is_written_in_several_frames():
     cluster = given(*(add_work(f"w{n}") for n in range(2 * snapshot_format.FRAME_ROWS + 1)))
-    _, machine = snapshot_format.read(io.BytesIO(file_of(cluster.machine)))
+    _, machine = snapshot_format.read_snapshot_stream(io.BytesIO(file_of(cluster.machine)))
     assert len(machine.state.work) == 2 * snapshot_format.FRAME_ROWS + 1
 
 
@@ -199,7 +199,7 @@ def test_a_file_of_another_kind_or_release_says_so():
 
 
 def test_a_file_that_was_written_wrong_is_refused_though_its_checksum_is_right():
-    snapshot_format.read(io.BytesIO(sealed(HEAD, ("end", 0))))
+    snapshot_format.read_snapshot_stream(io.BytesIO(sealed(HEAD, ("end", 0))))
     assert "peers" in damage(sealed(HEAD, ("peers", [["a", {"peer": "a"}]]), ("end", 1)))
     cut = MAGIC + b"\0\0\0\x09short"
     files = (

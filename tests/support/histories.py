@@ -617,7 +617,7 @@ def replay_log(log: Log, detour_at: int = 0) -> StateMachine:
             file = io.BytesIO()
             snapshot_format.write(frozen, snapshot_format.build_header(frozen, "detour", ()), file)
             file.seek(0)
-            machine = snapshot_format.read(file)[1]
+            machine = snapshot_format.read_snapshot_stream(file)[1]
     return machine
 
 

@@ -15,4 +15,4 @@ def restore_from_snapshot(machine: StateMachine) -> StateMachine:
     snapshot_format.write(frozen, snapshot_format.build_header(frozen, "test", ("a",)), file)
     frozen.release()
     file.seek(0)
-    return snapshot_format.read(file)[1]
+    return snapshot_format.read_snapshot_stream(file)[1]

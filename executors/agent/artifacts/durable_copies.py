@@ -28,7 +28,7 @@ async def upload_to_durable_node(
 
     Raises UploadFailed, ReplicaError and OSError.
     """
-    targets = await replica.read(partial(last_copies.durable_upload_targets, digest=digest))
+    targets = await replica.read(partial(last_copies.list_permanent_nodes_to_upload_to, digest=digest))
     targets.sort(key=lambda peer: store.transfers.backoff.remaining_backoff_s(peer.peer) > 0)
     errors = []
     with store.blobs.pin_files([digest]):

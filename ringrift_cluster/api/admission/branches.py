@@ -25,7 +25,7 @@ from statemachine.commands.branches import BranchSpec
 from statemachine.commands.populations import StartPopulation
 from statemachine.errors import Code
 from statemachine.settings import codec as settings_codec
-from statemachine.settings.branches import build_branch_config, changes_architecture
+from statemachine.settings.branches import build_branch_config, changes_model_architecture
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
@@ -48,7 +48,7 @@ def build_branch_specs(state: State, body: BranchStart) -> tuple[BranchSpec, ...
         if changed_settings == build_branch_config(body.parent, parent_json, {}):
             message = f"a branch must differ from its parent, but {body.parent} already has these values"
             raise Problem(Code.INVALID, message)
-    from_scratch = changes_architecture(changes)
+    from_scratch = changes_model_architecture(changes)
     names = [*_generate_run_names(body.name, body.runs)]
     controls = _generate_run_names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
     _check_name_length(body, (*names, *controls))
@@ -96,7 +96,7 @@ def build_population_command(state: State, body: PopulationStart) -> StartPopula
     Raises Problem if the request is invalid.
     """
     config = _require_parent_config(state, body.parent)
-    if changes_architecture(body.vary):
+    if changes_model_architecture(body.vary):
         raise Problem(
             Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"
         )

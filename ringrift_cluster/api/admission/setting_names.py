@@ -48,7 +48,9 @@ def explain_misspelled_work_or_file_type(state: State, name: str, value: Struct)
     stored = (
         {
             field: keys
-            for field, keys, _ in _list_fields_keyed_by_work_or_file_type(settings_codec.decode(name, setting.value))
+            for field, keys, _ in _list_fields_keyed_by_work_or_file_type(
+                settings_codec.decode_setting_json(name, setting.value)
+            )
         }
         if setting
         else {}

@@ -47,7 +47,7 @@ def build_setting_view(setting: Setting, level: int) -> SettingView:
     back.
     """
     value = settings_codec.encode_all_fields(
-        convert_to_feature_level(settings_codec.decode(setting.name, setting.value), level)
+        convert_to_feature_level(settings_codec.decode_setting_json(setting.name, setting.value), level)
     ).encode()
     return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 

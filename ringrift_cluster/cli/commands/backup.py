@@ -41,7 +41,7 @@ from ringrift_cluster.config.members import LOOPBACK, Member, SettingsError, nor
 from ringrift_cluster.raft import backup_archive
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupArtifact, BackupManifest
 from statemachine.machine import StateMachine
-from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read
+from statemachine.snapshot_format import SnapshotDamaged, SnapshotHeader, read_snapshot_stream
 from statemachine.types import VoterInfo
 
 if TYPE_CHECKING:
@@ -172,7 +172,7 @@ def _download_and_verify_snapshot(chunks: Iterator[bytes], draft: Path) -> tuple
         out.writelines(chunks)
     try:
         with draft.open("rb") as source:
-            return read(source)
+            return read_snapshot_stream(source)
     except SnapshotDamaged as error:
         raise fail(
             f"the downloaded backup is incomplete or corrupt: {error}; run the command again.", EXIT_UNAVAILABLE

@@ -123,7 +123,7 @@ def _create_setting_if_missing(client: Client, name: str, value: msgspec.Struct,
 
 
 def _equals_stored_config(stored: str, config: msgspec.Struct) -> bool:
-    return settings_codec.decode("config/x", stored) == config
+    return settings_codec.decode_setting_json("config/x", stored) == config
 
 
 def _format_created_game(game: CreatedGame) -> Iterable[str]:

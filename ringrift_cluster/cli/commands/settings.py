@@ -160,7 +160,9 @@ def remove_setting(
 def _read_job_template(client: Client, name: str) -> Template | None:
     """Return a job template, or None if it is missing or invalid. The cluster reports such errors itself."""
     try:
-        template = settings_codec.decode("template/x", bytes(client.setting(f"template/{name}").value).decode())
+        template = settings_codec.decode_setting_json(
+            "template/x", bytes(client.setting(f"template/{name}").value).decode()
+        )
     except (NotFound, ValueError):
         return None
     assert isinstance(template, Template)  # Settings under template/ always decode to a Template.

@@ -30,7 +30,7 @@ def list_overridden_settings(state: State, branch: Branch) -> list[OwnSetting]:
     previous_settings = branch.taken_over.settings if branch.taken_over is not None else {}
     name = f"config/{spec.parent}"
     text = previous_settings[name][0] if name in previous_settings else state.settings[name].value
-    config = settings_codec.decode(name, text)
+    config = settings_codec.decode_setting_json(name, text)
     assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
     overrides = [
         OwnSetting(path, _format_value(new), format_current_config_field(state, spec.parent, config, path))

@@ -45,7 +45,7 @@ from statemachine.evaluation.validations import find_failed_validation_item
 from statemachine.feature_levels import LARGE_TRAINING_WINDOWS, MULTIPLE_OUTPUT_INPUTS
 from statemachine.models.training_states import (
     explain_if_newer_states_may_exist,
-    find_reason_to_wait,
+    find_reason_training_must_wait,
     find_training_state_to_continue,
     uses_training_state,
 )
@@ -115,7 +115,7 @@ def _build_training_items(state: State, key: str, config: GameConfig, totals: To
         return []
     parent = _choose_parent_model(state, key, config)
     # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
-    if not parent or find_reason_to_wait(state, key) is not None:
+    if not parent or find_reason_training_must_wait(state, key) is not None:
         return []
 
     progress_params = {

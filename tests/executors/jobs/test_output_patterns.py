@@ -64,7 +64,7 @@ def test_common_patterns_are_accepted() -> None:
 
 
 def msgspec_template(path: Path) -> Template:
-    decoded = settings_codec.decode(f"template/{path.stem}", json.dumps(json.loads(path.read_text())))
+    decoded = settings_codec.decode_setting_json(f"template/{path.stem}", json.dumps(json.loads(path.read_text())))
     assert isinstance(decoded, Template)
     return decoded
 

@@ -32,4 +32,4 @@ def test_a_template_needs_level_4_only_with_several_nodes() -> None:
     single, several = (settings_codec.encode(Template(("true",), needs=Needs(gpus=2, nodes=n))) for n in (1, 2))
     assert "nodes" not in single
     with pytest.raises(ValueError, match="nodes"):
-        settings_codec.decode("template/t", several, level=3)
+        settings_codec.decode_setting_json("template/t", several, level=3)

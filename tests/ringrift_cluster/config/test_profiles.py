@@ -36,7 +36,7 @@ def stages(profile: settings_profiles.Profile, level: int = 3) -> list[tuple[str
     """Return one work item and its template for each stage of each config, as the policies would create them."""
     # Decode the settings as a cluster does, because those of an earlier level have types without the later fields.
     made = {
-        name: codec.decode(name, codec.encode(value), level)
+        name: codec.decode_setting_json(name, codec.encode(value), level)
         for name, value in settings_profiles.build_profile_settings(profile, level).items()
     }
     found = []

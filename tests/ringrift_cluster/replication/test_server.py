@@ -8,7 +8,7 @@ import pytest
 
 from ringrift_cluster.replication import protocol
 from statemachine.replica import Halted
-from statemachine.snapshot_format import read
+from statemachine.snapshot_format import read_snapshot_stream
 from tests.support.follower_replica import wait_within_deadline
 from tests.support.replication_feed import FeedServer
 
@@ -87,7 +87,7 @@ async def test_a_snapshot_comes_whole_or_in_ranges_of_the_same_file(tmp_path: Pa
     feed = FeedServer(tmp_path)
     feed.commit("w1", "w2")
     whole = await feed.http.get("/feed/snapshot")
-    head, machine = read(io.BytesIO(whole.content))
+    head, machine = read_snapshot_stream(io.BytesIO(whole.content))
     assert machine.chain == feed.voter.machine.chain
     assert whole.headers["ringrift-cluster"] == head.cluster_id == "memory"
     assert (whole.headers["ringrift-index"], whole.headers["ringrift-term"]) == ("2", "1")

@@ -165,7 +165,7 @@ class Agents:
         digest = digest_of(f"checkpoint {self._world.next_serial()}")
         self._storage.store(machine, [digest])
         if self._cluster.accepts(SaveCheckpoint(job.job, job.fence, digest, 1_000)):
-            self._storage.upload(digest, checkpoints.upload_targets(self._world.state, digest))
+            self._storage.upload(digest, checkpoints.list_nodes_to_replicate_checkpoint_to(self._world.state, digest))
 
     def _stop_job(self, machine: Machine, job: Job) -> None:
         if job.actual is not Actual.RUNNING:

@@ -67,7 +67,9 @@ REVERTS = {
     "outage-restarts-training": Revert(
         Rule.TRAINING,
         {
-            f"{_CONTROLLERS}.training.train.find_reason_to_wait": training_states.explain_if_newer_states_may_exist,
+            f"{_CONTROLLERS}.training.train.find_reason_training_must_wait": (
+                training_states.explain_if_newer_states_may_exist
+            ),
             f"{_CONTROLLERS}.training.train.find_training_state_to_continue": _continue_from_reachable_state,
         },
     ),

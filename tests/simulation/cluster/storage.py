@@ -56,7 +56,7 @@ class Storage:
         return False
 
     def upload_to_durable_node(self, digest: str) -> bool:
-        return self.upload(digest, last_copies.durable_upload_targets(self._world.state, digest))
+        return self.upload(digest, last_copies.list_permanent_nodes_to_upload_to(self._world.state, digest))
 
     def run_services(self, machines: Sequence[Machine]) -> None:
         """Run the storage tasks that are due on the nodes that are connected to the cluster."""

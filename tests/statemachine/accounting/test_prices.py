@@ -97,7 +97,7 @@ def test_old_periods_and_the_histories_of_departed_machines_are_deleted(monkeypa
 )
 def test_an_invalid_price_is_refused(value, level):
     with pytest.raises(ValueError, match="price_per_hour"):
-        settings_codec.decode("machine/a", value, level)
+        settings_codec.decode_setting_json("machine/a", value, level)
 
 
 def test_the_currency_is_a_setting():

@@ -188,7 +188,7 @@ def test_a_full_table_evicts_the_least_recently_written_entry(monkeypatch):
 
 def test_an_unknown_device_is_a_gpu_without_a_name():
     cluster = learning()
-    assert speeds.job_device(cluster.state, "a", ("gone",), "") == "gpu"
+    assert speeds.job_device_name(cluster.state, "a", ("gone",), "") == "gpu"
     assert speeds.median_games_per_hour(Speed("selfplay", CONFIG, "L4", 1, (3, 1, 2), 0)) == 2
 
 

@@ -58,5 +58,5 @@ def test_usage_decays_by_half_after_an_hour():
 
 def test_a_kind_of_work_that_the_setting_does_not_name_has_the_default_share():
     cluster = given(RaiseFeatureLevel(2), change_setting("schedule", st.Schedule({"export": 5, "default": 2})))
-    assert [cluster.state.schedule.share(kind) for kind in ("export", "selfplay")] == [5, 2]
-    assert st.Schedule({"export": 5}).share("selfplay") == 15
+    assert [cluster.state.schedule.weight_of_work_type(kind) for kind in ("export", "selfplay")] == [5, 2]
+    assert st.Schedule({"export": 5}).weight_of_work_type("selfplay") == 15

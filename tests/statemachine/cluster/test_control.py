@@ -205,7 +205,7 @@ def test_a_gate_whose_cap_is_below_its_floor_is_refused():
 def test_a_lease_without_an_entry_of_its_own_is_the_default():
     timing = st.Timing(lease_ms={"training": 900_000}, timeout_ms={"default": 5, "export": 7})
     assert (timing.lease_duration_ms("training"), timing.lease_duration_ms("selfplay")) == (900_000, 300_000)
-    assert (timing.timeout("export"), timing.timeout("selfplay")) == (7, 5)
+    assert (timing.job_timeout_ms("export"), timing.job_timeout_ms("selfplay")) == (7, 5)
     assert st.Timing(timeout_ms={}).timeout("selfplay") == 5_400_000
 
 
@@ -360,6 +360,6 @@ def test_a_refusal_names_the_missing_row_and_changes_nothing():
 
 def test_a_template_that_names_exit_codes_is_written_with_all_its_fields():
     text = '{"argv":["x"],"exit_codes":{"1":"verdict","3":"user"}}'
-    decoded = settings_codec.decode("template/t", text)
-    assert settings_codec.decode("template/t", settings_codec.encode(decoded)) == decoded
+    decoded = settings_codec.decode_setting_json("template/t", text)
+    assert settings_codec.decode_setting_json("template/t", settings_codec.encode(decoded)) == decoded
     assert '"exit_codes":{"1":"verdict","3":"user"}' in settings_codec.encode(decoded)

@@ -140,8 +140,8 @@ def test_a_step_is_entered_by_its_name():
 
 
 def test_a_change_below_the_first_model_makes_other_nets():
-    assert branch_settings.changes_architecture(["weight", "initial.params.channels"])
-    assert not branch_settings.changes_architecture([RATE])
+    assert branch_settings.changes_model_architecture(["weight", "initial.params.channels"])
+    assert not branch_settings.changes_model_architecture([RATE])
 
 
 def test_a_branch_does_nothing_while_its_changes_do_not_fit_its_parent():

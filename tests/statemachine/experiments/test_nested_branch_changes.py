@@ -29,5 +29,5 @@ def test_a_stack_overflow_keeps_the_code_of_release_0_3_0_at_its_level(level: in
         raise RecursionError
 
     cluster = given(RaiseFeatureLevel(level), define_template(), define_game_config())
-    monkeypatch.setattr("statemachine.settings.branches._apply_changes", overflow)
+    monkeypatch.setattr("statemachine.settings.branches._apply_overrides_to_config_json", overflow)
     cluster.assert_refused(nested(2_000), code)

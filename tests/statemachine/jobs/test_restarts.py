@@ -140,13 +140,13 @@ def test_a_job_without_a_restart_is_written_as_it_always_was() -> None:
 )
 def test_an_invalid_restart_policy_is_rejected_with_its_field(text: str, words: str) -> None:
     with pytest.raises(ValueError, match="template/t") as refused:
-        settings_codec.decode("template/t", f'{{"argv": ["x"], "restart": {text}}}')
+        settings_codec.decode_setting_json("template/t", f'{{"argv": ["x"], "restart": {text}}}')
     assert words in str(refused.value)
 
 
 def test_a_template_starts_nothing_again_unless_it_says_so() -> None:
-    plain = settings_codec.decode("template/t", '{"argv": ["x"]}')
-    asked = settings_codec.decode("template/t", '{"argv": ["x"], "restart": {}}')
+    plain = settings_codec.decode_setting_json("template/t", '{"argv": ["x"]}')
+    asked = settings_codec.decode_setting_json("template/t", '{"argv": ["x"], "restart": {}}')
     assert isinstance(plain, Template)
     assert isinstance(asked, Template)
     assert plain.restart is None

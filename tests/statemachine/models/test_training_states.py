@@ -18,7 +18,7 @@ from statemachine.commands.peers import LeavePeer, RemovePeer
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.errors import Code
 from statemachine.models.training_states import (
-    find_reason_to_wait,
+    find_reason_training_must_wait,
     find_training_state_to_continue,
     uses_training_state,
 )
@@ -179,7 +179,7 @@ def test_after_a_restore_training_waits_until_each_node_has_reported_or_is_remov
     cluster.apply_steps(ReportOrphanedStates("a"), ReportOrphanedStates("b", (CONFIG,)))
     assert waiting_count(cluster.copy_via_snapshot()) == 2
     cluster.apply_steps(LeavePeer("c", 1), RemovePeer("c"))
-    assert (waiting_count(cluster), find_reason_to_wait(cluster.state, OTHER_CONFIG)) == (1, None)
+    assert (waiting_count(cluster), find_reason_training_must_wait(cluster.state, OTHER_CONFIG)) == (1, None)
     cluster.apply_steps(ReportOrphanedStates("b"))
     assert (waiting_count(cluster), cluster.state.cluster.orphaned_states) == (0, UNSET)
     cluster.assert_refused(ReportOrphanedStates("c"), Code.NOT_FOUND)

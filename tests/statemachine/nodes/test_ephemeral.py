@@ -172,5 +172,8 @@ def test_files_go_to_storage_nodes_then_voters_and_never_to_ephemeral_nodes():
 
     voter = replace(join_node("v"), role="voter", address="http://v")
     cluster = given(RaiseFeatureLevel(4), voter, labelled("disk"), ephemeral(labelled("pod")), join_node("box"))
-    assert [peer.peer for peer in last_copies.durable_upload_targets(cluster.state, digest_of("f"))] == ["disk", "v"]
+    assert [peer.peer for peer in last_copies.list_permanent_nodes_to_upload_to(cluster.state, digest_of("f"))] == [
+        "disk",
+        "v",
+    ]
     assert "pod" not in last_copies.nodes_and_stores_not_leaving(cluster.state)

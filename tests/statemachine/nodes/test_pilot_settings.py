@@ -12,12 +12,12 @@ from statemachine.settings import Rental, Rentals, codec
 )
 def test_fill_budget_requires_a_period_budget_and_level_4(value, level):
     with pytest.raises(ValueError, match="fill_budget"):
-        codec.decode("autoscaling", value, level)
+        codec.decode_setting_json("autoscaling", value, level)
 
 
 @pytest.mark.parametrize("budget", ["day_budget_cents", "month_budget_cents"])
 def test_a_budget_of_zero_is_enough_for_free_machines(budget):
-    assert codec.decode("autoscaling", f'{{"fill_budget": true, "{budget}": 0}}', 4).fill_budget
+    assert codec.decode_setting_json("autoscaling", f'{{"fill_budget": true, "{budget}": 0}}', 4).fill_budget
 
 
 @pytest.mark.parametrize(
@@ -27,4 +27,4 @@ def test_only_the_records_of_pilots_need_level_4(queued_ms, started_ms, is_queue
     rentals = Rentals({"r": Rental("t", 5, 1, queued_ms=queued_ms, started_ms=started_ms)})
     assert rentals.machines["r"].is_queued is is_queued
     assert codec.required_feature_level("rentals", rentals) == level
-    assert codec.decode("rentals", codec.encode(rentals), level) == rentals
+    assert codec.decode_setting_json("rentals", codec.encode(rentals), level) == rentals

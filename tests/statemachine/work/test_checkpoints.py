@@ -256,7 +256,7 @@ def joined(name: str, role: str, *labels: str, address: str = "") -> JoinPeer:
 
 
 def targets(cluster: StateMachineCluster) -> list[str]:
-    return [peer.peer for peer in checkpoints.upload_targets(cluster.state, ONE)]
+    return [peer.peer for peer in checkpoints.list_nodes_to_replicate_checkpoint_to(cluster.state, ONE)]
 
 
 @pytest.mark.parametrize("origin", ["own", "host"])

@@ -86,7 +86,7 @@ def test_a_job_without_a_known_project_has_no_version(template):
 )
 def test_inconsistent_versions_are_rejected(name, value, why):
     with pytest.raises(ValueError, match=why):
-        settings_codec.decode(name, settings_codec.encode(value))
+        settings_codec.decode_setting_json(name, settings_codec.encode(value))
 
 
 def test_versions_wait_for_their_feature_level():

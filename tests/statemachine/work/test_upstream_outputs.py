@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, RetryWork
 from statemachine.errors import Code
-from statemachine.settings.codec import decode, encode
+from statemachine.settings.codec import decode_setting_json, encode
 from statemachine.settings.game_configs import Step
 from statemachine.types import Input, Take
 from tests.statemachine.invariants import check_indexes, check_rows
@@ -100,6 +100,6 @@ def test_the_steps_of_a_config_have_names_of_their_own(names: tuple[str, ...]):
     cluster = given(define_template(), define_game_config())
     config = cluster.state.configs()[CONFIG]
     steps = tuple(Step(name, config.initial) for name in names)
-    decode(f"config/{CONFIG}", encode(replace(config, steps=steps[:1])))
+    decode_setting_json(f"config/{CONFIG}", encode(replace(config, steps=steps[:1])))
     with pytest.raises(ValueError, match=f"config/{CONFIG}"):
-        decode(f"config/{CONFIG}", encode(replace(config, steps=steps)))
+        decode_setting_json(f"config/{CONFIG}", encode(replace(config, steps=steps)))

@@ -345,6 +345,9 @@ def final_reads(history: History, tables: dict[str, dict[str, Any]], now: float)
         row = tables["settings"].get(f"template/{key.partition('/')[2]}")
         seen = {"version": 0, "value": ""}
         if row is not None:
-            seen = {"version": row["version"], "value": settings_codec.decode(row["name"], row["value"]).argv[0]}
+            seen = {
+                "version": row["version"],
+                "value": settings_codec.decode_setting_json(row["name"], row["value"]).argv[0],
+            }
         op = history.invoke("end", key, "read-setting", {}, now)
         op.outcome, op.returned_at, op.output, op.node = Outcome.OK, now, seen, "the end"

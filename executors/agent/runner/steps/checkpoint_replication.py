@@ -127,7 +127,9 @@ class CheckpointReplicator:
         resources, digest = self._resources, self._digest
         if not digest or self._runner.stop_requests.disowned:
             return
-        targets = await resources.replica.read(partial(checkpoints.upload_targets, digest=digest))
+        targets = await resources.replica.read(
+            partial(checkpoints.list_nodes_to_replicate_checkpoint_to, digest=digest)
+        )
         errors = []
         with resources.store.blobs.pin_files([digest]):
             path = await resources.run_in_disk_pool(resources.store.blobs.path, digest)

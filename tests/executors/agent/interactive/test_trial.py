@@ -33,7 +33,7 @@ def short_polls(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def shipped(name: str) -> Template:
-    decoded = settings_codec.decode(f"template/{name}", (TEMPLATES / f"{name}.json").read_text())
+    decoded = settings_codec.decode_setting_json(f"template/{name}", (TEMPLATES / f"{name}.json").read_text())
     assert isinstance(decoded, Template)
     return replace(decoded, tree=str(STAND_INS))
 

@@ -206,6 +206,8 @@ def test_two_long_tests_and_self_play_share_the_cluster() -> None:
         usage += arena.jobs_by_test()
     print({name or "self-play": round(slots / 120) for name, slots in usage.items()})
     schedule = arena.cluster.state.schedule
-    share = schedule.share("evaluation") / (schedule.share("evaluation") + schedule.share("selfplay"))
+    share = schedule.weight_of_work_type("evaluation") / (
+        schedule.weight_of_work_type("evaluation") + schedule.weight_of_work_type("selfplay")
+    )
     assert (usage["t"] + usage["u"]) / usage.total() == pytest.approx(share, abs=0.1)
     assert usage["t"] == pytest.approx(usage["u"], rel=0.35)

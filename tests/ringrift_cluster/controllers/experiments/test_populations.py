@@ -81,7 +81,7 @@ def test_leader_failover_does_not_change_a_population() -> None:
             frozen, file = snapshot_format.freeze_state(fleets[1].machine), io.BytesIO()
             snapshot_format.write(frozen, snapshot_format.build_header(frozen, "test", ()), file)
             file.seek(0)
-            fleets[1].machine = snapshot_format.read(file)[1]
+            fleets[1].machine = snapshot_format.read_snapshot_stream(file)[1]
     assert fleets[0].population.is_over
     assert fleets[0].population == fleets[1].population
     assert dict(fleets[0].state.branches) == dict(fleets[1].state.branches)

@@ -122,7 +122,7 @@ class Troubled(Searching):
             file = io.BytesIO()
             snapshot_format.write(frozen, snapshot_format.build_header(frozen, "test", ("a",)), file)
             file.seek(0)
-            self.machine = snapshot_format.read(file)[1]
+            self.machine = snapshot_format.read_snapshot_stream(file)[1]
             return 0
         commands = advance_parameter_searches(self.state)
         if commands:

@@ -19,7 +19,7 @@ from statemachine.commands.artifacts import AddGames
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.orphans import ReportOrphanedStates
-from statemachine.models.training_states import find_reason_to_wait
+from statemachine.models.training_states import find_reason_training_must_wait
 from statemachine.schema.artifacts import TRAINING_STATE
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Retention
@@ -79,7 +79,10 @@ def test_a_config_and_its_branches_wait_for_the_orphaned_states_of_any_of_them(o
     branch = f"{fleet.key}.new"
     fleet.apply(StartBranches((BranchSpec(branch, fleet.key, "new"),)))
     fleet.apply(ReportOrphanedStates("node-0", (orphaned.format(key=fleet.key),)))
-    assert [find_reason_to_wait(fleet.state, key) is not None for key in (fleet.key, branch)] == [waiting, waiting]
+    assert [find_reason_training_must_wait(fleet.state, key) is not None for key in (fleet.key, branch)] == [
+        waiting,
+        waiting,
+    ]
 
 
 @pytest.mark.parametrize(("first_generation", "expiring_kind"), [(1, TRAINING_STATE), (5, "model")])
