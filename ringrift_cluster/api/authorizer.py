@@ -20,7 +20,7 @@ from typing import Any, Protocol
 
 from msgspec import Struct, structs
 
-from ringrift_cluster.api.code_selection import UnknownTemplateError, find_code_selection
+from ringrift_cluster.api.code_selection import UnknownTemplateError, explain_why_command_needs_admin
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
@@ -276,7 +276,7 @@ class Authorizer:
     def _reject_command_that_selects_code(self, caller: Caller, effect: Effect) -> None:
         """Raise Problem if a command chooses which code runs, or if this node cannot tell."""
         try:
-            selection = find_code_selection(self._require_cluster_state(), effect)
+            selection = explain_why_command_needs_admin(self._require_cluster_state(), effect)
         except UnknownTemplateError as error:
             message = f"the setting template/{error} does not exist on this node; check the name, or retry if it is new"
             raise Problem(Code.NOT_FOUND, message) from None
@@ -301,7 +301,7 @@ class Authorizer:
             case RenewJobs(jobs=renewals):
                 return self._find_nodes_running_jobs(renewal.job for renewal in renewals)
             case AddHolder(peer=store) | DropHolder(peer=store) if store.startswith(STORE):
-                return () if self._has_store_access(node, store) else (store,)
+                return () if self._can_node_access_object_store(node, store) else (store,)
         # If a command has a `by` field, that field identifies the reporter and `peer` refers to another node.
         reporter = getattr(effect, "by", "") or getattr(effect, "peer", "")
         return [reporter] if reporter else self._find_nodes_running_jobs([getattr(effect, "job", "")])
@@ -312,7 +312,7 @@ class Authorizer:
         setting = state.host(host) if state is not None else None
         return setting is not None and setting.gateway == gateway
 
-    def _has_store_access(self, peer: str, store: str) -> bool:
+    def _can_node_access_object_store(self, peer: str, store: str) -> bool:
         state = self._replica.live_state()
         return state is not None and peer in state.index.store_nodes.get(store, ())
 

@@ -54,40 +54,42 @@ class UnknownTemplateError(Exception):
     """A work item cannot be checked, because this node does not have its template. The argument is the name."""
 
 
-def find_code_selection(state: State, command: Effect) -> str:
+def explain_why_command_needs_admin(state: State, command: Effect) -> str:
     """Describe how a command chooses code, or return an empty string. Raises UnknownTemplateError."""
-    return next(_find_code_choices_in_command(state, command), "")
+    return next(_find_admin_only_values_in_command(state, command), "")
 
 
-def _find_code_choices_in_command(state: State, command: Effect) -> Iterator[str]:
+def _find_admin_only_values_in_command(state: State, command: Effect) -> Iterator[str]:
     match command:
         case AddWork():
-            yield from _find_code_choices_in_item(state, command)
+            yield from _find_admin_only_values_in_work_item(state, command)
         case StartSearch(evaluation=AddWork() as evaluation):
-            yield from _find_code_choices_in_search(state, command, evaluation)
+            yield from _find_admin_only_values_in_search(state, command, evaluation)
         case StartPlan():
             options = command.options if isinstance(command, StartPlan2) else {}
-            yield from _find_code_choices_in_players(state, command.config, command.plan, command.players, options)
+            yield from _find_admin_only_values_in_players(state, command.config, command.plan, command.players, options)
         case StartGauntlet():
             players = (command.candidate, command.opponent, *command.baselines)
-            yield from _find_code_choices_in_players(state, command.config, command.gauntlet, players, {})
+            yield from _find_admin_only_values_in_players(state, command.config, command.gauntlet, players, {})
         case RetryWork() if (item := state.work.get(command.work)) is not None:
             # The state does not record who added an item, and earlier releases accepted any value from any token.
-            yield from _find_code_choices_in_rerun(state, item, item.reproduces.version if item.reproduces else "")
+            yield from _find_admin_only_values_in_retried_item(
+                state, item, item.reproduces.version if item.reproduces else ""
+            )
         case ReproduceModel() if (model := state.models.get(command.model)) is not None:
             for item, job in find_jobs_that_produced_model(state, model):
                 renamed_item = replace(item, spec=replace(item.spec, work=command.work))
-                yield from _find_code_choices_in_rerun(state, renamed_item, job.version or "")
+                yield from _find_admin_only_values_in_retried_item(state, renamed_item, job.version or "")
 
 
-def _find_code_choices_in_rerun(state: State, item: Work, version: str) -> Iterator[str]:
+def _find_admin_only_values_in_retried_item(state: State, item: Work, version: str) -> Iterator[str]:
     """Check a stored item that would run again, with the code version `version` unless that is empty."""
     if version:
-        yield from _find_code_choices_in_version(state, item.spec.config, version)
-    yield from _find_code_choices_in_item(state, item.spec, takes=item.takes or ())
+        yield from _report_if_code_version_not_selected(state, item.spec.config, version)
+    yield from _find_admin_only_values_in_work_item(state, item.spec, takes=item.takes or ())
 
 
-def _find_code_choices_in_search(state: State, search: StartSearch, evaluation: AddWork) -> Iterator[str]:
+def _find_admin_only_values_in_search(state: State, search: StartSearch, evaluation: AddWork) -> Iterator[str]:
     names = (
         search.names
         if isinstance(search, StartSearch2) and search.names
@@ -96,19 +98,21 @@ def _find_code_choices_in_search(state: State, search: StartSearch, evaluation: 
     varied: dict[str, Sequence[str]] = {
         name: dimension.choices for name, dimension in zip(names, search.space, strict=False)
     }
-    for name in _list_possible_templates(state, evaluation, has_engine_dimension=bool(varied.keys() & _ENGINE_NAMES)):
+    for name in _list_templates_search_may_use(
+        state, evaluation, has_engine_dimension=bool(varied.keys() & _ENGINE_NAMES)
+    ):
         template = state.template(name)
         params = rename_obsolete_params(template, evaluation.params)
         item = replace(evaluation, work=search.search, template=name, params=params)
-        yield from _find_code_choices_in_item(state, item)
+        yield from _find_admin_only_values_in_work_item(state, item)
         for dimension, choices in varied.items():
             for parameter in {dimension, *rename_obsolete_params(template, {dimension: ""})}:
                 # The optimizer chooses the value of a numeric dimension, so no value of the operator's can excuse it.
                 for value in choices or (None,):
-                    yield from _find_code_choices_in_parameter(state, item, template, parameter, value)
+                    yield from _find_admin_only_values_in_parameter(state, item, template, parameter, value)
 
 
-def _list_possible_templates(state: State, evaluation: AddWork, *, has_engine_dimension: bool) -> list[str]:
+def _list_templates_search_may_use(state: State, evaluation: AddWork, *, has_engine_dimension: bool) -> list[str]:
     """Return the templates that a search's items may get. An item without one gets a stage's, or its engine's."""
     config = state.config(evaluation.config)
     stage = config.stages.get(evaluation.work_type) if config is not None else None
@@ -122,7 +126,7 @@ def _list_possible_templates(state: State, evaluation: AddWork, *, has_engine_di
     ]
 
 
-def _find_code_choices_in_players(
+def _find_admin_only_values_in_players(
     state: State, key: str, name: str, players: Sequence[str], options: Mapping[str, Mapping[str, str]]
 ) -> Iterator[str]:
     """Check the values that the evaluations of a gating match, a tournament or an A/B test get for each player."""
@@ -139,25 +143,25 @@ def _find_code_choices_in_players(
             params["engine"] = engine
         inputs = tuple(Input(side, digest) for side in "ab" if digest)
         item = AddWork(name, "evaluation", key, template=template, params=params, inputs=inputs)
-        yield from _find_code_choices_in_item(state, item)
+        yield from _find_admin_only_values_in_work_item(state, item)
 
 
-def _find_code_choices_in_item(state: State, item: AddWork, takes: Sequence[Take] = ()) -> Iterator[str]:
+def _find_admin_only_values_in_work_item(state: State, item: AddWork, takes: Sequence[Take] = ()) -> Iterator[str]:
     template = state.template(item.template)
     if item.template and template is None:
         # This replica may lag behind the leader, which would accept the item.
         raise UnknownTemplateError(item.template)
     for name, value in item.params.items():
-        yield from _find_code_choices_in_parameter(state, item, template, name, value)
+        yield from _find_admin_only_values_in_parameter(state, item, template, name, value)
     for source in item.inputs:
         artifact = state.artifacts.get(source.digest)
         if artifact is not None and artifact.kind == PROJECT:
             yield f"the input {source.name!r} is the code of a project"
     takes = item.takes if isinstance(item, AddWork2) else takes
     if item.inputs or takes:
-        yield from _find_code_choices_in_inputs(template, [source.name for source in item.inputs], takes)
+        yield from _find_admin_only_input_names(template, [source.name for source in item.inputs], takes)
     if template is not None:
-        yield from _find_code_choices_in_id_and_config(state, item, template)
+        yield from _find_unsafe_work_id_or_config_name(state, item, template)
 
 
 def _find_placeholder_role(template: Template | None, name: str) -> Role | None:
@@ -169,7 +173,7 @@ def _find_placeholder_role(template: Template | None, name: str) -> Role | None:
     return max(filter(None, (roles.get(name), *listed)), default=None)
 
 
-def _find_code_choices_in_parameter(
+def _find_admin_only_values_in_parameter(
     state: State, item: AddWork, template: Template | None, name: str, value: str | None
 ) -> Iterator[str]:
     """Check one parameter. A value of None stands for any number."""
@@ -178,14 +182,14 @@ def _find_code_choices_in_parameter(
             value
         )
         if prefix:
-            yield from _find_code_choices_in_version(state, item.config, prefix)
+            yield from _report_if_code_version_not_selected(state, item.config, prefix)
     if item.template == OPTIMIZER_TEMPLATE and name == heuristic_weights.FILE:
         yield f"the parameter {name!r} uploads a file, which another job could load as code"
     role = _find_placeholder_role(template, name)
     if role is None:
         return
     problem = _describe_unsafe_value(role, "0" if value is None else value)
-    if problem and (value is None or not _is_operator_value(state, item, template, name, value)):
+    if problem and (value is None or not _is_value_configured_by_admin(state, item, template, name, value)):
         yield f"the parameter {name!r} {problem}"
 
 
@@ -202,7 +206,9 @@ def _describe_unsafe_value(role: Role, value: str) -> str:
     return ""
 
 
-def _is_operator_value(state: State, item: AddWork, template: Template | None, name: str, value: str) -> bool:
+def _is_value_configured_by_admin(
+    state: State, item: AddWork, template: Template | None, name: str, value: str
+) -> bool:
     """Return whether an administrator has set this value, as the template's default or in the item's config."""
     # A node replaces the defaults of its own placeholders, for example with the interpreter of a build.
     if template is not None and name not in NODE_CODE and template.defaults.get(name) == value:
@@ -219,7 +225,7 @@ def _is_operator_value(state: State, item: AddWork, template: Template | None, n
     )
 
 
-def _find_code_choices_in_inputs(
+def _find_admin_only_input_names(
     template: Template | None, names: Iterable[str], takes: Sequence[Take]
 ) -> Iterator[str]:
     """Check the names of an item's inputs. An input replaces the placeholder with its name."""
@@ -238,7 +244,7 @@ def _find_code_choices_in_inputs(
             yield f"the input {name!r} {_ROLE_DESCRIPTIONS[role]}"
 
 
-def _find_code_choices_in_id_and_config(state: State, item: AddWork, template: Template) -> Iterator[str]:
+def _find_unsafe_work_id_or_config_name(state: State, item: AddWork, template: Template) -> Iterator[str]:
     """Check the built-in placeholders whose values come from the item's ID and config."""
     roles = classify_template_placeholders(template)
     for role in filter(None, map(roles.get, ("work", "job"))):
@@ -252,7 +258,7 @@ def _find_code_choices_in_id_and_config(state: State, item: AddWork, template: T
             yield f"the config {item.config!r} has no settings, and {{{name}}} {problem}"
 
 
-def _find_code_choices_in_version(state: State, config: str, prefix: str) -> Iterator[str]:
+def _report_if_code_version_not_selected(state: State, config: str, prefix: str) -> Iterator[str]:
     """Check that a digest prefix matches only code versions that the config's jobs run anyway."""
     branch = state.branches.get(config)
 

@@ -59,7 +59,7 @@ def render_reference_page(document: Json) -> str:
     ]
     for tag in tags:
         parts.append(f'<h2 id="{tag["name"]}">{tag["name"]}</h2>{_render_paragraphs(tag["description"])}')
-        parts += (_render_operation(*entry) for entry in operations if tag["name"] in entry[2]["tags"][:1])
+        parts += (_render_api_operation_html(*entry) for entry in operations if tag["name"] in entry[2]["tags"][:1])
     parts.append('<h2 id="schemas">schemas</h2>')
     for name, schema in sorted(document["components"]["schemas"].items()):
         content = _render_paragraphs(schema.get("description", "")) + (
@@ -74,7 +74,7 @@ def _render_collapsible_section(anchor: str, summary: str, content: str) -> str:
     return f'<details><summary>{summary}</summary><div id="{escape(anchor)}">{content}</div></details>'
 
 
-def _render_operation(method: str, path: str, operation: Json) -> str:
+def _render_api_operation_html(method: str, path: str, operation: Json) -> str:
     parts = [_render_paragraphs(operation["description"])]
     if parameters := operation["parameters"]:
         rows = (_render_field(entry["name"], entry["schema"], required=entry["required"]) for entry in parameters)

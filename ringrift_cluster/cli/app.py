@@ -133,7 +133,7 @@ def _import_top_level_command(name: str, module: str, attribute: str) -> click.C
     return command
 
 
-class Application(Group):
+class RootCommandGroup(Group):
     """The root command group. A command's module is imported on first use, so `--help` imports no command."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -219,7 +219,7 @@ def _complete_resource_names(kinds: str, params: dict[str, Any], prefix: str) ->
     return completion.complete_resource_names(kinds, params, prefix)
 
 
-def build_application() -> Application:
+def build_application() -> RootCommandGroup:
     """Create the application without loading any command."""
     flag = partial(click.Option, is_flag=True, is_eager=True, expose_value=False)
     options: list[click.Parameter] = [
@@ -233,7 +233,7 @@ def build_application() -> Application:
             ["--show-completion"], callback=_install_or_print_shell_completion, help="Print the tab completion script."
         ),
     ]
-    return Application(
+    return RootCommandGroup(
         "ringrift-node",
         params=options,
         help=HELP,

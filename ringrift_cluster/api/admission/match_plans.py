@@ -44,7 +44,7 @@ class MatchPlanDisplayData(Struct, frozen=True):
     running_jobs: int
 
 
-async def start_plan(
+async def start_tournament_or_abtest(
     call: RequestContext,
     body: NewPlan,
     name: str | None,
@@ -78,7 +78,7 @@ async def start_plan(
     return command, await commit_command(call, command)
 
 
-def find_plan(state: State, name: str, *, tests: bool) -> Plan:
+def find_tournament_or_abtest(state: State, name: str, *, tests: bool) -> Plan:
     """Return the tournament or A/B test with ID `name`, or the newest one if `name` is empty.
 
     Raises Problem if there is none, and suggests similar IDs.
@@ -114,15 +114,17 @@ def paginate_gauntlets_or_plans(
     return paginate(rows, query, matches_query)
 
 
-def paginate_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
+def paginate_tournaments_or_abtests(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
     """Return a page of tournaments or A/B tests, newest first, and the cursor of the next page."""
     return paginate_gauntlets_or_plans(state.plans, query, lambda row: is_ab_test(row) is tests)
 
 
-async def read_plan(call: RequestContext, name: str, view: View = View(), *, tests: bool) -> MatchPlanDisplayData:
+async def read_tournament_or_abtest(
+    call: RequestContext, name: str, view: View = View(), *, tests: bool
+) -> MatchPlanDisplayData:
     """Read the tournament or A/B test with ID `name`, or the newest one if `name` is empty."""
     (plan_rows,) = await read_state(
-        call, lambda state: copy_plans_for_display(state, [find_plan(state, name, tests=tests)]), view
+        call, lambda state: copy_plans_for_display(state, [find_tournament_or_abtest(state, name, tests=tests)]), view
     )
     return plan_rows
 
@@ -149,7 +151,7 @@ async def record_external_games(
     """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
     def read_plan_and_players(state: State) -> tuple[MatchPlanDisplayData, str, str, bool]:
-        (plan_rows,) = copy_plans_for_display(state, [find_plan(state, name, tests=tests)])
+        (plan_rows,) = copy_plans_for_display(state, [find_tournament_or_abtest(state, name, tests=tests)])
         names = dict(zip(plan_rows.plan.spec.players, words, strict=True)) if tests else plan_rows.names
         a, b = (_resolve_player(names, word) for word in words)
         return plan_rows, a, b, body.game_id in state.matches
@@ -211,9 +213,9 @@ def _build_game_tally(body: ExternalGameResults, words: tuple[str, str], players
     return Tally(1, 1, wins, losses, draws)
 
 
-async def cancel_plan(call: RequestContext, name: str, reason: str, *, tests: bool) -> Outcome:
+async def cancel_tournament_or_abtest(call: RequestContext, name: str, reason: str, *, tests: bool) -> Outcome:
     """Cancel a match plan and its queued work items. The event records the name of the caller's token, if any."""
-    await read_state(call, lambda state: find_plan(state, name, tests=tests))
+    await read_state(call, lambda state: find_tournament_or_abtest(state, name, tests=tests))
     return await commit_with_audit_event(call, EndPlan(name, PlanStatus.CANCELLED, reason or "cancelled"))
 
 

@@ -238,7 +238,7 @@ class PlayerNameResolver:
                 raise Problem(Code.NOT_FOUND, f"{self._key} has no champion yet; run `models` to list its models")
             raise Problem(
                 Code.NOT_FOUND,
-                f"unknown model {name!r} for {self._key}; {self._suggest_names(name)}. {MODEL_NAME_HINT}",
+                f"unknown model {name!r} for {self._key}; {self._format_suggestions(name)}. {MODEL_NAME_HINT}",
             )
         return digest
 
@@ -300,7 +300,7 @@ class PlayerNameResolver:
     def _sorted_model_digests(self) -> list[str]:
         return sorted(self._digests)
 
-    def _suggest_names(self, name: str, others: Iterable[str] = ()) -> str:
+    def _format_suggestions(self, name: str, others: Iterable[str] = ()) -> str:
         names = [f"g{generation}" for generation in islice(self._generations, MAX_SUGGESTED)]
         names += [digest[: max(len(name), MIN_DIGITS)] for digest in self._digests[:MAX_SUGGESTED]]
         names += [
@@ -320,7 +320,7 @@ class PlayerNameResolver:
             else "or a baseline that the evaluation command supports"
         )
         return (
-            f"unknown player {name!r} for {self._key}; {self._suggest_names(name, BASELINES)}. Specify a player "
+            f"unknown player {name!r} for {self._key}; {self._format_suggestions(name, BASELINES)}. Specify a player "
             "as champion, a "
             f"generation such as g12, at least {MIN_DIGITS} leading digits of a model's sha256, {baseline_hint}"
         )

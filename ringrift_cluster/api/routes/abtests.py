@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api.admission.match_plans import (
     MatchPlanDisplayData,
-    cancel_plan,
+    cancel_tournament_or_abtest,
     copy_plans_for_display,
-    find_plan,
-    paginate_plans,
-    read_plan,
+    find_tournament_or_abtest,
+    paginate_tournaments_or_abtests,
+    read_tournament_or_abtest,
     record_external_games,
-    start_plan,
+    start_tournament_or_abtest,
 )
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
 from ringrift_cluster.api.reads import read_state, validate_status_filter
@@ -77,8 +77,10 @@ async def create_abtest(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     test_options = {"elo": body.elo, "error_milli": round(1_000 * (1 - body.confidence_threshold))}
     sprt = _build_one_sided_sprt(body)
     games = body.target_games or (DEFAULT_ONE_SIDED_GAMES if sprt else DEFAULT_GAMES)
-    command, _ = await start_plan(call, body, body.test_id, player_names, plan_format, games, sprt, **test_options)
-    return _build_abtest_view(await read_plan(call, command.plan, tests=True))
+    command, _ = await start_tournament_or_abtest(
+        call, body, body.test_id, player_names, plan_format, games, sprt, **test_options
+    )
+    return _build_abtest_view(await read_tournament_or_abtest(call, command.plan, tests=True))
 
 
 def _build_one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:
@@ -100,7 +102,7 @@ def _build_one_sided_sprt(body: NewAbTest) -> OneSidedSprt | None:
     return OneSidedSprt(elo0, elo1, bounds.normalized, alpha, beta)
 
 
-def _describe_winner(plan: Plan, winner: str, names: dict[str, str]) -> str:
+def _format_abtest_outcome_message(plan: Plan, winner: str, names: dict[str, str]) -> str:
     """Describe the outcome. The winner of a one-sided test has not necessarily been shown to be stronger."""
     test = build_sprt_for_plan(plan)
     if test is None or test.two_sided or plan.forfeits:
@@ -122,7 +124,7 @@ def _build_abtest_view(plan_rows: MatchPlanDisplayData) -> AbTest:
     elo_difference = estimate_elo_difference(sample, error_rate)
     won, drawn, lost = record.count_wins_draws_losses(TEST, a, b)
     winner = plan.winner if plan.status is not PlanStatus.RUNNING else meeting.winner
-    winner_message = _describe_winner(plan, winner, names) if winner else ""
+    winner_message = _format_abtest_outcome_message(plan, winner, names) if winner else ""
     return AbTest(
         test_id=spec.plan,
         config=spec.config,
@@ -160,7 +162,7 @@ async def get_abtest_status(call: CurrentCall, query: Query[AbTestQuery]) -> AbT
     """
 
     def read_plan_and_counts(state: State) -> tuple[MatchPlanDisplayData, dict[str, int]]:
-        plan = find_plan(state, query.test_id, tests=True)
+        plan = find_tournament_or_abtest(state, query.test_id, tests=True)
         return copy_plans_for_display(state, [plan])[0], _sum_evaluation_counters_except_score(state, plan.spec.plan)
 
     plan_rows, counts = await read_state(call, read_plan_and_counts, query)
@@ -180,7 +182,7 @@ async def get_abtest_history(call: CurrentCall, query: Query[AbTestQuery]) -> Sp
     """Get the log-likelihood ratio and the Elo estimate of an A/B test over time."""
 
     def read_plan_and_matches(state: State) -> tuple[MatchPlanDisplayData, list[Match]]:
-        plan = find_plan(state, query.test_id, tests=True)
+        plan = find_tournament_or_abtest(state, query.test_id, tests=True)
         return copy_plans_for_display(state, [plan])[0], list_recorded_matches(state, plan.spec.plan)
 
     plan_rows, matches = await read_state(call, read_plan_and_matches, query)
@@ -197,7 +199,7 @@ async def list_abtests(call: CurrentCall, query: Query[PlanFilter]) -> AbTestLis
     validate_status_filter(query.status, PlanStatus)
 
     def read_abtest_page(state: State) -> tuple[list[MatchPlanDisplayData], str]:
-        rows, after = paginate_plans(state, query, tests=True)
+        rows, after = paginate_tournaments_or_abtests(state, query, tests=True)
         return copy_plans_for_display(state, rows), after
 
     plans, after = await read_state(call, read_abtest_page, query)
@@ -219,4 +221,4 @@ async def cancel_abtest(call: CurrentCall, body: Body[AbTestCancel]) -> Outcome:
 
     Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
     """
-    return await cancel_plan(call, body.test_id, body.reason, tests=True)
+    return await cancel_tournament_or_abtest(call, body.test_id, body.reason, tests=True)

@@ -55,7 +55,7 @@ def get_schedule(state: CurrentState, query: Query[View]) -> Schedule:
 
     The values are computed from the cluster state by the same functions that queue and schedule work.
     """
-    return build_schedule(state)
+    return build_schedule_response(state)
 
 
 @router.get("/schedule/nodes", dependencies=[READ])
@@ -67,7 +67,7 @@ def rank_nodes_for_work(state: CurrentState, query: Query[OfWork]) -> NodeRankin
     return NodeRanking(rank_nodes_for_work_type(state, query.work_type, query.config))
 
 
-def build_schedule(state: State) -> Schedule:
+def build_schedule_response(state: State) -> Schedule:
     """Build the response to `GET /schedule`."""
     jobs = [state.jobs[job] for names in state.index.live_jobs.values() for job in names]
     progress_by_config = {

@@ -163,7 +163,7 @@ def _build_legacy_loop_statuses(loops: dict[str, LoopStatus], status: ReplicaSta
     return legacy_loops
 
 
-def build_status(
+def build_cluster_status_response(
     services: Services,
     overview: ClusterOverview,
     stalled: Why | None,
@@ -239,7 +239,7 @@ async def get_cluster_status(call: CurrentCall, query: Query[StatusQuery]) -> St
 
     view, (stalled, alarms) = await read_state(call, read_overview_and_alerts, query)
     alarms = (*alarms, *call.services.trends())
-    return build_status(call.services, view, stalled, alarms, call.index or 0, with_loops=query.loops)
+    return build_cluster_status_response(call.services, view, stalled, alarms, call.index or 0, with_loops=query.loops)
 
 
 @router.get("/progress", dependencies=[READ])

@@ -87,9 +87,9 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
         "duration": job_duration_ms,
     }
     page, total = await asyncio.to_thread(
-        _select_page, candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
+        _filter_sort_and_paginate_rows, candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
     )
-    live_nodes = await read_state(call, lambda state: {job.peer for job in page if _is_alive(state, job.peer)})
+    live_nodes = await read_state(call, lambda state: {job.peer for job in page if _is_node_alive(state, job.peer)})
     rows = [
         JobRow(
             job=job.job,
@@ -110,7 +110,7 @@ async def search_jobs(call: CurrentCall, query: Query[JobSearch]) -> JobTable:
     return JobTable(rows, total, len(candidates))
 
 
-def _is_alive(state: State, node: str) -> bool:
+def _is_node_alive(state: State, node: str) -> bool:
     return node in state.peers and state.peers[node].status is PeerStatus.ALIVE
 
 
@@ -145,7 +145,7 @@ async def search_work_items(call: CurrentCall, query: Query[WorkSearch]) -> Work
         "attempts": lambda item: item.attempts,
     }
     page, total = await asyncio.to_thread(
-        _select_page, candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
+        _filter_sort_and_paginate_rows, candidates, query, matches_filters, searchable_text, sort_keys.get(query.sort)
     )
     rows = [
         WorkRow(
@@ -200,7 +200,7 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
         kind = "ephemeral" if row.ephemeral else ""
         return " ".join((row.node_id, kind, row.hardware, *row.labels, row.release, *row.jobs, row.reason))
 
-    page, total = _select_page(
+    page, total = _filter_sort_and_paginate_rows(
         candidates,
         query,
         lambda row: query.state in (None, row.state),
@@ -213,7 +213,7 @@ async def search_nodes(call: CurrentCall, query: Query[NodeSearch]) -> NodeTable
     return NodeTable(page, total, summary)
 
 
-def _select_page(
+def _filter_sort_and_paginate_rows(
     rows: Sequence[R],
     query: TableQuery,
     matches_filters: Callable[[R], bool],

@@ -10,12 +10,12 @@ from msgspec import structs
 from executors.engines.player_options import rejoin_players_with_options
 from ringrift_cluster.api.admission.match_plans import (
     MatchPlanDisplayData,
-    cancel_plan,
-    paginate_plans,
+    cancel_tournament_or_abtest,
+    paginate_tournaments_or_abtests,
     parse_tournament_format,
-    read_plan,
+    read_tournament_or_abtest,
     record_external_games,
-    start_plan,
+    start_tournament_or_abtest,
 )
 from ringrift_cluster.api.admission.players import PlayerNameResolver
 from ringrift_cluster.api.context import Services
@@ -67,7 +67,7 @@ async def start_tournament(call: CurrentCall, body: Body[NewTournament]) -> Tour
     player_names = rejoin_players_with_options(split_commas(player_list))
     if body.rounds and plan_format is not Format.SWISS:
         raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
-    command, outcome = await start_plan(
+    command, outcome = await start_tournament_or_abtest(
         call, body, body.tournament_id, player_names, plan_format, body.games, rounds=body.rounds
     )
     return TournamentStarted(command.plan, outcome.result["status"], plan_format, [*command.players], outcome.index)
@@ -80,7 +80,7 @@ async def get_tournament_bracket(call: CurrentCall, query: Query[TournamentQuery
     The standings are computed from the recorded matches. `elo` is relative to the mean of all players and uses only
     this tournament's games.
     """
-    plan_rows = await read_plan(call, query.tournament_id, query, tests=False)
+    plan_rows = await read_tournament_or_abtest(call, query.tournament_id, query, tests=False)
     return await asyncio.to_thread(
         _build_tournament_view, plan_rows, await _fit_relative_elo_ratings(call.services, plan_rows)
     )
@@ -164,7 +164,7 @@ async def record_tournament_result(call: CurrentCall, body: Body[MatchGames]) ->
 def list_tournaments(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
     """List tournaments, newest first."""
     validate_status_filter(query.status, PlanStatus)
-    plans, after = paginate_plans(state, query, tests=False)
+    plans, after = paginate_tournaments_or_abtests(state, query, tests=False)
     return TournamentList([_summarize_tournament(state, plan) for plan in plans], after)
 
 
@@ -193,4 +193,4 @@ async def cancel_tournament(call: CurrentCall, body: Body[TournamentCancel]) -> 
 
     Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
     """
-    return await cancel_plan(call, body.tournament_id, body.reason, tests=False)
+    return await cancel_tournament_or_abtest(call, body.tournament_id, body.reason, tests=False)

@@ -37,7 +37,7 @@ def create_starter_project(
     """
     directory = directory.expanduser()
     contents = {path.name: path.read_bytes() for path in sorted(STARTER.iterdir()) if path.is_file()}
-    contents[SCHEMA_FILE] = _encode_schema()
+    contents[SCHEMA_FILE] = _encode_project_file_json_schema()
     try:
         if taken := [name for name in contents if (directory / name).exists() or (directory / name).is_symlink()]:
             raise fail(f"{directory} already contains {', '.join(taken)}; choose a new directory.", EXIT_USAGE)
@@ -61,8 +61,8 @@ def print_project_file_schema() -> None:
     Save it as ringrift.schema.json, and start ringrift.toml with the line `#:schema ./ringrift.schema.json`. Editors
     with TOML schema support then check and complete the file.
     """
-    emit_bytes(_encode_schema())
+    emit_bytes(_encode_project_file_json_schema())
 
 
-def _encode_schema() -> bytes:
+def _encode_project_file_json_schema() -> bytes:
     return json.dumps(build_project_file_schema(), indent=2).encode() + b"\n"

@@ -16,7 +16,7 @@ from ringrift_cluster.cli.core.command import Group
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliContext, Limit, fail
 from ringrift_cluster.cli.core.parameters import Argument, Option
 from ringrift_cluster.cli.render.format import format_duration
-from ringrift_cluster.cli.render.output import emit_json, print_log, print_text
+from ringrift_cluster.cli.render.output import emit_json, print_program_output, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobView
@@ -157,7 +157,7 @@ def _print_log_stream(call: CliContext, job_id: str, stream: str, tail: int, fol
         for text in iterdecode(chain([first], chunks), "utf-8", "replace"):
             emit_json({"job": job_id, "text": text})
     else:
-        print_log(chain([first], chunks))
+        print_program_output(chain([first], chunks))
     return bool(first)
 
 
@@ -169,7 +169,7 @@ def _print_job_stderr_tail(client: Client, job_id: str, tail: int) -> bool:
         return False
     if text:
         print_text(f"--- stderr of {job_id} ---", err=True)
-        print_log([text], err=True)
+        print_program_output([text], err=True)
     return bool(text)
 
 
@@ -180,7 +180,7 @@ def _stream_stderr_in_background(call: CliContext, job_id: str, *, enabled: bool
     def copy() -> None:
         # Errors are reported by the main thread, which reads stdout from the same node.
         with suppress(Exit), call.connect() as client, suppress(ClientError):
-            print_log(client.job_log(job_id, follow=True, stream="stderr"), err=True)
+            print_program_output(client.job_log(job_id, follow=True, stream="stderr"), err=True)
 
     thread = Thread(target=copy, name="job-stderr", daemon=True)
     if enabled:

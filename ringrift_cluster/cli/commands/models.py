@@ -32,7 +32,7 @@ from ringrift_cluster.cli.render.format import format_key_values, format_time_ag
 from ringrift_cluster.cli.render.lineage import format_provenance_lines
 from ringrift_cluster.cli.render.output import make_outcome_renderer
 from ringrift_cluster.cli.render.table import Cells
-from ringrift_cluster.client.operations.outputs import format_suffix
+from ringrift_cluster.client.operations.outputs import extract_full_file_extension
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
 from statemachine.models.registry import get_failed_gauntlets_of_candidate, participant_model_digest
 from statemachine.schema.gauntlets import Gauntlet
@@ -212,7 +212,7 @@ def download_model(
 ) -> None:
     """Download a config's champion, or another model. A model that is a directory is unpacked."""
     row = call.client.model(model or "champion", ModelQuery(config=config)).model
-    suffix = format_suffix(call.client.artifact(row.digest).artifact.name)
+    suffix = extract_full_file_extension(call.client.artifact(row.digest).artifact.name)
     with open_download_destination(call, out, f"{config}-g{row.generation}{suffix}") as file:
         size = call.client.download_output(row.digest, file)
     if not is_stream(out):

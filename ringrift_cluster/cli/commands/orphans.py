@@ -253,7 +253,7 @@ def _filter_orphans(
     ]
 
 
-def _format_file_details(file: OrphanedFile) -> str:
+def _format_orphan_file_details(file: OrphanedFile) -> str:
     artifact, model = file.metadata.artifact, file.metadata.model
     if model is not None:
         return f"g{model.generation} {model.status}"
@@ -264,7 +264,7 @@ def _format_file_details(file: OrphanedFile) -> str:
 
 _CELLS: Cells = {
     "kind": lambda file: file.kind or UNKNOWN,
-    "details": _format_file_details,
+    "details": _format_orphan_file_details,
     "cluster": lambda file: file.metadata.cluster_id[:8],
 }
 

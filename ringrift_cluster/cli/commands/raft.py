@@ -35,7 +35,7 @@ DataDir = Annotated[Path, Option("--data-dir", help="The data directory of a sto
 
 
 @raft_app.command("verify")
-def verify_files(data_dir: DataDir, as_json: Json = False) -> None:
+def verify_raft_log_and_snapshots(data_dir: DataDir, as_json: Json = False) -> None:
     """Verify the Raft log and snapshots of a stopped node.
 
     No files are changed.
@@ -74,7 +74,7 @@ def format_integrity_report(value: DataDirIntegrityReport) -> Iterable[Printable
 
 
 @raft_app.command("recover")
-def recover_quorum(
+def rebuild_cluster_from_surviving_voter(
     data_dir: DataDir,
     keep: Annotated[
         str,

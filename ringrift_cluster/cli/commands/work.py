@@ -124,7 +124,7 @@ def add_work_items(
         raise Exit(EXIT_REFUSED)
 
 
-def parse_size(text: str) -> int:
+def parse_byte_size_option(text: str) -> int:
     """Parse a size such as `8589934592`, `8GiB`, `8G` (the same) or `8GB` (decimal), or exit with a usage error."""
     try:
         size = units.parse_size(text, base=1024)
@@ -143,7 +143,7 @@ def _parse_resource_needs(text: str) -> Needs | None:
         if (field := cli_names.STORED_NEEDS.get(name, name)) in ("labels", "peers"):
             fields[field] = [*fields.get(field, ()), value]
         elif name.endswith("_bytes"):
-            fields[name] = str(parse_size(value))
+            fields[name] = str(parse_byte_size_option(value))
         else:
             fields[name] = value
     try:

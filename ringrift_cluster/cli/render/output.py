@@ -74,7 +74,7 @@ def _wrap_text(text: str, width: int) -> str:
     return lines.replace("\u00a0", " ")
 
 
-def print_log(chunks: Iterable[bytes], *, err: bool = False) -> None:
+def print_program_output(chunks: Iterable[bytes], *, err: bool = False) -> None:
     """Print a program's output: unchanged in a pipe, and with control characters escaped on a terminal."""
     if not err and not sys.stdout.isatty():
         for chunk in chunks:

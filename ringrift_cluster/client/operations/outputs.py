@@ -60,7 +60,7 @@ class OutputOperations(OperationGroup):
         SGF or JSON Lines. `newest` limits the download to the newest files that contain at least that many games.
         If both `config` and `test_id` are set, the test must belong to that config.
         """
-        suffix = format_suffix(path.name) if join else ""
+        suffix = extract_full_file_extension(path.name) if join else ""
         files = yield from _list_game_files(self.session, config, test_id, kind, newest, suffix)
         if not files:
             advice = "; to keep them, give the evaluation an output of kind `records`" if test_id else ""
@@ -71,7 +71,7 @@ class OutputOperations(OperationGroup):
         return (yield from _download_as_separate_files(self.session, files, paths))
 
 
-def format_suffix(name: str) -> str:
+def extract_full_file_extension(name: str) -> str:
     """Return the extension that identifies a file's format, including that of a wrapper, as in `.bin.gz`."""
     path = PurePosixPath(name)
     inner = PurePosixPath(path.stem).suffix if path.suffix in _WRAPPER_SUFFIXES else ""
@@ -112,7 +112,7 @@ def _list_game_files(
             after = listing.next
         for file in page:
             files.append(file)
-            games += max(file.games, 1) if suffix in ("", format_suffix(file.path)) else 0
+            games += max(file.games, 1) if suffix in ("", extract_full_file_extension(file.path)) else 0
             if 0 < newest <= games:
                 return files[::-1]
         if not after:
@@ -121,9 +121,9 @@ def _list_game_files(
 
 def _select_files_to_concatenate(files: Sequence[OutputFile], path: Path) -> Sequence[OutputFile]:
     """Return the files that have the format of `path`, or all files if it has no extension. Raises Invalid."""
-    suffixes = sorted({format_suffix(file.path) for file in files})
-    suffix = format_suffix(path.name) or suffixes[0]
-    selected = [file for file in files if format_suffix(file.path) == suffix]
+    suffixes = sorted({extract_full_file_extension(file.path) for file in files})
+    suffix = extract_full_file_extension(path.name) or suffixes[0]
+    selected = [file for file in files if extract_full_file_extension(file.path) == suffix]
     if not selected or (len(suffixes) > 1 and not path.suffix):
         formats = " and ".join(f"*{suffix}" for suffix in suffixes)
         detail = f"the games are stored as {formats}; specify a file with that extension, or a directory"
@@ -182,7 +182,7 @@ def _download_into_one_file(session: Session, files: Sequence[OutputFile], path:
                     output.truncate(output.seek(start))
                     missing.append(file.path)
                 else:
-                    _append_missing_newlines(output, _SEPARATORS.get(format_suffix(file.path), b""))
+                    _append_missing_newlines(output, _SEPARATORS.get(extract_full_file_extension(file.path), b""))
                     games += file.games
             size = output.tell()
         if len(missing) == len(files):

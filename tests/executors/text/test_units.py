@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from pydantic import ByteSize, TypeAdapter
 
 from executors.text import units
-from ringrift_cluster.cli.commands.work import parse_size as parse_size_option
+from ringrift_cluster.cli.commands.work import parse_byte_size_option as parse_size_option
 from ringrift_cluster.cli.core.durations import parse_duration_seconds as parse_duration_option
 from ringrift_cluster.config.setting_values import Bytes, Seconds
 

@@ -22,7 +22,7 @@ from executors.jobs.job_dir import id_to_file_name
 from executors.jobs.logs import JobLogReader
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.commands.work import parse_size
+from ringrift_cluster.cli.commands.work import parse_byte_size_option
 from ringrift_cluster.cli.core import context
 from ringrift_cluster.cli.render.format import escape_to_one_line, format_byte_size, format_duration, shorten_digest
 from ringrift_cluster.cli.render.output import _wrap_text
@@ -237,12 +237,12 @@ def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.
     [("8589934592", 2**33), ("8GiB", 2**33), ("8 G", 2**33), ("8gb", 8 * 10**9), ("1.5KiB", 1536), ("12B", 12)],
 )
 def test_a_size_is_read_as_people_write_it(text, size):
-    assert parse_size(text) == size
+    assert parse_byte_size_option(text) == size
 
 
 def test_invalid_size_is_reported():
     with pytest.raises(click.exceptions.Exit):
-        parse_size("eight")
+        parse_byte_size_option("eight")
 
 
 def test_spans_and_sizes_are_said_as_people_say_them() -> None:

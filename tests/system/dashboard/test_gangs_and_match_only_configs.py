@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.client.operations.outputs import format_suffix
+from ringrift_cluster.client.operations.outputs import extract_full_file_extension
 from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.fake_voters import FakeVoter, build_services
 from tests.support.gangs import add_gang_work, assign_gang, join_gang_node, start_gang
@@ -63,7 +63,7 @@ def test_a_model_is_downloaded_with_the_extension_of_its_file(page: Page, url: s
     import('./dashboard/download.js').then(({ formatSuffix }) => done(names.map(formatSuffix)))
     """
     names = ["model.pt", "out/net.bin.gz", "net.1.gz", "saved.tar", "v1.0/weights", "a.b.onnx"]
-    assert page.browser.execute_async_script(script, names) == [format_suffix(name) for name in names]
+    assert page.browser.execute_async_script(script, names) == [extract_full_file_extension(name) for name in names]
 
 
 def test_an_evaluation_only_config_leads_to_its_tests_instead_of_a_chart(page: Page, url: str) -> None:
