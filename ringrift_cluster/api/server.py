@@ -18,7 +18,7 @@ from ringrift_cluster.config.members import voter_urls_from_state
 from ringrift_cluster.connections.cross_site import (
     Headers,
     NodeHostNames,
-    accepted_host_names,
+    build_accepted_host_names,
     find_request_rejection_reason,
 )
 from ringrift_cluster.connections.limits import ConnectionTracker
@@ -81,7 +81,7 @@ def _create_cross_site_guard(services: Services) -> Callable[[bytes, Headers], s
         if reason:
             # Other nodes use the address with which a voter was added, even if its flags have changed since.
             urls = voter_urls_from_state(services.replica.live_state()).values()
-            voter_names = accepted_host_names(urlsplit(url).hostname or "" for url in urls)
+            voter_names = build_accepted_host_names(urlsplit(url).hostname or "" for url in urls)
             reason = find_request_rejection_reason(
                 method, headers, NodeHostNames(local_names.hosts | voter_names.hosts, local_names.pages)
             )

@@ -31,7 +31,7 @@ class NodeHostNames:
     pages: frozenset[bytes] = frozenset()
 
 
-def accepted_host_names(hosts: Iterable[str], pages: Iterable[str] = ()) -> NodeHostNames:
+def build_accepted_host_names(hosts: Iterable[str], pages: Iterable[str] = ()) -> NodeHostNames:
     """Return the accepted names of a node that is reached directly at `hosts` and through proxies at `pages`."""
     proxy_addresses = [_encode_host(page) for page in pages]
     return NodeHostNames(

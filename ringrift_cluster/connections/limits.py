@@ -266,7 +266,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
 
     def data_received(self, data: bytes) -> None:
         if self._linger_until is not None or self._pending_rejection is not None:
-            self._count_discarded_bytes(len(data))
+            self._enforce_discarded_bytes_limit(len(data))
             return
         self._unparsed_bytes += len(data)
         try:
@@ -338,7 +338,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         self._unparsed_bytes = 0
         self._body_bytes += len(body)
         if self.cycle.response_complete:
-            self._count_discarded_bytes(len(body))
+            self._enforce_discarded_bytes_limit(len(body))
         super().on_body(body)
 
     def on_response_complete(self) -> None:
@@ -421,7 +421,7 @@ class LimitedHttpConnection(HttpToolsProtocol):
         else:
             self.transport.close()
 
-    def _count_discarded_bytes(self, count: int) -> None:
+    def _enforce_discarded_bytes_limit(self, count: int) -> None:
         self._discarded_bytes += count
         if self._discarded_bytes > MAX_DISCARD_BYTES:
             self.abort_connection("too_large")

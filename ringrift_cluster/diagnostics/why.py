@@ -133,7 +133,7 @@ class SchedulingExplainer:
             return None
         return replace(explanation, sentence=f"{first_item.work}: {explanation.sentence}")
 
-    def is_behind_urgent_work(self, item: Work) -> bool:
+    def is_delayed_only_by_more_urgent_work(self, item: Work) -> bool:
         """Check whether a pending item is delayed only by more urgent work.
 
         This is the case if more urgent work occupies, or recently occupied, every node that could run the item.

@@ -110,7 +110,9 @@ def _is_overdue(state: State, item: Work, reasons: SchedulingExplainer) -> bool:
     `STARVATION_THRESHOLD_MS` longer.
     """
     overdue_ms = state.now_ms - item.ready_at_ms - state.timing.alarm_after_ms
-    return overdue_ms >= 0 and (overdue_ms >= STARVATION_THRESHOLD_MS or not reasons.is_behind_urgent_work(item))
+    return overdue_ms >= 0 and (
+        overdue_ms >= STARVATION_THRESHOLD_MS or not reasons.is_delayed_only_by_more_urgent_work(item)
+    )
 
 
 def _build_stalled_work_alarm(state: State, item: Work, count: int, reasons: SchedulingExplainer | None) -> Alarm:

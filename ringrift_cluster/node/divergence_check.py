@@ -26,7 +26,7 @@ LOOKBACK_ENTRIES = 64
 TIMEOUT_S = 3.0
 
 
-class DivergenceCheck:
+class StateDivergenceDetector:
     """Compares this voter's digest with those of the other voters, and calls `diverged` with a message if outvoted."""
 
     def __init__(
@@ -63,7 +63,7 @@ class DivergenceCheck:
         disagreeing = [name for name, differs in zip(other_voters, mismatches, strict=True) if differs]
         if disagreeing:
             log.error("event=digest_differs index=%d from=%s", entry.index, ",".join(disagreeing))
-        if is_outvoted(len(disagreeing), len(other_voters) + 1):
+        if does_majority_disagree(len(disagreeing), len(other_voters) + 1):
             self._diverged(
                 f"the state of {status.node_id} at log entry {entry.index} differs from that of "
                 f"{' and '.join(disagreeing)}, so its history cannot be trusted; "
@@ -80,6 +80,6 @@ class DivergenceCheck:
         return response.status_code == 409 and read_problem(response.content).code == protocol.OTHER_HISTORY
 
 
-def is_outvoted(refused: int, voters: int) -> bool:
+def does_majority_disagree(refused: int, voters: int) -> bool:
     """Return whether the `refused` voters that disagree are a majority, which means that this voter has diverged."""
     return refused > voters // 2

@@ -21,7 +21,7 @@ from ringrift_cluster.api.context import ShutdownRequest
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import OWN_TOKEN_FILE
 from ringrift_cluster.connections.probe import is_node_reachable
-from ringrift_cluster.node.role import LearnerReplica, NodeRole, voters_to_follow
+from ringrift_cluster.node.role import LearnerReplica, NodeRole, get_initial_voter_urls
 from ringrift_cluster.replication.follower_replica import FollowerReplica
 from statemachine.cluster.tokens import NODE_EXPIRED, NODE_NOT_REGISTERED
 
@@ -89,7 +89,7 @@ class NodeShutdown:
         return self._disk_error if not self._signalled else None
 
     @property
-    def stuck_exit_code(self) -> int:
+    def exit_code_if_shutdown_hangs(self) -> int:
         """The exit code to use if a hung thread prevents the process from restarting itself or changing its role.
 
         The service manager must then restart the process, which it would not do after exit code 0.
@@ -181,7 +181,7 @@ async def stop_on_parent_exit(shutdown: NodeShutdown, parent: int) -> None:
         await asyncio.sleep(CHECK_INTERVAL_S)
 
 
-async def check_follower_periodically(
+async def poll_follower_shutdown_conditions(
     config: NodeConfig,
     shutdown: NodeShutdown,
     learner_log: LearnerReplica,
@@ -247,7 +247,7 @@ async def shut_down_if_following_itself(
     """
     node = config.node_id
     while not replica.status().ready:
-        for voter, url in voters_to_follow(config).items():
+        for voter, url in get_initial_voter_urls(config).items():
             if await is_node_reachable(http, node, url):
                 shutdown.begin_with_error(
                     "follows_itself",

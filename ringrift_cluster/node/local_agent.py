@@ -106,7 +106,7 @@ class LocalAgent:
         if self.agent is not None and not self.agent.runtime.preemption_notice:
             self.agent.runtime.preemption_notice = f"{PREEMPTED}: {source}"
 
-    def job_activity(self) -> tuple[int, int]:
+    def count_unfinished_and_started_jobs(self) -> tuple[int, int]:
         """Return the number of unfinished jobs and the number of jobs that the current agent has started."""
         return (len(self.agent.runners.tasks), self.agent.runtime.started_jobs) if self.agent is not None else (0, 0)
 
@@ -149,7 +149,7 @@ class LocalAgent:
         storage = self._storage_service()
         return storage.status() if storage is not None else None
 
-    def orphan_tracker(self) -> NodeOrphanTracker | None:
+    def get_orphaned_artifact_tracker(self) -> NodeOrphanTracker | None:
         """Return the artifacts on this node that belong to other clusters."""
         storage = self._storage_service()
         return storage.orphans if storage is not None else None
@@ -161,7 +161,7 @@ class LocalAgent:
             storage.start_fetch_for_client(digest)
         return storage is not None
 
-    def expect_listing(self, digest: str) -> None:
+    def register_artifact_copy_once_listed(self, digest: str) -> None:
         """Register this node's copy of a staged file once the cluster lists the file."""
         if (storage := self._storage_service()) is not None:
             storage.schedule_local_copy_registration(digest)

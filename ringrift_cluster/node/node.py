@@ -28,21 +28,21 @@ from ringrift_cluster.api.unjoined import serve_errors_while_node_starts
 from ringrift_cluster.autoscaler.execution import AutoscalerNodeSettings
 from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.config.derived_config import NodeConfig
-from ringrift_cluster.connections.cross_site import accepted_host_names
+from ringrift_cluster.connections.cross_site import build_accepted_host_names
 from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
 from ringrift_cluster.controllers.manager import ControllerManager
 from ringrift_cluster.fleet.inventory import format_voter_entries
 from ringrift_cluster.monitoring.alarm_webhook import AlertNotifier
 from ringrift_cluster.node import credentials, interpreter_tuning, rejoin
-from ringrift_cluster.node.divergence_check import DivergenceCheck
+from ringrift_cluster.node.divergence_check import StateDivergenceDetector
 from ringrift_cluster.node.doctor.reports import NodeDiagnosticsRunner
 from ringrift_cluster.node.ephemeral import shut_down_when_expired_or_idle
 from ringrift_cluster.node.leadership import LeadershipComponent
 from ringrift_cluster.node.lifecycle import (
     EXIT_SETUP,
     NodeShutdown,
-    check_follower_periodically,
     handle_sighup,
+    poll_follower_shutdown_conditions,
     shut_down_if_following_itself,
     stop_on_parent_exit,
 )
@@ -51,13 +51,13 @@ from ringrift_cluster.node.parts import (
     AgentComponent,
     AutoscalerComponent,
     BackgroundTasks,
+    BlockedLoopDetectorTask,
     EssentialTask,
     FollowerTunnel,
     HttpServer,
     MetricsHistoryComponent,
     NodeComponent,
     SshAgentsComponent,
-    StallMonitor,
     SupervisedTask,
     VoterTunnel,
 )
@@ -65,11 +65,11 @@ from ringrift_cluster.node.role import (
     LearnerReplica,
     NodeRole,
     build_voter_config,
+    get_initial_voter_urls,
+    get_own_raft_address,
     load_known_voter_urls,
-    raft_address,
     save_voter_urls,
     voter_urls,
-    voters_to_follow,
 )
 from ringrift_cluster.protocol.status import LoopStatus
 from ringrift_cluster.protocol.voters import Learner
@@ -86,7 +86,7 @@ class SetupError(Exception):
     """The node cannot start. The message gives the reason."""
 
 
-def _cluster_host_names(config: NodeConfig) -> list[str]:
+def _list_own_and_voter_host_names(config: NodeConfig) -> list[str]:
     """Return the host names of this machine and of the cluster's voters."""
     hostname = socket.gethostname()
     short_name = hostname.partition(".")[0]
@@ -140,7 +140,9 @@ class Node:
 
     async def run(self) -> int:
         """Run until the node shuts down, and return the exit code. Raises SetupError."""
-        lifetime = asyncio.create_task(shut_down_when_expired_or_idle(self.config, self.shutdown, self._job_activity))
+        lifetime = asyncio.create_task(
+            shut_down_when_expired_or_idle(self.config, self.shutdown, self._count_unfinished_and_started_jobs)
+        )
         try:
             with handle_sighup(self._reload_certificates):
                 return await self._set_up_and_serve()
@@ -148,8 +150,8 @@ class Node:
             lifetime.cancel()
             self.shutdown.cancel_deadline()
 
-    def _job_activity(self) -> tuple[int, int]:
-        return self._agents.local.job_activity() if self._agents is not None else (0, 0)
+    def _count_unfinished_and_started_jobs(self) -> tuple[int, int]:
+        return self._agents.local.count_unfinished_and_started_jobs() if self._agents is not None else (0, 0)
 
     def _reload_certificates(self) -> None:
         """Reload the TLS files and log the result."""
@@ -186,7 +188,7 @@ class Node:
             stored_token,
             voters,
             requires_tls=config.requires_tls,
-            allows_named_token=self._may_use_named_token,
+            allows_named_token=self._accept_named_token_or_shut_down,
         )
         async with httpx.AsyncClient(
             timeout=timeout, auth=self._auth, limits=limits, verify=verify, trust_env=False
@@ -196,7 +198,7 @@ class Node:
                     await self._run_components(replica, http)
         log.info("event=node_left reason=%s exit=%d", self.shutdown.request.reason or "-", self.shutdown.exit_code)
         if self.shutdown.is_stuck:
-            os._exit(self.shutdown.stuck_exit_code)
+            os._exit(self.shutdown.exit_code_if_shutdown_hangs)
         return self.shutdown.exit_code
 
     async def _join_cluster(self, http: httpx.AsyncClient) -> bool:
@@ -279,7 +281,7 @@ class Node:
     async def _start_learner(self, replica: RaftReplica | FollowerReplica) -> Learner:
         """Start a Raft replica as a learner, so that the leader can promote this node. Raises ChangeRefused."""
         if isinstance(replica, RaftReplica):
-            return Learner(raft_address(self.config), self.config.url, replica.log_id)
+            return Learner(get_own_raft_address(self.config), self.config.url, replica.log_id)
         if self.config.ephemeral:
             raise ChangeRefused(f"{self.config.node_id} is ephemeral, but a voter needs a permanent disk")
         return await self.learner_log.start_if_eligible_as_voter(replica, self._tls, joined=self._auth.used_join_token)
@@ -289,7 +291,7 @@ class Node:
         return await FollowerReplica.start(
             FollowerConfig(
                 node_id=config.node_id,
-                voters=voters_to_follow(config),
+                voters=get_initial_voter_urls(config),
                 data_dir=config.data_dir,
                 fresh_s=config.fresh_within_s,
                 snapshot_every_entries=config.snapshot_every_entries,
@@ -327,18 +329,18 @@ class Node:
         agents = make_agents(config, replica, heartbeats.record, http)
         services = self._build_api_services(replica, heartbeats, agents, http)
         controllers = ControllerManager(replica, http=http)
-        divergence = DivergenceCheck(
+        divergence = StateDivergenceDetector(
             replica, partial(voter_urls, replica, config.voters), http, shutdown.on_replica_halted
         )
 
         yield from self._create_common_components(replica, services)
-        yield StallMonitor(services, lambda: replica.counters.turns)
+        yield BlockedLoopDetectorTask(services, lambda: replica.counters.turns)
         yield VoterTunnel(services)
         yield NodeComponent(metrics=replica.counters.metrics)
         yield SupervisedTask("heartbeats", heartbeats.run)
         yield SupervisedTask("agreement", divergence.run)
         yield EssentialTask("controllers", controllers.run, controllers.metrics, controllers.reports)
-        yield AutoscalerComponent(services, Autoscaler(replica, self._build_cluster_access(replica)))
+        yield AutoscalerComponent(services, Autoscaler(replica, self._build_settings_for_autoscaled_nodes(replica)))
         yield MetricsHistoryComponent(services, config.data_dir / "history.sqlite")
         if config.alert_url is not None:
             yield SupervisedTask(
@@ -354,11 +356,16 @@ class Node:
         agents = self._agents = make_agents(config, replica, replica.record, http)
         services = self._build_api_services(replica, replica, agents, http)
         checks = partial(
-            check_follower_periodically, config, shutdown, self.learner_log, replica, lambda: agents.local.cluster_id
+            poll_follower_shutdown_conditions,
+            config,
+            shutdown,
+            self.learner_log,
+            replica,
+            lambda: agents.local.cluster_id,
         )
 
         yield from self._create_common_components(replica, services)
-        yield StallMonitor(services, None)
+        yield BlockedLoopDetectorTask(services, None)
         yield FollowerTunnel(services, config.node_id, replica.voters, http)
         yield NodeComponent(metrics=replica.metrics)
         yield EssentialTask("follower", checks)
@@ -409,15 +416,15 @@ class Node:
                 read_game=agent.read_game,
                 play=agent.play,
                 storage=agent.storage_status,
-                orphans=agent.orphan_tracker,
+                orphans=agent.get_orphaned_artifact_tracker,
                 start_fetch=agent.start_artifact_fetch,
-                expect_listing=agent.expect_listing,
+                expect_listing=agent.register_artifact_copy_once_listed,
                 disk_floor=agents.disk_floor,
             ),
             process=NodeProcessControl(
                 self.shutdown.begin,
                 closing=self.shutdown.has_begun,
-                loops=self._background_task_statuses,
+                loops=self._collect_background_task_statuses,
                 counters=self._collect_metrics,
                 exposure=config.exposure,
                 collect_warnings=partial(self._collect_warnings, replica),
@@ -425,14 +432,14 @@ class Node:
             links=InterNodeConnections(http),
             learn=partial(self._start_learner, replica),
             voters={m.id: m.url for m in config.voters},
-            names=accepted_host_names(_cluster_host_names(config), config.server_names),
+            names=build_accepted_host_names(_list_own_and_voter_host_names(config), config.server_names),
             token=self._token,
             guarded=self._auth.used_join_token,
         )
         services.files.gate.limiter.bytes_per_s = config.transfer_bytes_per_s
         return services
 
-    def _build_cluster_access(self, replica: RaftReplica) -> AutoscalerNodeSettings:
+    def _build_settings_for_autoscaled_nodes(self, replica: RaftReplica) -> AutoscalerNodeSettings:
         """Return the cluster connection details that the autoscaler passes to new machines."""
         config = self.config
         ca_path = config.tls.ca if config.tls is not None else None
@@ -445,7 +452,7 @@ class Node:
             dry_run=config.autoscale_dry_run,
         )
 
-    def _may_use_named_token(self, owner: str) -> bool:
+    def _accept_named_token_or_shut_down(self, owner: str) -> bool:
         """Return whether the node may use the named token `owner`. Shut down if the token came from a CLI variable."""
         variable = self.config.shell_variable
         if variable:
@@ -466,7 +473,7 @@ class Node:
         disk = replica.collect_warnings() if isinstance(replica, RaftReplica) else ()
         return (*self.config.problems, *filter(None, (tls, token_problem)), *disk)
 
-    def _background_task_statuses(self) -> Mapping[str, LoopStatus]:
+    def _collect_background_task_statuses(self) -> Mapping[str, LoopStatus]:
         """Return the status of each background task, for `/status`."""
         reports = {name: report for part in self._parts for name, report in part.reports.items()}
         return {

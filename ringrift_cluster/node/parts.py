@@ -151,7 +151,7 @@ class HttpServer(NodeComponent):
         await self._serving
 
 
-class StallMonitor(EssentialTask):
+class BlockedLoopDetectorTask(EssentialTask):
     """Detects a blocked event loop or consensus thread."""
 
     def __init__(self, services: Services, consensus_turns: Callable[[], int] | None) -> None:

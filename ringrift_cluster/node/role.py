@@ -69,7 +69,7 @@ def _read_log_metadata(paths: DataDir) -> dict[str, str]:
         store.close()
 
 
-def raft_address(config: NodeConfig) -> str:
+def get_own_raft_address(config: NodeConfig) -> str:
     """Return the address at which other voters reach this node's Raft listener."""
     own_entry = next((m for m in config.voters if m.id == config.node_id), None)
     if own_entry is not None:
@@ -97,7 +97,7 @@ def load_known_voter_urls(config: NodeConfig) -> dict[str, str]:
     return urls
 
 
-def voters_to_follow(config: NodeConfig) -> dict[str, str]:
+def get_initial_voter_urls(config: NodeConfig) -> dict[str, str]:
     """Return the voters that a follower contacts until it learns the current voter list. Raises SettingsError."""
     urls = load_known_voter_urls(config)
     if not urls:
@@ -198,7 +198,7 @@ class LearnerReplica:
                 f"{config.node_id} needs a cluster secret to authenticate voters; start it with --cluster-secret-file"
             )
         log = await self.start(tls)
-        return Learner(raft_address(config), config.url, log.log_id)
+        return Learner(get_own_raft_address(config), config.url, log.log_id)
 
     def is_raft_log_missing(self, follower: FollowerReplica, now_s: float) -> bool:
         """Return whether the cluster lists this node as a voter although the corresponding Raft log is missing.

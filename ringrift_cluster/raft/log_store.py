@@ -191,7 +191,7 @@ class SqliteJournalStore:
             self._initialize_database(read_only=read_only)
             self._metadata, self.summary = self._read_metadata_and_summary()
             #: Describes how the journal disagrees with its high-water mark. Empty if it does not.
-            self.lost_writes_problem = self._describe_lost_writes()
+            self.lost_writes_problem = self._detect_lost_writes()
             if self.lost_writes_problem and not allow_lost_writes:
                 raise JournalDamaged(f"{self.lost_writes_problem}; {REPAIR_INSTRUCTIONS}")
             if not read_only:
@@ -294,7 +294,7 @@ class SqliteJournalStore:
             )
         return metadata, summary
 
-    def _describe_lost_writes(self) -> str:
+    def _detect_lost_writes(self) -> str:
         mark = self.mark
         if mark is None:
             return ""
@@ -370,7 +370,7 @@ class SqliteJournalStore:
         execute = self._db.execute
         try:
             execute("BEGIN IMMEDIATE")
-            summary = self._insert_entries(self._apply_deletions(batch), batch.entries)
+            summary = self._insert_entries(self._delete_entries_for_batch(batch), batch.entries)
             metadata = {**self._metadata, **batch.metadata}
             for row in (*batch.metadata.items(), (_SUMMARY, summary.encode(metadata))):
                 execute("INSERT INTO facts VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value", row)
@@ -385,7 +385,7 @@ class SqliteJournalStore:
         if self._mark_file is not None:
             self._mark_file.write(HighWaterMark(metadata.get("log_id", ""), summary.batch))
 
-    def _apply_deletions(self, batch: JournalWriteBatch) -> LogSummary:
+    def _delete_entries_for_batch(self, batch: JournalWriteBatch) -> LogSummary:
         """Apply the batch's deletions. Return the summary of the remaining log, with the new batch number."""
         execute = self._db.execute
         summary = self.summary

@@ -122,7 +122,7 @@ class ReplicationApp:
 
     def _build_entries_response(self, query: Mapping[str, str], scope: Any) -> Response:
         """Return the entry stream. Build the first message up front so that errors can still set the HTTP status."""
-        seconds = _parse_number(query.get("seconds", "0"), "seconds", protocol.MAX_STREAM_S)
+        seconds = _parse_float_parameter(query.get("seconds", "0"), "seconds", protocol.MAX_STREAM_S)
         after = _parse_integer(query.get("after"), "after", 2**62)
         chain = _parse_chain_digest(query.get("chain", ""))
         extensions = scope.get("extensions", {})
@@ -170,7 +170,7 @@ def _read_snapshot_header(path: Path) -> SnapshotHeader:
         return read_header(source)
 
 
-def _parse_number(text: str | None, name: str, maximum: float) -> float:
+def _parse_float_parameter(text: str | None, name: str, maximum: float) -> float:
     try:
         value = float(text or "")
     except ValueError:

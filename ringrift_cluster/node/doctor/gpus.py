@@ -60,7 +60,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     if not gpus:
         return [DoctorCheck("gpu", CheckStatus.SKIPPED, "the node offers no NVIDIA GPU")]
     checks = [
-        DoctorCheck("gpu", CheckStatus.FAILED, f"{_gpu_label(gpu)}: {gpu.fault}", _suggest_fix_for_gpu_fault(gpu))
+        DoctorCheck("gpu", CheckStatus.FAILED, f"{_describe_gpu(gpu)}: {gpu.fault}", _suggest_fix_for_gpu_fault(gpu))
         for gpu in gpus
         if gpu.fault
     ]
@@ -75,7 +75,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
             result = msgspec.json.decode(line, type=TorchProbeResult)
         except (ProbeError, *UNDECODABLE) as error:
             checks.append(
-                DoctorCheck("gpu", CheckStatus.FAILED, f"{_gpu_label(gpu)}: testing torch: {error}", DRIVER_FIX)
+                DoctorCheck("gpu", CheckStatus.FAILED, f"{_describe_gpu(gpu)}: testing torch: {error}", DRIVER_FIX)
             )
             continue
         results.append((gpu, result))
@@ -87,7 +87,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     return [*checks, *_evaluate_torch_probes(results, facts, sorted(capabilities))]
 
 
-def _gpu_label(gpu: Gpu) -> str:
+def _describe_gpu(gpu: Gpu) -> str:
     return f"{gpu.name} ({gpu.uuid})" if gpu.name else gpu.uuid
 
 
@@ -105,16 +105,20 @@ def _query_compute_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
 def _evaluate_torch_probes(
     results: Sequence[tuple[Gpu, TorchProbeResult]], facts: PeerFacts, capabilities: Sequence[Capability]
 ) -> Iterator[DoctorCheck]:
-    driver_cuda = _driver_cuda_version(facts)
+    driver_cuda = _get_driver_cuda_version(facts)
     driver = f"driver {facts.gpu_driver} (CUDA {driver_cuda})"
     for gpu, result in results:
         install = _suggest_torch_install_command(
             driver_cuda, capabilities, facts.platform.partition("-")[2], result.python
         )
         torch = f"torch {result.version} (CUDA {result.cuda})"
-        failure = f"{_gpu_label(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
+        failure = f"{_describe_gpu(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
         if result.computed:
-            status, detail, fix = CheckStatus.OK, f"{_gpu_label(gpu)}: {torch} computes with {driver}", ""
+            status, detail, fix = (
+                CheckStatus.OK,
+                f"{_describe_gpu(gpu)}: {torch} computes with {driver}",
+                "",
+            )
         elif not result.installed:
             status, detail = CheckStatus.WARNING, f"torch is not installed for {result.python}"
             fix = f"unless all GPU jobs use their own environment, {install}"
@@ -126,21 +130,21 @@ def _evaluate_torch_probes(
         elif any(phrase in result.error for phrase in BUSY_ERRORS):
             status, detail, fix = CheckStatus.WARNING, failure, "the GPU is in use; repeat the check when it is idle"
         else:
-            is_too_new = _major_version(result.cuda) > _major_version(driver_cuda)
+            is_too_new = _parse_major_version(result.cuda) > _parse_major_version(driver_cuda)
             is_wrong_build = is_too_new or any(phrase in result.error for phrase in BUILD_ERRORS)
             status, detail, fix = CheckStatus.FAILED, failure, install if is_wrong_build else DRIVER_FIX
         yield DoctorCheck("gpu", status, detail, fix)
 
 
-def _major_version(version: str) -> int:
+def _parse_major_version(version: str) -> int:
     major = version.partition(".")[0]
     return int(major) if major.isdecimal() else 0
 
 
-def _driver_cuda_version(facts: PeerFacts) -> str:
+def _get_driver_cuda_version(facts: PeerFacts) -> str:
     """Return the CUDA version that the driver supports. SSH hosts report only the version of the driver."""
     supported = [
-        cuda for cuda, driver in torch_builds.MINIMUM_DRIVER.items() if _major_version(facts.gpu_driver) >= driver
+        cuda for cuda, driver in torch_builds.MINIMUM_DRIVER.items() if _parse_major_version(facts.gpu_driver) >= driver
     ]
     return facts.cuda or str(max(supported, default=min(torch_builds.MINIMUM_DRIVER) - 1))
 

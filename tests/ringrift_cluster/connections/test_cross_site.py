@@ -16,7 +16,11 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.server import create_http_server
-from ringrift_cluster.connections.cross_site import NodeHostNames, accepted_host_names, find_request_rejection_reason
+from ringrift_cluster.connections.cross_site import (
+    NodeHostNames,
+    build_accepted_host_names,
+    find_request_rejection_reason,
+)
 from ringrift_cluster.connections.limits import ConnectionTracker
 from ringrift_cluster.relay.server import TunnelServer
 from statemachine.commands.cluster import ConfigureVoters
@@ -24,7 +28,7 @@ from statemachine.types import VoterInfo
 from tests.support.endpoints import ENDPOINTS
 from tests.support.memory_replica import MemoryReplica
 
-NAMES = accepted_host_names(
+NAMES = build_accepted_host_names(
     ["Gpu-1.", "gpu-1.local", "a.lan", "bücher.lan"], ["shown.example", "shown.example:8443", "[fd00::1]:81"]
 )
 OPENED = "sec-fetch-mode: navigate"
@@ -62,7 +66,7 @@ def test_any_other_name_is_refused_and_the_setting_for_it_named(host: str) -> No
     for more in ((), ("sec-fetch-site: same-origin",), ("sec-fetch-site: none", OPENED), (f"origin: http://{host}",)):
         assert judge(f"host: {host}", *more).endswith(f"--server-names {name}")
     if name:
-        assert judge(f"host: {host}", names=accepted_host_names([], [name])) == ""
+        assert judge(f"host: {host}", names=build_accepted_host_names([], [name])) == ""
 
 
 @pytest.mark.parametrize(
@@ -114,7 +118,7 @@ def test_a_page_of_another_site_is_refused(answered: bool, method: str, lines: l
 def test_the_refusal_of_a_proxys_page_names_the_setting_that_admits_it() -> None:
     asked = ("host: 127.0.0.1:8770", "origin: https://ringrift.example:444")
     assert judge(*asked).endswith("--server-names ringrift.example:444")
-    assert judge(*asked, names=accepted_host_names([], ["ringrift.example:444"])) == ""
+    assert judge(*asked, names=build_accepted_host_names([], ["ringrift.example:444"])) == ""
 
 
 LABELS = ["a", "lan", "x-1", "gpu-1", "localhost", "notlocalhost", "example"]

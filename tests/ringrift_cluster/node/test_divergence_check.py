@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from ringrift_cluster.node.divergence_check import DivergenceCheck, is_outvoted
+from ringrift_cluster.node.divergence_check import StateDivergenceDetector, does_majority_disagree
 from ringrift_cluster.replication.server import ReplicationApp
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import PauseCluster
@@ -25,7 +25,7 @@ RESUME = encode_command(PauseCluster(paused=False))
     [(0, 3, False), (1, 3, False), (2, 3, True), (2, 5, False), (3, 5, True), (1, 2, False), (0, 1, False)],
 )
 def test_voter_diverges_only_if_a_majority_rejects_its_digest(refused: int, voters: int, alone: bool) -> None:
-    assert is_outvoted(refused, voters) is alone
+    assert does_majority_disagree(refused, voters) is alone
 
 
 def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tuple[str, ...] = ()) -> list[list[str]]:
@@ -49,7 +49,7 @@ def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tup
             for name, voter in voters.items():
                 own: list[str] = []
                 others = {other: f"http://{other}" for other in voters if other != name}
-                await DivergenceCheck(voter, lambda others=others: others, http, own.append).compare_digests()
+                await StateDivergenceDetector(voter, lambda others=others: others, http, own.append).compare_digests()
                 said.append(own)
         return said
 

@@ -251,11 +251,11 @@ def test_restart_with_a_hung_disk_is_left_to_the_service_manager(tmp_path: Path)
 
 
 def test_role_change_with_a_hung_disk_is_left_to_the_service_manager(one: Node) -> None:
-    assert one.shutdown.stuck_exit_code == 0
+    assert one.shutdown.exit_code_if_shutdown_hangs == 0
     one.shutdown.change_role(NodeRole.VOTER, "f1 is a voter now")
-    assert one.shutdown.stuck_exit_code == EXIT_RESTART
+    assert one.shutdown.exit_code_if_shutdown_hangs == EXIT_RESTART
     one.shutdown.on_signal(signal.SIGTERM)
-    assert one.shutdown.stuck_exit_code == 0
+    assert one.shutdown.exit_code_if_shutdown_hangs == 0
 
 
 def test_a_voter_that_is_removed_since_its_disk_is_full_follows_all_the_same(one: Node) -> None:
