@@ -98,7 +98,7 @@ class NodeShutdownCoordinator:
     async def watch_for_preemption(self) -> None:
         """Poll for a preemption notice until cancelled. On notice, stop the jobs and copy artifacts to other nodes."""
         resources, notice = self._resources, self._resources.options.notice
-        while notice.has_sources:
+        while notice.has_configured_notice_source:
             notice_text = await notice.poll()
             if self._is_handing_over:
                 break

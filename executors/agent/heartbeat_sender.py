@@ -194,7 +194,7 @@ class HeartbeatSender:
     def _find_runners_with_progress_to_send(self, runners: list[JobRunner]) -> list[JobRunner]:
         """Read the progress files of `runners`, and return the runners whose new progress is due to be sent."""
         now_s, every_s = self._resources.clock.boot_s(), self._resources.options.progress_every_s * DUE_FRACTION
-        due_runners = (runner for runner in runners if runner.progress.refresh_totals_if_due(now_s, every_s))
+        due_runners = (runner for runner in runners if runner.progress.read_progress_if_report_due(now_s, every_s))
         return list(islice(due_runners, MAX_PROGRESS_PER_HEARTBEAT))
 
     def _renew_leases(self, runners: list[JobRunner]) -> None:

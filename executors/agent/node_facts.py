@@ -67,7 +67,7 @@ class NodeFactsCollector:
         #: Baseline memory use of each GPU while none of this node's jobs was using it.
         self._idle_bytes: dict[str, int] = {}
         #: None outside a container, where the GPU driver's PIDs are valid in this process's PID namespace.
-        self._foreign_programs = health.ExternalProcessTracker() if health.is_in_container() else None
+        self._foreign_programs = health.ExternalGpuProcessTracker() if health.is_in_container() else None
         #: GPUs whose memory has not been freed since their job finished, with the time at which the job finished.
         self._settling: dict[str, float] = {}
         #: GPUs in `_settling` that had timed out when the last scan started. Only a scan can show that memory is still

@@ -25,7 +25,7 @@ MAX_CHARS = 500
 
 
 @dataclass(slots=True)
-class ProgramFailure:
+class UnrunnableProgramRecord:
     """The reason why a template or code version cannot run on this node, and when to retry it."""
 
     reason: str
@@ -46,7 +46,7 @@ class ProgramFailureTracker:
         self._on_failure = on_failure
         #: Failures by template name or version digest. An entry is kept after `retry_at_s`, because it holds the
         #: failure count.
-        self._program_failures: dict[str, ProgramFailure] = {}
+        self._program_failures: dict[str, UnrunnableProgramRecord] = {}
         #: For each version that could not be fetched, by digest: the nodes that were known to store it.
         self._failed_sources: dict[str, set[str]] = {}
 
@@ -68,7 +68,9 @@ class ProgramFailureTracker:
         retry_at_s = math.inf
         if not lasting:
             retry_at_s = now_s + min(INITIAL_RETRY_DELAY_S * 2**failure_count, MAX_RETRY_DELAY_S)
-        self._program_failures[name] = ProgramFailure(reason[:MAX_CHARS], template, paths, failure_count, retry_at_s)
+        self._program_failures[name] = UnrunnableProgramRecord(
+            reason[:MAX_CHARS], template, paths, failure_count, retry_at_s
+        )
         self._on_failure()
 
     def record_fetch_failure(self, packed: ResolvedInput) -> None:

@@ -167,7 +167,7 @@ class Gateway:
             if setting == entry.setting and not entry.task.done():
                 continue
             if setting is not None and not setting.enabled:
-                await self._release_disabled_host(name, entry)
+                await self._remove_disabled_host_from_cluster(name, entry)
             await self._stop_host_tasks([name])
         for name, setting in settings.items():
             if setting.enabled and name not in self.hosts:
@@ -182,7 +182,7 @@ class Gateway:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _release_disabled_host(self, name: str, entry: ManagedSshHost) -> None:
+    async def _remove_disabled_host_from_cluster(self, name: str, entry: ManagedSshHost) -> None:
         if entry.agent is None or not entry.agent.status().joined:
             return
         incarnation = entry.agent.status().incarnation
@@ -228,7 +228,7 @@ class Gateway:
         """Run an agent for one host until cancelled, replacing the agent whenever it fails."""
         while True:
             try:
-                await self._run_agent(name, setting, limits)
+                await self._run_host_agent_until_failure(name, setting, limits)
             except HostRebooted as error:
                 log.warning("event=host_rebooted host=%s detail=%s", name, error)
                 continue
@@ -238,7 +238,7 @@ class Gateway:
                 log.exception("event=host_fault host=%s retry_s=%g", name, RETRY_S)
             await asyncio.sleep(RETRY_S)
 
-    async def _run_agent(self, name: str, setting: Host, limits: SharedSshResources) -> None:
+    async def _run_host_agent_until_failure(self, name: str, setting: Host, limits: SharedSshResources) -> None:
         """Run one agent until it fails. Raises HostRebooted, AgentRefused, StateDbError, RemoteError and OSError."""
         data_dir = self._data_dir / "hosts" / name
         data_dir.mkdir(parents=True, exist_ok=True)

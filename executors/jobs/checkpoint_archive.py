@@ -119,7 +119,7 @@ def find_newest_file(directory: Path) -> Path | None:
     return max(files, key=lambda path: path.stat().st_mtime_ns, default=None)
 
 
-def find_truncated_file(directory: Path) -> Path | None:
+def find_truncated_checkpoint_file(directory: Path) -> Path | None:
     """Return the newest file if it is a truncated ZIP archive, as left by an interrupted `torch.save` or `savez`.
 
     Older files are ignored, because the job has saved again since then. Raises OSError.
@@ -134,7 +134,9 @@ def find_truncated_file(directory: Path) -> Path | None:
 def is_directory_as_new_as_archive(directory: Path, digest: str) -> bool:
     """Return whether a directory is at least as new as the archive `digest` and was not left partially written."""
     try:
-        return (directory / SAVED_DIGEST_FILE).read_text() == digest and find_truncated_file(directory) is None
+        return (directory / SAVED_DIGEST_FILE).read_text() == digest and find_truncated_checkpoint_file(
+            directory
+        ) is None
     except OSError:
         return False
 

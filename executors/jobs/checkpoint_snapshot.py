@@ -89,7 +89,7 @@ def _raise_if_save_in_progress(directory: Path) -> None:
     for path in _find_files_open_for_writing(directory):
         if not path.name.endswith(LOG_SUFFIXES) and "tfevents" not in path.name:
             raise BadCheckpoint(f"{path.relative_to(directory)} is open for writing; close it after each save")
-    truncated = checkpoint_archive.find_truncated_file(directory)
+    truncated = checkpoint_archive.find_truncated_checkpoint_file(directory)
     if truncated is not None:
         raise BadCheckpoint(f"{truncated.relative_to(directory)} is truncated")
 

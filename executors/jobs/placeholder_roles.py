@@ -87,8 +87,8 @@ def _compute_placeholder_roles(
         *_pair_texts_with_role(map(templates.extract_leading_placeholders, arguments), Role.ARGUMENT),
         *_pair_texts_with_role(variables, Role.SETUP),
         (cwd, Role.PROGRAM),
-        *_assign_roles_in_command(argv),
-        *_assign_roles_in_command(result),
+        *_classify_command_words(argv),
+        *_classify_command_words(result),
     ]
     roles = dict.fromkeys(sorted(NODE_CODE), Role.PROGRAM)
     for text, role in uses:
@@ -106,7 +106,7 @@ def _get_program_basename(word: str) -> str:
     return word.rpartition("/")[2]
 
 
-def _assign_roles_in_command(words: Sequence[str]) -> Iterator[_Use]:
+def _classify_command_words(words: Sequence[str]) -> Iterator[_Use]:
     """Yield the words of a command that are more than arguments of the program that it finally runs."""
     if not words:
         return
@@ -114,17 +114,17 @@ def _assign_roles_in_command(words: Sequence[str]) -> Iterator[_Use]:
     if _get_program_basename(words[0]) in _CODE_COMMANDS:
         yield from _pair_texts_with_role(words, Role.PROGRAM)
     elif _LAUNCHER.fullmatch(_get_program_basename(words[0])):
-        yield from _assign_roles_to_launcher_arguments(words[1:])
+        yield from _classify_launcher_arguments(words[1:])
     # An unknown wrapper may precede a shell or an interpreter, so they are recognized in any position.
     for position, word in enumerate(words):
         if _SHELL.fullmatch(_get_program_basename(word)):
-            yield from _assign_roles_to_shell_arguments(words[position + 1 :])
+            yield from _classify_shell_arguments(words[position + 1 :])
             return
         if _INTERPRETER.fullmatch(_get_program_basename(word)):
-            yield from _assign_roles_to_interpreter_arguments(words[position + 1 :])
+            yield from _classify_interpreter_arguments(words[position + 1 :])
 
 
-def _assign_roles_to_launcher_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
+def _classify_launcher_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield a launcher's arguments up to the first that is certainly its program, and the uses of that command."""
     may_be_value = False
     for position, word in enumerate(arguments):
@@ -132,13 +132,13 @@ def _assign_roles_to_launcher_arguments(arguments: Sequence[str]) -> Iterator[_U
         is_named = not may_be_value and word[:1].isalpha() and word not in _SUBCOMMANDS
         is_file = _SCRIPT_FILE.fullmatch(word) or (not may_be_value and "/" in word)
         if not is_setting and (is_named or is_file or _INTERPRETER.fullmatch(_get_program_basename(word))):
-            yield from _assign_roles_in_command(arguments[position:])
+            yield from _classify_command_words(arguments[position:])
             return
         yield word, Role.PROGRAM if "/" in word and not is_setting else Role.SETUP
         may_be_value = word.startswith("-") and "=" not in word
 
 
-def _assign_roles_to_interpreter_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
+def _classify_interpreter_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield an interpreter's options, and its script, module or source code."""
     previous = ""
     for position, word in enumerate(arguments):
@@ -148,13 +148,13 @@ def _assign_roles_to_interpreter_arguments(arguments: Sequence[str]) -> Iterator
         if not word.startswith("-") and not _OPTION_WITH_VALUE.fullmatch(previous):
             yield word, Role.PROGRAM
             if _LAUNCHER.fullmatch(word):
-                yield from _assign_roles_to_launcher_arguments(arguments[position + 1 :])
+                yield from _classify_launcher_arguments(arguments[position + 1 :])
             return
         yield word, Role.PROGRAM
         previous = word
 
 
-def _assign_roles_to_shell_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
+def _classify_shell_arguments(arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield a shell's options, and its script file or the uses in the script of `-c`."""
     previous, has_script = "", False
     for position, word in enumerate(arguments):
@@ -162,7 +162,7 @@ def _assign_roles_to_shell_arguments(arguments: Sequence[str]) -> Iterator[_Use]
             yield word, Role.PROGRAM
             has_script = has_script or bool(re.fullmatch(r"-[a-z]*c[a-z]*", word))
         elif has_script:
-            yield from _assign_roles_in_shell_script(word, arguments[position + 1 :])
+            yield from _classify_shell_script_words(word, arguments[position + 1 :])
             return
         else:
             yield word, Role.PROGRAM
@@ -170,7 +170,7 @@ def _assign_roles_to_shell_arguments(arguments: Sequence[str]) -> Iterator[_Use]
         previous = word
 
 
-def _assign_roles_in_shell_script(script: str, arguments: Sequence[str]) -> Iterator[_Use]:
+def _classify_shell_script_words(script: str, arguments: Sequence[str]) -> Iterator[_Use]:
     """Yield the uses in a shell script and in its `arguments`, which start with `$0`."""
     yield script, Role.SHELL_TEXT
     if prelude := _ADOPTED_PRELUDE.match(script):
@@ -185,14 +185,14 @@ def _assign_roles_in_shell_script(script: str, arguments: Sequence[str]) -> Iter
         # The script may expand its arguments without quotes.
         yield from _pair_texts_with_role(arguments, Role.SHELL_TEXT)
     for words in _split_script_into_commands(script):
-        for text, role in _assign_roles_in_script_command(words):
+        for text, role in _classify_words_of_script_command(words):
             yield text, role
             # A variable, or the input of an interpreter, may hold any value that the script receives.
             if "$" in text and role >= Role.SETUP and not _ASSIGNMENT.match(text):
                 yield from _pair_texts_with_role((script, *arguments), Role.SETUP)
 
 
-def _assign_roles_in_script_command(words: Sequence[str]) -> Iterator[_Use]:
+def _classify_words_of_script_command(words: Sequence[str]) -> Iterator[_Use]:
     """Yield the uses in one command of a script. `$stdin` stands for code that an interpreter reads from its input."""
     while words and (words[0] in _KEYWORDS or _ASSIGNMENT.match(words[0])):
         yield words[0], Role.SETUP
@@ -200,7 +200,7 @@ def _assign_roles_in_script_command(words: Sequence[str]) -> Iterator[_Use]:
     if words and words[0] in _ASSIGNING_COMMANDS:
         yield from _pair_texts_with_role((word for word in words if "=" in word or "$" not in word), Role.SETUP)
         return
-    yield from _assign_roles_in_command(words)
+    yield from _classify_command_words(words)
     name = _get_program_basename(words[0]) if words else ""
     is_interpreter = _SHELL.fullmatch(name) or _INTERPRETER.fullmatch(name)
     if name == "xargs" or (is_interpreter and ("-" in words[1:2] or all(word.startswith("-") for word in words[1:]))):

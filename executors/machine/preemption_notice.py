@@ -93,7 +93,7 @@ class PreemptionNoticePoller:
         self.left_s: float | None = None
 
     @property
-    def has_sources(self) -> bool:
+    def has_configured_notice_source(self) -> bool:
         return bool(self._hours or self._file or self._command or self._url)
 
     async def poll(self) -> str:

@@ -60,7 +60,7 @@ class TorchBuild:
         """Return the shell command that installs this build for an interpreter."""
         return shlex.join([python, "-m", "pip", "install", self.pip_requirement, "--index-url", self.index_url])
 
-    def supports(self, capability: Capability, architecture: str) -> bool:
+    def can_run_on_gpu(self, capability: Capability, architecture: str) -> bool:
         """Return whether the build runs on a GPU. A kernel also runs on later minor versions of its capability."""
         kernels = self.kernels.get(architecture, ())
         if self.has_ptx and kernels and capability > max(kernels):
@@ -102,7 +102,7 @@ def choose_torch_build(driver_cuda: str, capabilities: Iterable[Capability] = ()
     candidates = [
         build
         for build in CUDA_BUILDS
-        if architecture in build.kernels and all(build.supports(gpu, architecture) for gpu in gpus)
+        if architecture in build.kernels and all(build.can_run_on_gpu(gpu, architecture) for gpu in gpus)
     ]
     if not candidates:
         listed = " and ".join(f"{major}.{minor}" for major, minor in gpus) or "unknown"

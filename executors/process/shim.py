@@ -227,7 +227,7 @@ class ShimWatchdog:
         if os.waitpid(self.pid, os.WNOHANG)[0]:
             self.start()
 
-    def kill_guard_process(self) -> None:
+    def kill_watchdog_process(self) -> None:
         """Kill the guard. Call this after the job has exited and exit.json has been written."""
         os.kill(self.pid, signal.SIGKILL)
         os.waitpid(self.pid, 0)
@@ -499,7 +499,7 @@ def main(job_dir: str) -> int:
             record["error"] = "some of the job's processes were still running after SIGKILL"
     record.update(started_at_s=round(started_at, 3), ended_at_s=round(seconds_since_boot(), 3))
     write_atomically(f"{job_dir}/exit.json", json.dumps(record))
-    guard.kill_guard_process()
+    guard.kill_watchdog_process()
     return 0
 
 

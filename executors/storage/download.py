@@ -86,7 +86,9 @@ class Download:
                     async with source(offset) as (start_offset, chunks):
                         file = file or await self.run(HashingFileWriter, self.path, self.size_bytes)
                         await self.run(file.resume_writing_at_offset, start_offset)
-                        await write_stream_chunks(chunks, partial(self._write, file), self.run, self.limiter)
+                        await write_stream_chunks(
+                            chunks, partial(self._write_chunk_and_count_bytes, file), self.run, self.limiter
+                        )
                     return file.digest()
                 except TransferInterrupted as error:
                     if file is None or file.size_bytes <= offset:
@@ -97,7 +99,7 @@ class Download:
             if file is not None:
                 await self.run(file.close)
 
-    def _write(self, file: HashingFileWriter, data: bytearray) -> None:
+    def _write_chunk_and_count_bytes(self, file: HashingFileWriter, data: bytearray) -> None:
         file.write(data)
         self.arrived_bytes = file.size_bytes
         self.received_bytes += len(data)

@@ -220,7 +220,9 @@ class ArtifactDownloader:
     ) -> Path:
         errors: list[str] = []
         try:
-            return await self._fetch_from_holders(digest, self._order_holders_for_this_node(digest, holders), errors)
+            return await self._fetch_from_holders(
+                digest, self._shuffle_holders_deterministically(digest, holders), errors
+            )
         except FetchFailed as error:
             # A busy holder will send the file later, so do not fall back to the object store.
             if error.retry_after_s or not store_nodes:
@@ -229,7 +231,7 @@ class ArtifactDownloader:
         if self.object_store is not None and any(name == self.peer for name, _ in store_nodes):
             if path := await self._fetch_from_object_store(self.object_store, digest, errors):
                 return path
-        elif others := self._order_holders_for_this_node(digest, store_nodes):
+        elif others := self._shuffle_holders_deterministically(digest, store_nodes):
             return await self._fetch_from_holders(digest, others, errors)
         raise FetchFailed(_format_fetch_failure(digest, errors), unreachable=unreachable)
 
@@ -272,7 +274,7 @@ class ArtifactDownloader:
                 errors.append(f"{name}: {str(error) or type(error).__name__}")
         raise FetchFailed(_format_fetch_failure(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
 
-    def _order_holders_for_this_node(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
+    def _shuffle_holders_deterministically(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
         def hash_holder(holder: Holder) -> bytes:
             return hashlib.blake2b(f"{self.peer} {holder[0]} {digest}".encode(), digest_size=8).digest()
 

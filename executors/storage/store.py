@@ -280,10 +280,10 @@ class BlobStore:
             if digest not in self._deleting or self._pins[digest] > 0:
                 return False
             self._deleting.discard(digest)
-            self._unlink(digest)
+            self._delete_file_and_metadata(digest)
             return True
 
-    def _unlink(self, digest: str) -> None:
+    def _delete_file_and_metadata(self, digest: str) -> None:
         path = self.path_for_digest(digest)
         with contextlib.suppress(FileNotFoundError):
             size_bytes = path.stat().st_size
@@ -369,7 +369,7 @@ class BlobStore:
         for digest in unreferenced:
             with self._namespace_lock:
                 if self._is_file_old_and_unpinned(self.path_for_digest(digest), min_age_s):
-                    self._unlink(digest)
+                    self._delete_file_and_metadata(digest)
                     deleted.append(digest)
         for path in self.root.glob("??/*.json"):
             file = path.with_suffix("")

@@ -407,7 +407,9 @@ def test_holder_that_served_corrupt_data_verifies_and_withdraws_its_copy(
         honest.create_artifact(data)
         spoil(liar.blobs.path_for_digest(digest))
         monkeypatch.setattr(
-            reader.transfers, "_order_holders_for_this_node", lambda digest, holders: sorted(holders, reverse=True)
+            reader.transfers,
+            "_shuffle_holders_deterministically",
+            lambda digest, holders: sorted(holders, reverse=True),
         )
         async with run_storage_maintenance(reader, liar):
             assert (await reader.fetch(digest)).read_bytes() == data

@@ -89,7 +89,7 @@ class ArtifactReplicator:
             copy for copy in copies if copy.address and copy.target != peer and _is_peer_a_copy_source(peer, copy)
         ]
         overdue = self._find_overdue_copies(pushable, 0.0 if push_immediately else rules.push_after_ms / 1000)
-        self._track_planned_copies(assigned + pushable + fallbacks)
+        self._update_pending_copy_records(assigned + pushable + fallbacks)
         self.waiting = len(assigned)
         for copy in self._select_copies_to_attempt(assigned, rules.files_per_job):
             transfer = self._upload_to_object_store if copy.via else self._download_to_this_node
@@ -115,7 +115,7 @@ class ArtifactReplicator:
             self._last_attempt_s.pop(key, None)
         return succeeded
 
-    def _track_planned_copies(self, planned: list[PlannedCopy]) -> None:
+    def _update_pending_copy_records(self, planned: list[PlannedCopy]) -> None:
         """Record the planned copies. Once all files are planned, stop tracking copies that are no longer needed."""
         self._planned_copies.update((copy.digest, copy.target) for copy in planned)
         if not self.next_batch_offset:

@@ -40,7 +40,7 @@ class _RunningEngine(Struct):
     params: dict[str, str]
     request_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    def is_replaceable(self, now_s: float) -> bool:
+    def is_idle_enough_to_replace(self, now_s: float) -> bool:
         """Return whether this engine is idle and may be replaced by the engine of another model."""
         return not self.request_lock.locked() and now_s - self.program.used_s >= REPLACEABLE_AFTER_S
 
@@ -127,7 +127,7 @@ class PlayEnginePool:
         to_stop = [name for name in self._running if name not in other_models]
         if len(other_models) >= MAX_PROGRAMS:
             least_recent = min(other_models, key=lambda name: self._running[name].program.used_s)
-            if not self._running[least_recent].is_replaceable(now_s):
+            if not self._running[least_recent].is_idle_enough_to_replace(now_s):
                 raise TooManyPlayRequests(f"users are already playing against {MAX_PROGRAMS} other models on this node")
             to_stop.append(least_recent)
         for name in to_stop:

@@ -52,7 +52,7 @@ class StageProgram(Struct, frozen=True):
 
 def find_stage_program(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
     """Return the program that runs a stage on a file, or `built_in` if the file's config does not define the stage."""
-    config_name = _find_config_for_file(state, digest)
+    config_name = _find_game_config_of_artifact(state, digest)
     file, config = queries.resolve_input(state, kind, digest), state.config(config_name)
     stage_settings: Stage | None = getattr(config, stage, None)
     if stage_settings is None:
@@ -68,7 +68,7 @@ def find_stage_program(state: State, stage: StageName, kind: str, digest: str, b
     return StageProgram(stage, file, config_name, program, stage_settings.params, version, packed, stored_kind)
 
 
-def _find_config_for_file(state: State, digest: str) -> str:
+def _find_game_config_of_artifact(state: State, digest: str) -> str:
     """Return the config whose programs read a file. A finished branch has no settings, so its parent's apply."""
     key = (state.models.get(digest) or state.artifacts[digest]).config
     return key if state.config(key) is not None else state.index.root_config(key)

@@ -169,7 +169,7 @@ class Trial:
             stop_seconds=round(stop_seconds, 2),
         )
         if isinstance(verdict, Success):
-            outputs, missing = self._describe_outputs(verdict)
+            outputs, missing = self._list_output_files(verdict)
             if not missing:
                 return replace(
                     report,
@@ -182,7 +182,7 @@ class Trial:
             verdict = Failure("no_output", missing, verdict.exit_code)
         return replace(report, error_class=verdict.error_class, error=verdict.error)
 
-    def _describe_outputs(self, success: Success) -> tuple[tuple[Made, ...], str]:
+    def _list_output_files(self, success: Success) -> tuple[tuple[Made, ...], str]:
         outputs = []
         for output in success.outputs:
             path = self.folder.find_output_path(output.path) if is_inside_out_dir(output.path) else None

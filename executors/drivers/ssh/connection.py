@@ -239,7 +239,9 @@ class SharedSshResources:
     poll_interval_s: float = POLL_INTERVAL_S
 
 
-async def connect(name: str, target: SshTarget, limits: SharedSshResources) -> tuple[SshConnection, dict[str, Any]]:
+async def connect_to_host_once(
+    name: str, target: SshTarget, limits: SharedSshResources
+) -> tuple[SshConnection, dict[str, Any]]:
     """Make one connection attempt. Return the connection and the host's response to `hello`.
 
     Raises HostUnreachable.
@@ -301,7 +303,7 @@ class ReconnectingConnection:
         """Connect, retrying until the host responds."""
         while True:
             try:
-                link, hello = await connect(name, target, limits)
+                link, hello = await connect_to_host_once(name, target, limits)
             except HostUnreachable:
                 await asyncio.sleep(limits.backoff.remaining_backoff_s(name))
                 continue
@@ -311,7 +313,7 @@ class ReconnectingConnection:
         """Return the connection, reconnecting if necessary. Raises HostUnreachable, HostRebooted and RemoteError."""
         if self._link is not None:
             return self._link
-        link, hello = await connect(self.name, self._target, self._limits)
+        link, hello = await connect_to_host_once(self.name, self._target, self._limits)
         try:
             self.update_clock_offset_and_disk_usage(hello)
             if self.incarnation is not None:

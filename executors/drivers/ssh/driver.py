@@ -156,7 +156,7 @@ class SshDriver:
                     link = await self._connection.ensure_connected()
                     has_more = await self._send_leases_and_fetch_job_output(link)
                     self._limits.backoff.record_success(self.name)
-                    await self._run_periodic_tasks(link)
+                    await self._query_gpus_and_clean_up_if_due(link)
                 except HostUnreachable as error:
                     await self._connection.close_and_back_off(error)
                     continue
@@ -211,7 +211,7 @@ class SshDriver:
                 running_job.ended.set()
         return has_more
 
-    async def _run_periodic_tasks(self, link: SshConnection) -> None:
+    async def _query_gpus_and_clean_up_if_due(self, link: SshConnection) -> None:
         now = self._limits.clock.boot_s()
         if now - self._last_gpu_query_s >= GPU_POLL_INTERVAL_S and self._gpus:
             self._last_gpu_query_s = now

@@ -183,7 +183,7 @@ def compute_external_gpu_memory(reading: GpuReading, is_ours: Callable[[int], bo
     return foreign
 
 
-class ExternalProcessTracker:
+class ExternalGpuProcessTracker:
     """Tracks the host PIDs of external programs on each GPU when the node runs in a container."""
 
     def __init__(self) -> None:

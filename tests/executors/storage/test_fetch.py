@@ -27,8 +27,8 @@ X = "ab" * 32
 class OrderedDownloader(ArtifactDownloader):
     """Transfers that ask holders in the order of their names."""
 
-    def _order_holders_for_this_node(self, digest: str, holders: Any) -> list[tuple[str, str]]:
-        return sorted(super()._order_holders_for_this_node(digest, holders))
+    def _shuffle_holders_deterministically(self, digest: str, holders: Any) -> list[tuple[str, str]]:
+        return sorted(super()._shuffle_holders_deterministically(digest, holders))
 
 
 def fetch(transfers: ArtifactDownloader, *addresses: str, size: int = len(DATA)) -> Path:

@@ -22,8 +22,8 @@ def fetch(blobs: BlobStore, *addresses: str, size: int = len(DATA), times: int =
     async def go() -> list[Path]:
         async with httpx.AsyncClient(timeout=5.0) as client:
             transfers = ArtifactDownloader(blobs, client, rng=random.Random(1))
-            monkey = transfers._order_holders_for_this_node
-            transfers._order_holders_for_this_node = lambda digest, given: sorted(monkey(digest, given))  # type: ignore[method-assign]
+            monkey = transfers._shuffle_holders_deterministically
+            transfers._shuffle_holders_deterministically = lambda digest, given: sorted(monkey(digest, given))  # type: ignore[method-assign]
             return await asyncio.gather(
                 *(transfers.fetch_file_without_retry(DIGEST, size, holders) for _ in range(times))
             )

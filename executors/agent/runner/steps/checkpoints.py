@@ -11,7 +11,7 @@ import msgspec
 from executors.agent.runner.steps.inputs import fetch_input_file
 from executors.agent.runner.steps.step import JobContext, JobOutcome, PreparedJob
 from executors.agent.runner.steps.stop_requests import JobPreparationCancelled
-from executors.jobs.checkpoint_archive import BadCheckpoint, find_truncated_file
+from executors.jobs.checkpoint_archive import BadCheckpoint, find_truncated_checkpoint_file
 from executors.storage.fetch import FetchFailed
 from statemachine import queries
 from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
@@ -53,13 +53,13 @@ async def restore_checkpoint(runner: JobContext, prepared: PreparedJob) -> None:
 async def _list_restorable_checkpoints(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
     """List the work item's checkpoints, newest first, with the nodes that store them."""
     with contextlib.suppress(ReplicaError):
-        return await runner.resources.replica.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)) or [
+        return await runner.resources.replica.read(partial(_locate_retained_checkpoints, work_id=runner.job.work)) or [
             newest
         ]
     return [newest]
 
 
-def _resolve_retained_checkpoints(state: State, work_id: str) -> list[ResolvedInput]:
+def _locate_retained_checkpoints(state: State, work_id: str) -> list[ResolvedInput]:
     work = state.work.get(work_id)
     if work is None:
         return []
@@ -106,11 +106,11 @@ async def save_checkpoint(runner: JobContext) -> None:
 
 async def _reject_truncated_checkpoint(runner: JobContext) -> None:
     """Raise BadCheckpoint if the process was killed while saving and the work item has an earlier checkpoint."""
-    truncated = await runner.resources.run_in_disk_pool(find_truncated_file, runner.checkpoint.path)
+    truncated = await runner.resources.run_in_disk_pool(find_truncated_checkpoint_file, runner.checkpoint.path)
     if truncated is None:
         return
     with contextlib.suppress(ReplicaError):
-        if await runner.resources.replica.read(partial(_resolve_retained_checkpoints, work_id=runner.job.work)):
+        if await runner.resources.replica.read(partial(_locate_retained_checkpoints, work_id=runner.job.work)):
             raise BadCheckpoint(f"{truncated.name} is truncated; the next attempt uses the previous checkpoint")
 
 

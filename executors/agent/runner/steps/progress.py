@@ -18,7 +18,7 @@ class JobProgressTracker:
         #: Time at which the totals were last sent, or 0 if they must be sent again.
         self.sent_s = 0.0
 
-    def refresh_totals_if_due(self, now_s: float, every_s: float) -> bool:
+    def read_progress_if_report_due(self, now_s: float, every_s: float) -> bool:
         """Read the progress files and return whether there are totals to send. If so, mark the totals as sent."""
         if now_s - self.sent_s < every_s:
             return False

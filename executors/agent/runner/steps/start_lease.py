@@ -20,12 +20,14 @@ from statemachine.types import JobProgress
 
 async def acquire_full_job_lease(runner: JobContext, prepared: PreparedJob) -> None:
     """Obtain the job's full lease. Raises JobStartError, or JobPreparationCancelled if the job is being stopped."""
-    if runner.job.full_lease_ms and not await runner.stop_requests.await_interruptible_step(_extend_lease(runner)):
+    if runner.job.full_lease_ms and not await runner.stop_requests.await_interruptible_step(
+        _request_full_lease_from_cluster(runner)
+    ):
         runner.stop_requests.raise_if_cancelled()
         raise JobStartError("infrastructure", "the cluster did not extend the job's start lease")
 
 
-async def _extend_lease(runner: JobContext) -> bool:
+async def _request_full_lease_from_cluster(runner: JobContext) -> bool:
     """Ask the cluster for the full lease, and return whether it was granted. Release the job if it must not start."""
     response = await runner.report_to_cluster(RenewJobs((JobProgress(*runner.key),)))
     if not isinstance(response, Done) or not isinstance(response.value, dict):
@@ -67,4 +69,4 @@ async def _extend_lease_if_downloading(runner: JobContext) -> None:
     bytes_before = count_received_bytes()
     await asyncio.sleep(lease_s / 4)
     if runner.job.full_lease_ms and count_received_bytes() > bytes_before:
-        await _extend_lease(runner)
+        await _request_full_lease_from_cluster(runner)

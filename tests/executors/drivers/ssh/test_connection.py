@@ -17,7 +17,7 @@ from typing import Any
 import asyncssh
 import pytest
 
-from executors.drivers.ssh.connection import RemoteError, SharedSshResources, SshConnection, connect
+from executors.drivers.ssh.connection import RemoteError, SharedSshResources, SshConnection, connect_to_host_once
 from executors.drivers.ssh.login import HostUnreachable, SshTarget, UntrustedHost
 from executors.machine.host import HostClock
 from executors.storage.limits import PeerBackoff, RateLimiter
@@ -140,7 +140,7 @@ async def test_a_host_without_linux_is_named_in_the_log(
     one = asyncio.Semaphore(1)
     limits = SharedSshResources(HostClock(), ThreadPoolExecutor(1), one, one, PeerBackoff(), RateLimiter(), lambda: 1)
     with pytest.raises(HostUnreachable, match="darwin-arm64"):
-        await connect("h1", build_ssh_target(server, tmp_path), limits)
+        await connect_to_host_once("h1", build_ssh_target(server, tmp_path), limits)
     assert "event=host_unreachable host=h1" in caplog.text
     assert limits.backoff.remaining_backoff_s("h1")
 
