@@ -28,7 +28,7 @@ _ESCAPE_CODE = regex.compile(r"\x1b|\\(?:x1b|033|u001b|N\{ESC)|\\\[[0-9;]+m", re
 _WORD = regex.compile(r"[A-Za-z_]{2,32}")
 
 
-def describe_slow_patterns(template: Template) -> list[str]:
+def describe_slow_regexes(template: Template) -> list[str]:
     """Return an error for each template pattern that is too slow on a non-matching line. Blocks for a few seconds.
 
     A slow pattern is harmless at run time but would never match, so it is reported when the template is saved.

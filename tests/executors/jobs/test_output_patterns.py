@@ -10,7 +10,7 @@ import regex
 from executors.jobs.output_patterns import (
     MAX_LINE_CHARS,
     any_line_matches,
-    describe_slow_patterns,
+    describe_slow_regexes,
     find_last_match,
     search_line_with_timeout,
 )
@@ -30,7 +30,7 @@ SHIPPED = Path(__file__).parents[3] / "deploy" / "templates"
 )
 def test_a_pattern_that_takes_too_long_is_refused(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("executors.jobs.output_patterns.LINE_TIMEOUT_S", 0.05)
-    (wrong,) = describe_slow_patterns(Template(argv=("p",), progress=pattern))
+    (wrong,) = describe_slow_regexes(Template(argv=("p",), progress=pattern))
     assert "progress" in wrong
     assert "[^0-9]*" in wrong
 
@@ -53,14 +53,14 @@ def test_other_threads_run_while_a_slow_pattern_is_matched_and_its_time_is_limit
 def test_common_patterns_are_accepted() -> None:
     for path in sorted(SHIPPED.glob("*.json")):
         template = msgspec_template(path)
-        assert describe_slow_patterns(template) == [], path.name
+        assert describe_slow_regexes(template) == [], path.name
     usual = Template(
         argv=("p",),
         progress=r"(?P<games>\d+) of (?P<games_total>\d+) games",
         summary=r"^DONE: games=(?P<games>\d+)[^0-9]*loss=(?P<loss>\S+)",
         transient="(?i)busy|try again",
     )
-    assert describe_slow_patterns(usual) == []
+    assert describe_slow_regexes(usual) == []
 
 
 def msgspec_template(path: Path) -> Template:
